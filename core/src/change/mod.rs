@@ -13,6 +13,7 @@ pub mod guard;
 pub mod hash;
 mod host_access;
 pub mod journal;
+pub mod judge;
 pub(crate) mod key_scan;
 pub mod key_selection;
 pub mod lock;

@@ -1,42 +1,36 @@
 //! The operation `doctor`. It gathers facts about all members at once, and judges them with pure functions.
 
-mod checks;
-mod code;
-mod facts;
-mod finding;
-mod gather;
-mod metrics;
-#[cfg(test)]
-mod tests;
-mod visit;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use code::DoctorCode;
-pub use finding::DoctorRow;
-use finding::{DoctorFinding, build_rows};
-
 use crate::args;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::ClusterView;
+use crate::change::judge::facts::BackupFacts;
+use crate::change::judge::finding::{ClusterFinding, build_rows};
+use crate::change::judge::{DoctorRow, FindingCode, checks, gather, visit};
 use crate::change::offline::is_no_answer;
 use crate::change::revision_samples::record_revision;
+use crate::change::view::MemberView;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::event::OperationEvent;
 use crate::operation::Operation;
+use crate::ops::backup::lookup::find_newest_backup;
+use crate::ops::cluster::upgrade_check::{ClusterInspection, check_upgrade};
 use crate::profile::{Profile, discover_endpoints};
-use crate::releases::ReleaseSeverity;
+use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
 use crate::rpc::Cluster;
 use crate::units::ElapsedTime;
+use crate::version::{Version, VersionSpec};
 
 args! {
     /// Arguments of `doctor`.
     pub struct Args() {
         /// Findings to leave out, by code.
-        ignore: Vec<DoctorCode>,
+        ignore: Vec<FindingCode>,
         /// Time between the two looks at the members. A longer one sees slow disks with few writes.
         sample: ElapsedTime = "4s",
         /// Folder with the backups; by default `backups` of the profile.
@@ -92,7 +86,9 @@ impl Operation for DoctorOperation {
         };
         let ctx = &ctx.with_cluster(cluster);
         let (findings, members) = match gather::gather_facts(ctx, sample.to_duration()).await {
-            Ok(facts) => {
+            Ok(mut facts) => {
+                facts.backups = read_backups(ctx.require_cluster()?.profile().backups.as_deref(), &facts.view);
+                facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
                 record_revision(ctx.caller_dirs(), facts.newest_view());
                 visit::record_visit(ctx.caller_dirs(), &facts);
                 (checks::run_checks(&facts), facts.members.len())
@@ -103,8 +99,8 @@ impl Operation for DoctorOperation {
                 refused => (refused, 0),
             },
         };
-        let is_wanted = |finding: &DoctorFinding| {
-            !ignore.contains(&finding.code) && (all || finding.code != DoctorCode::CorruptionChecksOff)
+        let is_wanted = |finding: &ClusterFinding| {
+            !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CorruptionChecksOff)
         };
         let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
         if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
@@ -114,6 +110,25 @@ impl Operation for DoctorOperation {
         }
         Ok(rows)
     }
+}
+
+fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
+    let Some(folder) = folder else { return BackupFacts::NoFolder };
+    match find_newest_backup(folder, view.cluster_id) {
+        Ok(newest) => BackupFacts::Newest { folder: folder.to_string_lossy().into_owned(), newest },
+        Err(error) => BackupFacts::Unreadable(error.to_single_line()),
+    }
+}
+
+/// Lists what the rules of the next minor version have against an upgrade.
+pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
+    let Some(oldest) = view.oldest_version() else { return Vec::new() };
+    let next = Version::new(oldest.major, oldest.minor + 1, 0);
+    if next > NEWEST_KNOWN_VERSION || view.members.iter().filter_map(MemberView::etcd_version).any(|v| v >= next) {
+        return Vec::new();
+    }
+    let report = check_upgrade(view, VersionSpec { version: next, exact: false }, &ClusterInspection::default());
+    report.findings.into_iter().filter(|found| found.code == "patch_too_old").map(|found| found.message).collect()
 }
 
 /// Resolves the endpoints, and limits the time for an answer.
@@ -128,17 +143,17 @@ async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Pr
 }
 
 /// Turns an error about the caller's expired certificate into a finding. Other invalid settings stay errors.
-fn explain_expired_certificate(error: Error) -> Result<DoctorFinding> {
+fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
     if error.code() != "tls_file_expired" || error.argument_name() != Some("cert") {
         return Err(error);
     }
     let message = format!("no member can be asked: {}", error.to_single_line());
     let remedy = "renew the file that `profile show` names as cert";
-    Ok(DoctorFinding::new(ReleaseSeverity::Error, DoctorCode::ClientCertExpiring, message, remedy))
+    Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::ClientCertExpiring, message, remedy))
 }
 
-fn describe_silence(error: &Error) -> DoctorFinding {
+fn describe_silence(error: &Error) -> ClusterFinding {
     let message = format!("no member answers: {}", error.to_single_line());
     let remedy = "start the members; `profile show` names the endpoints that were asked";
-    DoctorFinding::new(ReleaseSeverity::Error, DoctorCode::NoQuorum, message, remedy)
+    ClusterFinding::new(ReleaseSeverity::Error, FindingCode::NoQuorum, message, remedy)
 }

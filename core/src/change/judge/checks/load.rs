@@ -1,13 +1,13 @@
 //! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{DoctorFacts, MemberFacts, to_integer};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
+use super::super::finding::ClusterFinding;
 use super::super::metrics::MetricSample;
 use crate::change::view::MemberView;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 
-pub(super) fn check_load(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_load(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let checks = [
             check_heartbeats(facts, known),
@@ -31,7 +31,7 @@ fn count_new(known: &MemberFacts, name: &str) -> Option<i64> {
 /// Number of late heartbeats in one look from which they are a warning. A busy moment delays one to each follower.
 const MANY_LATE_HEARTBEATS: i64 = 5;
 
-fn check_heartbeats(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let late = count_new(known, "etcd_server_heartbeat_send_failures_total")?;
     let severity = if late >= MANY_LATE_HEARTBEATS { Warning } else { Info };
     let message = format!(
@@ -39,13 +39,13 @@ fn check_heartbeats(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFi
         facts.window.as_secs_f64()
     );
     let remedy = "give it a faster disk or more processors, as far as other findings name them";
-    Some(DoctorFinding::new(severity, DoctorCode::HeartbeatsLate, message, remedy).with_evidence("late", late))
+    Some(ClusterFinding::new(severity, FindingCode::HeartbeatsLate, message, remedy).with_evidence("late", late))
 }
 
 /// Number of entries that may wait to be applied, and the number from which etcd refuses requests.
 const MAX_WAITING_ENTRIES: [i64; 2] = [1_000, 5_000];
 
-fn check_applies(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let waiting = |view: Option<&MemberView>| {
         view.and_then(MemberView::known_status).map(|status| status.raft_index - status.raft_applied_index)
     };
@@ -56,15 +56,15 @@ fn check_applies(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) 
         let severity = if least >= error { Error } else { Warning };
         let message = format!("{least} entries wait to be applied; from {error} on it refuses requests");
         return Some(
-            DoctorFinding::new(severity, DoctorCode::AppliesSlow, message, remedy).with_evidence("waiting", least),
+            ClusterFinding::new(severity, FindingCode::AppliesSlow, message, remedy).with_evidence("waiting", least),
         );
     }
     let slow = count_new(known, "etcd_server_slow_apply_total")?;
     let message = format!("requests that took over 100 ms within {:.0} s: {slow}", facts.window.as_secs_f64());
-    Some(DoctorFinding::new(Info, DoctorCode::AppliesSlow, message, remedy).with_evidence("slow", slow))
+    Some(ClusterFinding::new(Info, FindingCode::AppliesSlow, message, remedy).with_evidence("slow", slow))
 }
 
-fn check_proposals(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let failed = count_new(known, "etcd_server_proposals_failed_total");
     let pending = known.both_metrics().and_then(|(first, later)| {
         let pending = |metrics: &super::super::metrics::MemberMetrics| metrics.value("etcd_server_proposals_pending");
@@ -81,7 +81,7 @@ fn check_proposals(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts
         _ => return None,
     };
     let remedy = "`quorum` shows whether enough voters serve";
-    Some(DoctorFinding::new(Warning, DoctorCode::ProposalsFailing, message, remedy))
+    Some(ClusterFinding::new(Warning, FindingCode::ProposalsFailing, message, remedy))
 }
 
 /// Codes of failures that the server causes, as in etcd's own alerts.
@@ -90,7 +90,7 @@ const FAILURE_CODES: [&str; 7] =
 /// Number of requests that a share needs.
 const MIN_REQUESTS: f64 = 100.0;
 
-fn check_requests(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     const HANDLED: &str = "grpc_server_handled_total";
     let (first, later) = known.both_metrics()?;
     let grown = |sample: &MetricSample| {
@@ -123,14 +123,14 @@ fn check_requests(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFind
         "Unavailable" => "`quorum` shows whether enough voters serve",
         _ => "the log of this member names the cause",
     };
-    let finding = DoctorFinding::new(severity, DoctorCode::RequestsFailing, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::RequestsFailing, message, remedy);
     Some(finding.with_evidence("method", method).with_evidence("grpc_code", code).with_evidence("share", share))
 }
 
 /// Files that etcd keeps back for itself.
 const RESERVED_FILES: f64 = 150.0;
 
-fn check_open_files(known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
     let metrics = known.newest_metrics()?;
     let (open, limit) = (metrics.value("process_open_fds")?, metrics.value("process_max_fds")?);
     let usable = (limit - RESERVED_FILES).max(1.0);
@@ -142,11 +142,11 @@ fn check_open_files(known: &MemberFacts) -> Option<DoctorFinding> {
     let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
     let message = format!("it has {open} open files of {limit}; from about {usable} on, new clients wait for ever");
     let remedy = "raise its limit of open files, LimitNOFILE in a systemd unit, then run `rolling-restart`";
-    let finding = DoctorFinding::new(severity, DoctorCode::ClientsNearLimit, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::ClientsNearLimit, message, remedy);
     Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
 }
 
-fn check_processors(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_processors(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let (_, later) = known.both_metrics()?;
     // Servers before 3.6 do not tell how many they have.
     let processors = later.value("go_sched_gomaxprocs_threads")?;
@@ -154,11 +154,11 @@ fn check_processors(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFi
     (used >= processors * 0.8).then(|| {
         let message = format!("it uses {used:.1} of its {processors} processors");
         let remedy = "find the clients that read large ranges, or give it more processors";
-        DoctorFinding::new(Warning, DoctorCode::CpuFull, message, remedy).with_evidence("used", used)
+        ClusterFinding::new(Warning, FindingCode::CpuFull, message, remedy).with_evidence("used", used)
     })
 }
 
-fn check_values(known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
     let metrics = known.newest_metrics()?;
     let refused = metrics
         .samples("grpc_server_handled_total")
@@ -175,10 +175,10 @@ fn check_values(known: &MemberFacts) -> Option<DoctorFinding> {
         _ => return None,
     };
     let remedy = "`usage` names the largest keys; keep large data elsewhere";
-    Some(DoctorFinding::new(Info, DoctorCode::ValuesLarge, message, remedy))
+    Some(ClusterFinding::new(Info, FindingCode::ValuesLarge, message, remedy))
 }
 
-fn check_watchers(known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
     let watchers = to_integer(known.newest_metrics()?.value("etcd_debugging_mvcc_watcher_total")?);
     let slow = known.both_metrics().and_then(|(first, later)| {
         let name = "etcd_debugging_mvcc_slow_watcher_total";
@@ -191,6 +191,7 @@ fn check_watchers(known: &MemberFacts) -> Option<DoctorFinding> {
     };
     let remedy = "find the clients that watch; `lease list` shows leases without keys";
     Some(
-        DoctorFinding::new(Info, DoctorCode::ManyWatchersOrLeases, message, remedy).with_evidence("watchers", watchers),
+        ClusterFinding::new(Info, FindingCode::ManyWatchersOrLeases, message, remedy)
+            .with_evidence("watchers", watchers),
     )
 }

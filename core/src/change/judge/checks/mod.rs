@@ -13,13 +13,13 @@ mod space;
 mod topology;
 mod versions;
 
-pub(super) use certificates::check_endpoints;
+pub(crate) use certificates::check_endpoints;
 
-use super::facts::DoctorFacts;
-use super::finding::DoctorFinding;
+use super::facts::ClusterFacts;
+use super::finding::ClusterFinding;
 
 /// Runs all checks.
-pub(super) fn run_checks(facts: &DoctorFacts) -> Vec<DoctorFinding> {
+pub(crate) fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     members::check_members(facts, &mut found);
     data::check_data(facts, &mut found);

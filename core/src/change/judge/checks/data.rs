@@ -1,20 +1,20 @@
 //! Differences between the members: their data, and their member lists.
 
-use super::super::code::DoctorCode;
-use super::super::facts::DoctorFacts;
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::ClusterFacts;
+use super::super::finding::ClusterFinding;
 use crate::change::differing_data::{find_different_data, find_lasting_difference};
 use crate::change::view::ClusterView;
 use crate::id::MemberId;
 use crate::releases::ReleaseSeverity::{Error, Info};
 
-pub(super) fn check_data(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
     found.extend(check_lists(facts));
     found.extend(check_corruption_checks(facts));
 }
 
-fn check_revisions(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
     let second = find_different_data(later)?;
     // A member that was only read between two writes does not differ again.
@@ -25,7 +25,7 @@ fn check_revisions(facts: &DoctorFacts) -> Option<DoctorFinding> {
         let message =
             format!("members have different data: {}, though all have applied the same entry", each.collect::<Vec<_>>().join(", "));
         let remedy = "find the minority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
-        let finding = DoctorFinding::new(Error, DoctorCode::DataDiffers, message, remedy);
+        let finding = ClusterFinding::new(Error, FindingCode::DataDiffers, message, remedy);
         second.iter().fold(finding, |mut finding, (id, revision)| {
             finding.evidence.insert(label(id), revision.0);
             finding
@@ -33,7 +33,7 @@ fn check_revisions(facts: &DoctorFacts) -> Option<DoctorFinding> {
     })
 }
 
-fn check_lists(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let list = |view: &ClusterView, look: usize| -> Vec<(String, Vec<MemberId>)> {
         let each = view.members.iter().zip(&facts.members);
         each.filter_map(|(member, facts)| Some((member.member.display_name(), facts.lists.get(look)?.clone()?)))
@@ -49,11 +49,11 @@ fn check_lists(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let (first, _) = lists.first()?;
     let message = format!("the member lists differ: {name} knows {own} members, and {first} knows {others}");
     let remedy = "compare them with `member list` on each endpoint, and remove members that are gone with `member remove MEMBER`";
-    Some(DoctorFinding::new(Error, DoctorCode::MemberListsDiffer, message, remedy))
+    Some(ClusterFinding::new(Error, FindingCode::MemberListsDiffer, message, remedy))
 }
 
 /// Reports which checks of etcd itself are off. From 3.6 on it tells that.
-fn check_corruption_checks(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let is_off = |gate: &str| {
         facts.members.iter().filter_map(super::super::facts::MemberFacts::newest_metrics).any(|metrics| {
             let gates = metrics.samples("etcd_server_feature_enabled");
@@ -65,6 +65,6 @@ fn check_corruption_checks(facts: &DoctorFacts) -> Option<DoctorFinding> {
         let message = format!("etcd does not compare its members' data by itself: {} is off", off.join(", "));
         let gates = off.iter().map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
         let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
-        DoctorFinding::new(Info, DoctorCode::CorruptionChecksOff, message, remedy)
+        ClusterFinding::new(Info, FindingCode::CorruptionChecksOff, message, remedy)
     })
 }

@@ -1,8 +1,8 @@
 //! The speed and the free space of the members' disks.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{DoctorFacts, MemberFacts, to_integer};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
+use super::super::finding::ClusterFinding;
 use super::super::metrics::LatencyHistogram;
 use super::super::visit::{COMMIT, FSYNC};
 use crate::change::view::MemberView;
@@ -12,7 +12,7 @@ use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::units::{ByteSize, ElapsedTime, ShareOfWhole};
 use crate::value::Value;
 
-pub(super) fn check_disks(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let speed = check_speed(facts, member, known);
         let checks = speed.into_iter().chain(check_free_space(member, known)).chain(check_memory(known));
@@ -38,7 +38,7 @@ struct ObservedWrites {
 }
 
 /// Chooses the shortest period with enough writes: between the looks, since an earlier visit, or since the start.
-fn observe_writes(facts: &DoctorFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
+fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
     let name = if is_fsync { FSYNC } else { COMMIT };
     if let Some((first, later)) = known.both_metrics() {
         let durations = later.histogram(name)?.since(&first.histogram(name)?);
@@ -65,14 +65,14 @@ fn observe_writes(facts: &DoctorFacts, known: &MemberFacts, is_fsync: bool) -> O
 }
 
 /// Returns whether too few writes were seen to judge the disk of a member.
-pub(super) fn has_too_few_writes(facts: &DoctorFacts, known: &MemberFacts) -> bool {
+pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> bool {
     known.newest_metrics().is_some() && observe_writes(facts, known, true).is_none()
 }
 
 /// Writes of which too many were slow: the severity, the border in seconds, and whether they went to the WAL.
 type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
 
-fn find_slow_writes(facts: &DoctorFacts, known: &MemberFacts) -> Option<SlowWrites> {
+fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
     let judge = |is_fsync, limits: [(ReleaseSeverity, f64); 3]| {
         let writes = observe_writes(facts, known, is_fsync)?;
         let (severity, border) = limits.into_iter().find(|(_, border)| {
@@ -87,7 +87,7 @@ fn find_slow_writes(facts: &DoctorFacts, known: &MemberFacts) -> Option<SlowWrit
     found.into_iter().flatten().min_by_key(|(severity, ..)| *severity)
 }
 
-fn check_speed(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (severity, border, writes, is_fsync) = find_slow_writes(facts, known)?;
     let (slow, all) = (to_integer(writes.durations.count_above(border)), to_integer(writes.durations.count()));
     let target = if is_fsync { "WAL" } else { "database" };
@@ -107,7 +107,7 @@ fn check_speed(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) ->
     };
     let effect = if leads { "; it is the leader, so every write of the cluster waits for it" } else { "" };
     let message = format!("{slow} of {all} writes to its {target} took {range} {}{effect}", writes.period);
-    let finding = DoctorFinding::new(severity, DoctorCode::DiskSlow, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::DiskSlow, message, remedy);
     Some(finding.with_evidence("slow_writes", slow).with_evidence("writes", all))
 }
 
@@ -125,7 +125,7 @@ fn describe_range((from, to): (f64, f64)) -> String {
 const MAX_NEEDED: i64 = 16 << 30;
 
 /// Checks for room for a copy of the database, which a defragmentation writes.
-fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let db_size = member.known_status().map_or(0, |status| status.db_size);
     // The copy is written into the data dir, whose disk comes first. The WAL may have a small one of its own.
@@ -145,14 +145,14 @@ fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<DoctorFi
         crate::units::escape_word(&disk.mount)
     );
     let remedy = "remove other files from that disk, or enlarge it; do not run `defrag` before that";
-    let finding = DoctorFinding::new(severity, DoctorCode::DiskAlmostFull, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::DiskAlmostFull, message, remedy);
     Some(finding.with_evidence("available", Value::Size(disk.available)).with_evidence("size", Value::Size(disk.size)))
 }
 
 /// Size of etcd's memory in swap that does not matter: a system moves pages there that nobody reads.
 const MAX_SWAPPED: i64 = 16 << 20;
 
-fn check_memory(known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let message = match (machine.in_swap, machine.available_memory.zip(machine.memory)) {
         (Some(swapped), _) if swapped > MAX_SWAPPED => {
@@ -164,7 +164,7 @@ fn check_memory(known: &MemberFacts) -> Option<DoctorFinding> {
         _ => return None,
     };
     let remedy = "give the machine more memory, or move other programs away; and switch swap off for etcd";
-    Some(DoctorFinding::new(Warning, DoctorCode::MemoryShort, message, remedy))
+    Some(ClusterFinding::new(Warning, FindingCode::MemoryShort, message, remedy))
 }
 
 #[cfg(test)]

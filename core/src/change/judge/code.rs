@@ -2,7 +2,7 @@
 
 crate::choice! {
     /// Code of a finding, in the order in which equally grave ones are listed.
-    pub enum DoctorCode {
+    pub enum FindingCode {
         /// Too few voters serve for writes.
         NoQuorum = "no_quorum",
         /// Members have different data.

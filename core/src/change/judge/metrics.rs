@@ -36,25 +36,25 @@ const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
 
 /// A sample with its labels.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct MetricSample {
-    pub(super) labels: Vec<(String, String)>,
-    pub(super) value: f64,
+pub(crate) struct MetricSample {
+    pub(crate) labels: Vec<(String, String)>,
+    pub(crate) value: f64,
 }
 
 impl MetricSample {
     /// Returns the value of a label; empty if it has none.
-    pub(super) fn label(&self, name: &str) -> &str {
+    pub(crate) fn label(&self, name: &str) -> &str {
         self.labels.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str()).unwrap_or_default()
     }
 }
 
 /// The metrics of a member at one time.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct MemberMetrics(HashMap<String, Vec<MetricSample>>);
+pub(crate) struct MemberMetrics(HashMap<String, Vec<MetricSample>>);
 
 impl MemberMetrics {
     /// Parses a page. Lines that are not samples are ignored.
-    pub(super) fn parse(page: &str) -> Self {
+    pub(crate) fn parse(page: &str) -> Self {
         let mut samples: HashMap<String, Vec<MetricSample>> = HashMap::new();
         for (name, sample) in page.lines().filter_map(parse_line) {
             samples.entry(name.to_owned()).or_default().push(sample);
@@ -63,22 +63,22 @@ impl MemberMetrics {
     }
 
     /// Returns all samples of a family.
-    pub(super) fn samples(&self, name: &str) -> &[MetricSample] {
+    pub(crate) fn samples(&self, name: &str) -> &[MetricSample] {
         self.0.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the value of a family without labels.
-    pub(super) fn value(&self, name: &str) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str) -> Option<f64> {
         self.samples(name).first().map(|sample| sample.value)
     }
 
     /// Returns a histogram without further labels.
-    pub(super) fn histogram(&self, name: &str) -> Option<LatencyHistogram> {
+    pub(crate) fn histogram(&self, name: &str) -> Option<LatencyHistogram> {
         self.histogram_where(name, |_| true)
     }
 
     /// Returns the histogram whose samples meet a condition.
-    pub(super) fn histogram_where(
+    pub(crate) fn histogram_where(
         &self,
         name: &str,
         is_wanted: impl Fn(&MetricSample) -> bool,
@@ -92,18 +92,18 @@ impl MemberMetrics {
     }
 
     /// Returns the time since the process started, in seconds.
-    pub(super) fn uptime(&self, now_seconds: f64) -> Option<f64> {
+    pub(crate) fn uptime(&self, now_seconds: f64) -> Option<f64> {
         self.value("process_start_time_seconds").map(|start| (now_seconds - start).max(0.0))
     }
 
     /// Returns whether both samples are of the same process. Counters begin at 0 when a process starts.
-    pub(super) fn is_same_process(&self, earlier: &MemberMetrics) -> bool {
+    pub(crate) fn is_same_process(&self, earlier: &MemberMetrics) -> bool {
         let start = |metrics: &MemberMetrics| metrics.value("process_start_time_seconds").map(f64::to_bits);
         start(self).is_some() && start(self) == start(earlier)
     }
 
     /// Returns by how much a counter has grown since an earlier sample of the same process.
-    pub(super) fn growth(&self, earlier: &MemberMetrics, name: &str) -> Option<f64> {
+    pub(crate) fn growth(&self, earlier: &MemberMetrics, name: &str) -> Option<f64> {
         self.is_same_process(earlier).then(|| Some(self.value(name)? - earlier.value(name)?)).flatten()
     }
 }
@@ -156,29 +156,29 @@ fn parse_labels(mut rest: &str) -> Option<(Vec<(String, String)>, &str)> {
 
 /// Durations, counted in buckets. A bucket has all observations up to its border.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct LatencyHistogram {
+pub(crate) struct LatencyHistogram {
     /// Border in seconds, and count.
     buckets: Vec<(f64, f64)>,
 }
 
 impl LatencyHistogram {
     /// Builds a histogram from stored buckets.
-    pub(super) fn restore(buckets: Vec<(f64, f64)>) -> Self {
+    pub(crate) fn restore(buckets: Vec<(f64, f64)>) -> Self {
         LatencyHistogram { buckets }
     }
 
     /// Returns the buckets with a finite border, for storing.
-    pub(super) fn list_buckets(&self) -> &[(f64, f64)] {
+    pub(crate) fn list_buckets(&self) -> &[(f64, f64)] {
         &self.buckets
     }
 
     /// Returns the number of observations.
-    pub(super) fn count(&self) -> f64 {
+    pub(crate) fn count(&self) -> f64 {
         self.buckets.iter().map(|(_, count)| *count).fold(0.0, f64::max)
     }
 
     /// Returns the observations since an earlier state of the same counter.
-    pub(super) fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
+    pub(crate) fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
         let before = |border: f64| {
             earlier.buckets.iter().find(|(known, _)| known.to_bits() == border.to_bits()).map_or(0.0, |(_, n)| *n)
         };
@@ -186,20 +186,20 @@ impl LatencyHistogram {
     }
 
     /// Returns the border that half of the observations do not exceed, in seconds.
-    pub(super) fn median_border(&self) -> Option<f64> {
+    pub(crate) fn median_border(&self) -> Option<f64> {
         let half = self.count() / 2.0;
         self.buckets.iter().find(|(_, count)| half > 0.0 && *count >= half).map(|(border, _)| *border)
     }
 
     /// Returns the number of observations over a border.
-    pub(super) fn count_above(&self, seconds: f64) -> f64 {
+    pub(crate) fn count_above(&self, seconds: f64) -> f64 {
         // The borders are decimal numbers, so they are compared with some tolerance.
         let at = self.buckets.iter().find(|(border, _)| *border >= seconds * 0.999).map_or(0.0, |(_, count)| *count);
         self.count() - at
     }
 
     /// Returns the range of the observations over a border, in seconds. The upper end is infinite for the last bucket.
-    pub(super) fn range_above(&self, seconds: f64) -> Option<(f64, f64)> {
+    pub(crate) fn range_above(&self, seconds: f64) -> Option<(f64, f64)> {
         let (mut below, mut lower, mut range) = (0.0, 0.0, None);
         for (border, count) in &self.buckets {
             if *count > below && *border > seconds * 1.001 {

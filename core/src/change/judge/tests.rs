@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use rstest::rstest;
 
-use super::DoctorCode;
+use super::FindingCode;
 use super::checks::run_checks;
-use super::facts::{BackupFacts, DoctorFacts, MemberFacts};
+use super::facts::{BackupFacts, ClusterFacts, MemberFacts};
 use super::metrics::MemberMetrics;
 use super::visit::{VisitRecord, VisitedMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
@@ -76,7 +76,7 @@ fn presented(host: &str, days: i64) -> PresentedCertificates {
     }
 }
 
-fn healthy() -> DoctorFacts {
+fn healthy() -> ClusterFacts {
     let mut voters = build_voters(3);
     for voter in &mut voters {
         let id = voter.member.id.0;
@@ -103,7 +103,7 @@ fn healthy() -> DoctorFacts {
         ..MemberFacts::unknown(MemberId(id), "")
     };
     let view = build_view(voters);
-    DoctorFacts {
+    ClusterFacts {
         later: Some(view.clone()),
         view,
         window: Duration::from_secs(4),
@@ -117,6 +117,7 @@ fn healthy() -> DoctorFacts {
         visits: Vec::new(),
         own_elections: Vec::new(),
         terms: Vec::new(),
+        upgrade_obstacles: Vec::new(),
         backups: BackupFacts::Newest {
             folder: "/backup".to_owned(),
             newest: Some((UtcTimestamp(now().0 - 2 * HOUR), Revision(990))),
@@ -124,7 +125,7 @@ fn healthy() -> DoctorFacts {
     }
 }
 
-fn codes(facts: &DoctorFacts) -> Vec<(ReleaseSeverity, DoctorCode)> {
+fn codes(facts: &ClusterFacts) -> Vec<(ReleaseSeverity, FindingCode)> {
     let mut codes: Vec<_> = run_checks(facts).into_iter().map(|finding| (finding.severity, finding.code)).collect();
     codes.sort();
     codes.dedup();
@@ -137,13 +138,13 @@ fn healthy_cluster_has_no_finding() {
 }
 
 /// Changes a member in both looks.
-fn change_member(facts: &mut DoctorFacts, id: u64, change: impl Fn(&mut MemberView)) {
+fn change_member(facts: &mut ClusterFacts, id: u64, change: impl Fn(&mut MemberView)) {
     for view in [Some(&mut facts.view), facts.later.as_mut()].into_iter().flatten() {
         view.members.iter_mut().filter(|member| member.member.id == MemberId(id)).for_each(&change);
     }
 }
 
-fn change_status(facts: &mut DoctorFacts, id: u64, change: impl Fn(&mut StatusResponse)) {
+fn change_status(facts: &mut ClusterFacts, id: u64, change: impl Fn(&mut StatusResponse)) {
     change_member(facts, id, |member| {
         if let Some(Ok(status)) = &mut member.status {
             change(status);
@@ -151,194 +152,195 @@ fn change_status(facts: &mut DoctorFacts, id: u64, change: impl Fn(&mut StatusRe
     });
 }
 
-fn set_metrics(facts: &mut DoctorFacts, first: &[(&str, f64)], later: &[(&str, f64)]) {
+fn set_metrics(facts: &mut ClusterFacts, first: &[(&str, f64)], later: &[(&str, f64)]) {
     facts.members[1].metrics = [Ok(metrics(2, first)), Ok(metrics(2, later))];
 }
 
-fn set_voters(facts: &mut DoctorFacts, members: Vec<MemberView>) {
+fn set_voters(facts: &mut ClusterFacts, members: Vec<MemberView>) {
     facts.members = members.iter().map(|member| MemberFacts::unknown(member.member.id, "")).collect();
     let view = ClusterView { confirmed: facts.view.confirmed, ..build_view(members) };
     (facts.view, facts.later) = (view.clone(), Some(view));
 }
 
-fn set_flag(facts: &mut DoctorFacts, name: &str, value: &str) {
+fn set_flag(facts: &mut ClusterFacts, name: &str, value: &str) {
     let setting = StartSetting { name: name.to_owned(), value: value.to_owned(), origin: SettingOrigin::Flag };
     facts.members[1].settings = Ok(vec![setting]);
 }
 
-fn raise_alarm(facts: &mut DoctorFacts, id: u64, kind: AlarmKind) {
+fn raise_alarm(facts: &mut ClusterFacts, id: u64, kind: AlarmKind) {
     for view in [Some(&mut facts.view), facts.later.as_mut()].into_iter().flatten() {
         view.alarms = vec![Alarm { member_id: MemberId(id), kind }];
     }
 }
 
-fn visit(facts: &mut DoctorFacts, hours: i64, db_in_use: i64) {
+fn visit(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
     let member = VisitedMember { db_in_use, started: None, fsync: Vec::new(), commit: Vec::new() };
     let members = [("2".to_owned(), member)].into();
     facts.visits.push(VisitRecord { form: 1, time: now().0 - hours * HOUR, revision: 1, term: 1, members });
 }
 
-type Fault = fn(&mut DoctorFacts);
+type Fault = fn(&mut ClusterFacts);
 
 #[rstest]
-#[case::no_quorum(Error, DoctorCode::NoQuorum, |f: &mut DoctorFacts| {
+#[case::no_quorum(Error, FindingCode::NoQuorum, |f: &mut ClusterFacts| {
     f.view.confirmed = false;
     let down = |id| build_member(id, TestMemberState::Down, false, None, 0);
     set_voters(f, vec![down(1), down(2), build_member(3, TestMemberState::Cut, false, None, 0)]);
 })]
-#[case::member_unhealthy(Error, DoctorCode::MemberUnhealthy, |f: &mut DoctorFacts| {
+#[case::member_unhealthy(Error, FindingCode::MemberUnhealthy, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| *m = build_member(2, TestMemberState::Down, false, Some(1), 0));
 })]
-#[case::no_tolerance(Warning, DoctorCode::NoTolerance, |f: &mut DoctorFacts| set_voters(f, build_voters(2)))]
-#[case::member_unstarted(Error, DoctorCode::MemberUnstarted, |f: &mut DoctorFacts| {
+#[case::no_tolerance(Warning, FindingCode::NoTolerance, |f: &mut ClusterFacts| set_voters(f, build_voters(2)))]
+#[case::member_unstarted(Error, FindingCode::MemberUnstarted, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| *m = build_member(2, TestMemberState::Unstarted, false, Some(1), 0));
 })]
-#[case::learner_pending(Warning, DoctorCode::LearnerPending, |f: &mut DoctorFacts| change_member(f, 2, |m| m.member.is_learner = true))]
-#[case::member_lagging(Warning, DoctorCode::MemberLagging, |f: &mut DoctorFacts| change_status(f, 2, |s| s.raft_applied_index = 500))]
-#[case::even_voters(Info, DoctorCode::EvenVoters, |f: &mut DoctorFacts| set_voters(f, build_voters(4)))]
-#[case::voters_on_one_host(Warning, DoctorCode::VotersOnOneHost, |f: &mut DoctorFacts| {
+#[case::learner_pending(Warning, FindingCode::LearnerPending, |f: &mut ClusterFacts| change_member(f, 2, |m| m.member.is_learner = true))]
+#[case::member_lagging(Warning, FindingCode::MemberLagging, |f: &mut ClusterFacts| change_status(f, 2, |s| s.raft_applied_index = 500))]
+#[case::even_voters(Info, FindingCode::EvenVoters, |f: &mut ClusterFacts| set_voters(f, build_voters(4)))]
+#[case::voters_on_one_host(Warning, FindingCode::VotersOnOneHost, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.peer_urls = vec!["https://10.0.0.1:3380".to_owned()]);
 })]
-#[case::url_only_local(Warning, DoctorCode::UrlOnlyLocal, |f: &mut DoctorFacts| {
+#[case::url_only_local(Warning, FindingCode::UrlOnlyLocal, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.peer_urls = vec!["https://localhost:2380".to_owned()]);
 })]
-#[case::member_lists_differ(Error, DoctorCode::MemberListsDiffer, |f: &mut DoctorFacts| {
+#[case::member_lists_differ(Error, FindingCode::MemberListsDiffer, |f: &mut ClusterFacts| {
     f.members[1].lists = [1, 2].map(|_| Some(vec![MemberId(1), MemberId(2)]));
 })]
-#[case::data_differs(Error, DoctorCode::DataDiffers, |f: &mut DoctorFacts| change_status(f, 2, |s| s.revision = Revision(999)))]
-#[case::corruption_checks_off(Info, DoctorCode::CorruptionChecksOff, |f: &mut DoctorFacts| {
+#[case::data_differs(Error, FindingCode::DataDiffers, |f: &mut ClusterFacts| change_status(f, 2, |s| s.revision = Revision(999)))]
+#[case::corruption_checks_off(Info, FindingCode::CorruptionChecksOff, |f: &mut ClusterFacts| {
     let off = [("etcd_server_feature_enabled{name=\"CompactHashCheck\",stage=\"BETA\"}", 0.0)];
     set_metrics(f, &off, &off);
 })]
-#[case::server_cert_expiring(Error, DoctorCode::ServerCertExpiring, |f: &mut DoctorFacts| {
+#[case::server_cert_expiring(Error, FindingCode::ServerCertExpiring, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 5)));
 })]
-#[case::server_cert_ends_later(Warning, DoctorCode::ServerCertExpiring, |f: &mut DoctorFacts| {
+#[case::server_cert_ends_later(Warning, FindingCode::ServerCertExpiring, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 20)));
 })]
-#[case::peer_cert_expired(Error, DoctorCode::PeerCertExpiring, |f: &mut DoctorFacts| {
+#[case::peer_cert_expired(Error, FindingCode::PeerCertExpiring, |f: &mut ClusterFacts| {
     f.members[1].peer_port = Some(Ok(presented("10.0.0.2", -1)));
 })]
-#[case::client_cert_expiring(Error, DoctorCode::ClientCertExpiring, |f: &mut DoctorFacts| f.own_certificates = presented("me", 3).chain)]
-#[case::peer_cert_name(Error, DoctorCode::CertNameMismatch, |f: &mut DoctorFacts| f.members[1].peer_port = Some(Ok(presented("a.b", 400))))]
-#[case::client_cert_name(Warning, DoctorCode::CertNameMismatch, |f: &mut DoctorFacts| {
+#[case::client_cert_expiring(Error, FindingCode::ClientCertExpiring, |f: &mut ClusterFacts| f.own_certificates = presented("me", 3).chain)]
+#[case::peer_cert_name(Error, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| f.members[1].peer_port = Some(Ok(presented("a.b", 400))))]
+#[case::client_cert_name(Warning, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("a.b", 400)));
 })]
-#[case::authority_expiring(Error, DoctorCode::AuthorityExpiring, |f: &mut DoctorFacts| {
+#[case::authority_expiring(Error, FindingCode::AuthorityExpiring, |f: &mut ClusterFacts| {
     // A self-signed certificate is its own authority.
     f.authorities = presented("ca", 20).chain;
 })]
-#[case::alarm_raised(Error, DoctorCode::AlarmRaised, |f: &mut DoctorFacts| raise_alarm(f, 2, AlarmKind::NoSpace))]
-#[case::orphan_alarm(Error, DoctorCode::OrphanAlarm, |f: &mut DoctorFacts| raise_alarm(f, 0xd, AlarmKind::NoSpace))]
-#[case::db_near_quota(Error, DoctorCode::DbNearQuota, |f: &mut DoctorFacts| change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 86))]
-#[case::db_at_three_quarters(Warning, DoctorCode::DbNearQuota, |f: &mut DoctorFacts| {
+#[case::alarm_raised(Error, FindingCode::AlarmRaised, |f: &mut ClusterFacts| raise_alarm(f, 2, AlarmKind::NoSpace))]
+#[case::orphan_alarm(Error, FindingCode::OrphanAlarm, |f: &mut ClusterFacts| raise_alarm(f, 0xd, AlarmKind::NoSpace))]
+#[case::db_near_quota(Error, FindingCode::DbNearQuota, |f: &mut ClusterFacts| change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 86))]
+#[case::db_at_three_quarters(Warning, FindingCode::DbNearQuota, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 76);
 })]
-#[case::db_full_soon(Warning, DoctorCode::DbFullSoon, |f: &mut DoctorFacts| {
+#[case::db_full_soon(Warning, FindingCode::DbFullSoon, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_in_use = GIB);
     visit(f, 26, GIB - 210 * (1 << 20));
 })]
-#[case::db_fragmented(Info, DoctorCode::DbFragmented, |f: &mut DoctorFacts| {
+#[case::db_fragmented(Info, FindingCode::DbFragmented, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.db_size, s.db_in_use) = (200 << 20, 100 << 20));
 })]
-#[case::history_not_compacted(Warning, DoctorCode::HistoryNotCompacted, |f: &mut DoctorFacts| {
+#[case::history_not_compacted(Warning, FindingCode::HistoryNotCompacted, |f: &mut ClusterFacts| {
     let never = [("etcd_debugging_mvcc_compact_revision", -1.0), ("etcd_debugging_mvcc_current_revision", 3e5)];
     f.members[0].metrics = [Ok(metrics(1, &never)), Ok(metrics(1, &never))];
 })]
-#[case::disk_slow(Error, DoctorCode::DiskSlow, |f: &mut DoctorFacts| {
+#[case::disk_slow(Error, FindingCode::DiskSlow, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1030.0)]);
 })]
-#[case::disk_was_slow(Warning, DoctorCode::DiskSlow, |f: &mut DoctorFacts| {
+#[case::disk_was_slow(Warning, FindingCode::DiskSlow, |f: &mut ClusterFacts| {
     let total = [("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1100.0)];
     set_metrics(f, &total, &total);
 })]
-#[case::heartbeats_late(Warning, DoctorCode::HeartbeatsLate, |f: &mut DoctorFacts| {
+#[case::heartbeats_late(Warning, FindingCode::HeartbeatsLate, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_heartbeat_send_failures_total", 27.0)]);
 })]
-#[case::applies_slow(Info, DoctorCode::AppliesSlow, |f: &mut DoctorFacts| set_metrics(f, &[], &[("etcd_server_slow_apply_total", 9.0)]))]
-#[case::entries_waiting(Error, DoctorCode::AppliesSlow, |f: &mut DoctorFacts| {
+#[case::applies_slow(Info, FindingCode::AppliesSlow, |f: &mut ClusterFacts| set_metrics(f, &[], &[("etcd_server_slow_apply_total", 9.0)]))]
+#[case::entries_waiting(Error, FindingCode::AppliesSlow, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.raft_index, s.raft_applied_index) = (9000, 1000));
 })]
-#[case::proposals_failing(Warning, DoctorCode::ProposalsFailing, |f: &mut DoctorFacts| {
+#[case::proposals_failing(Warning, FindingCode::ProposalsFailing, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_proposals_failed_total", 1.0)]);
 })]
-#[case::requests_failing(Error, DoctorCode::RequestsFailing, |f: &mut DoctorFacts| {
+#[case::requests_failing(Error, FindingCode::RequestsFailing, |f: &mut ClusterFacts| {
     let handled = |code: &str| format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"Put\",grpc_type=\"unary\"}}");
     let (good, bad) = (handled("OK"), handled("ResourceExhausted"));
     set_metrics(f, &[(&good, 100.0), (&bad, 0.0)], &[(&good, 290.0), (&bad, 10.0)]);
 })]
-#[case::clients_near_limit(Warning, DoctorCode::ClientsNearLimit, |f: &mut DoctorFacts| {
+#[case::clients_near_limit(Warning, FindingCode::ClientsNearLimit, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("process_open_fds", 750.0)]);
 })]
-#[case::cpu_full(Warning, DoctorCode::CpuFull, |f: &mut DoctorFacts| set_metrics(f, &[], &[("process_cpu_seconds_total", 1007.0)]))]
-#[case::memory_short(Warning, DoctorCode::MemoryShort, |f: &mut DoctorFacts| {
+#[case::cpu_full(Warning, FindingCode::CpuFull, |f: &mut ClusterFacts| set_metrics(f, &[], &[("process_cpu_seconds_total", 1007.0)]))]
+#[case::memory_short(Warning, FindingCode::MemoryShort, |f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { in_swap: Some(100 << 20), ..MachineFacts::default() }));
 })]
-#[case::disk_almost_full(Error, DoctorCode::DiskAlmostFull, |f: &mut DoctorFacts| {
+#[case::disk_almost_full(Error, FindingCode::DiskAlmostFull, |f: &mut ClusterFacts| {
     let disks = vec![DiskFacts { mount: "/".to_owned(), size: 100 * GIB, available: 1 << 20 }];
     f.members[1].machine = Some(Ok(MachineFacts { disks, ..MachineFacts::default() }));
 })]
-#[case::peer_link_down(Warning, DoctorCode::PeerLinkDown, |f: &mut DoctorFacts| {
+#[case::peer_link_down(Warning, FindingCode::PeerLinkDown, |f: &mut ClusterFacts| {
     let lost = [("etcd_network_active_peers{Local=\"2\",Remote=\"3\"}", 0.0)];
     set_metrics(f, &lost, &lost);
 })]
-#[case::peer_slow(Warning, DoctorCode::PeerSlow, |f: &mut DoctorFacts| {
+#[case::peer_slow(Warning, FindingCode::PeerSlow, |f: &mut ClusterFacts| {
     let slow = [
         ("etcd_network_peer_round_trip_time_seconds_sum{To=\"3\"}", 20.0),
         ("etcd_network_peer_round_trip_time_seconds_count{To=\"3\"}", 100.0),
     ];
     set_metrics(f, &slow, &slow);
 })]
-#[case::leader_unstable(Warning, DoctorCode::LeaderUnstable, |f: &mut DoctorFacts| {
+#[case::leader_unstable(Warning, FindingCode::LeaderUnstable, |f: &mut ClusterFacts| {
     f.terms = vec![(now().0 - HOUR / 3, 2)];
     change_status(f, 1, |s| s.raft_term = 9);
     let changes = [("etcd_server_leader_changes_seen_total", 8.0)];
     set_metrics(f, &changes, &changes);
 })]
-#[case::clock_off(Warning, DoctorCode::ClockOff, |f: &mut DoctorFacts| f.members[1].clock_offset = Some((75.0, 75.2)))]
-#[case::versions_differ(Warning, DoctorCode::VersionsDiffer, |f: &mut DoctorFacts| change_status(f, 2, |s| s.version = "3.7.3".to_owned()))]
-#[case::version_faulty(Error, DoctorCode::VersionFaulty, |f: &mut DoctorFacts| {
+#[case::clock_off(Warning, FindingCode::ClockOff, |f: &mut ClusterFacts| f.members[1].clock_offset = Some((75.0, 75.2)))]
+#[case::versions_differ(Warning, FindingCode::VersionsDiffer, |f: &mut ClusterFacts| change_status(f, 2, |s| s.version = "3.7.3".to_owned()))]
+#[case::version_faulty(Error, FindingCode::VersionFaulty, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.5.2".to_owned()));
 })]
-#[case::version_unsupported(Warning, DoctorCode::VersionUnsupported, |f: &mut DoctorFacts| {
+#[case::version_unsupported(Warning, FindingCode::VersionUnsupported, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.4.45".to_owned()));
 })]
-#[case::upgrade_blocked(Info, DoctorCode::UpgradeBlocked, |f: &mut DoctorFacts| {
+#[case::upgrade_blocked(Info, FindingCode::UpgradeBlocked, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.5.19".to_owned()));
+    f.upgrade_obstacles = crate::ops::doctor::list_upgrade_obstacles(&f.view);
 })]
-#[case::downgrade_in_progress(Warning, DoctorCode::DowngradeInProgress, |f: &mut DoctorFacts| {
+#[case::downgrade_in_progress(Warning, FindingCode::DowngradeInProgress, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.downgrade_target = Some("3.5.0".to_owned()));
 })]
-#[case::settings_differ(Warning, DoctorCode::SettingsDiffer, |f: &mut DoctorFacts| set_flag(f, "heartbeat-interval", "500"))]
-#[case::settings_unfit(Info, DoctorCode::SettingsUnfit, |f: &mut DoctorFacts| set_flag(f, "max-request-bytes", "20971520"))]
-#[case::fsync_off(Error, DoctorCode::FsyncOff, |f: &mut DoctorFacts| set_flag(f, "unsafe-no-fsync", ""))]
-#[case::fsync_seen_off(Error, DoctorCode::FsyncOff, |f: &mut DoctorFacts| {
+#[case::settings_differ(Warning, FindingCode::SettingsDiffer, |f: &mut ClusterFacts| set_flag(f, "heartbeat-interval", "500"))]
+#[case::settings_unfit(Info, FindingCode::SettingsUnfit, |f: &mut ClusterFacts| set_flag(f, "max-request-bytes", "20971520"))]
+#[case::fsync_off(Error, FindingCode::FsyncOff, |f: &mut ClusterFacts| set_flag(f, "unsafe-no-fsync", ""))]
+#[case::fsync_seen_off(Error, FindingCode::FsyncOff, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_proposals_applied_total", 5500.0)]);
 })]
-#[case::force_new_cluster(Error, DoctorCode::ForceNewCluster, |f: &mut DoctorFacts| set_flag(f, "force-new-cluster", "true"))]
-#[case::client_port_open(Warning, DoctorCode::ClientPortOpen, |f: &mut DoctorFacts| {
+#[case::force_new_cluster(Error, FindingCode::ForceNewCluster, |f: &mut ClusterFacts| set_flag(f, "force-new-cluster", "true"))]
+#[case::client_port_open(Warning, FindingCode::ClientPortOpen, |f: &mut ClusterFacts| {
     f.is_auth_enabled = Some(false);
     f.members[1].client_port = Some(Ok(PresentedCertificates { asks_for_certificate: false, ..presented("10.0.0.2", 400) }));
 })]
-#[case::traffic_unencrypted(Warning, DoctorCode::TrafficUnencrypted, |f: &mut DoctorFacts| {
+#[case::traffic_unencrypted(Warning, FindingCode::TrafficUnencrypted, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.client_urls = vec!["http://10.0.0.2:2379".to_owned()]);
 })]
-#[case::backup_old(Error, DoctorCode::BackupOld, |f: &mut DoctorFacts| {
+#[case::backup_old(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
     f.backups = BackupFacts::Newest { folder: "/b".to_owned(), newest: Some((UtcTimestamp(now().0 - 3 * DAY), Revision(5))) };
 })]
-#[case::no_backup(Error, DoctorCode::BackupOld, |f: &mut DoctorFacts| {
+#[case::no_backup(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
     f.backups = BackupFacts::Newest { folder: "/b".to_owned(), newest: None };
 })]
-#[case::values_large(Info, DoctorCode::ValuesLarge, |f: &mut DoctorFacts| {
+#[case::values_large(Info, FindingCode::ValuesLarge, |f: &mut ClusterFacts| {
     let sizes = [("etcd_mvcc_put_total", 200.0), ("etcd_debugging_mvcc_total_put_size_in_bytes", 4e7)];
     set_metrics(f, &sizes, &sizes);
 })]
-#[case::many_watchers(Info, DoctorCode::ManyWatchersOrLeases, |f: &mut DoctorFacts| {
+#[case::many_watchers(Info, FindingCode::ManyWatchersOrLeases, |f: &mut ClusterFacts| {
     let many = [("etcd_debugging_mvcc_watcher_total", 20_000.0)];
     set_metrics(f, &many, &many);
 })]
-#[case::not_checked(Info, DoctorCode::NotChecked, |f: &mut DoctorFacts| f.backups = BackupFacts::NoFolder)]
-fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: DoctorCode, #[case] fault: Fault) {
+#[case::not_checked(Info, FindingCode::NotChecked, |f: &mut ClusterFacts| f.backups = BackupFacts::NoFolder)]
+fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, #[case] fault: Fault) {
     let mut facts = healthy();
     fault(&mut facts);
     let found = codes(&facts);
@@ -352,7 +354,7 @@ fn cause_of_a_lost_link_is_named() {
     facts.members[2].peer_port = Some(Ok(presented("10.0.0.3", -1)));
     let lost = [("etcd_network_active_peers{Local=\"2\",Remote=\"3\"}", 0.0)];
     set_metrics(&mut facts, &lost, &lost);
-    let link = run_checks(&facts).into_iter().find(|finding| finding.code == DoctorCode::PeerLinkDown).unwrap();
+    let link = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::PeerLinkDown).unwrap();
     assert!(link.message.contains("infra3") && link.message.contains("certificate"), "{}", link.message);
 }
 
@@ -361,6 +363,6 @@ fn cause_of_a_lost_link_is_named() {
 fn every_code_is_documented() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/doctor.md")).unwrap();
     let missing: Vec<_> =
-        DoctorCode::ALL.iter().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
+        FindingCode::ALL.iter().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

@@ -1,18 +1,17 @@
 //! Versions: faults, support, and what stands in the way of the next upgrade.
 
-use super::super::code::DoctorCode;
-use super::super::facts::DoctorFacts;
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::ClusterFacts;
+use super::super::finding::ClusterFinding;
 use crate::change::view::MemberView;
-use crate::ops::cluster::upgrade_check::{ClusterInspection, check_upgrade};
+use crate::releases::ReleaseSeverity;
 use crate::releases::release_bugs::RELEASE_BUGS;
 use crate::releases::support::find_end_of_support;
 use crate::releases::upgrade_steps::FIRST_WITH_STORAGE_VERSION;
-use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
 use crate::units::escape_word;
-use crate::version::{Version, VersionSpec};
+use crate::version::Version;
 
-pub(super) fn check_versions(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for member in &facts.view.members {
         let Some(version) = member.etcd_version() else { continue };
         let is_affected = |bug: &&crate::releases::release_bugs::ReleaseBug| {
@@ -31,7 +30,7 @@ pub(super) fn check_versions(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>
 fn describe_bugs(
     version: Version,
     bugs: &[&'static crate::releases::release_bugs::ReleaseBug],
-) -> Option<DoctorFinding> {
+) -> Option<ClusterFinding> {
     let repairable: Vec<_> = bugs.iter().filter(|bug| bug.severity != ReleaseSeverity::Info).collect();
     let gravest = repairable.iter().min_by_key(|bug| bug.severity)?;
     let more = match repairable.len() - 1 {
@@ -47,21 +46,21 @@ fn describe_bugs(
             .to_owned(),
     };
     let codes: Vec<crate::value::Value> = repairable.iter().map(|bug| bug.code.into()).collect();
-    let finding = DoctorFinding::new(gravest.severity, DoctorCode::VersionFaulty, message, remedy);
+    let finding = ClusterFinding::new(gravest.severity, FindingCode::VersionFaulty, message, remedy);
     let finding = finding.with_evidence("faults", crate::value::Value::List(codes));
-    Some(DoctorFinding { source: Some(gravest.source), ..finding })
+    Some(ClusterFinding { source: Some(gravest.source), ..finding })
 }
 
-fn check_support(version: Version) -> Option<DoctorFinding> {
+fn check_support(version: Version) -> Option<ClusterFinding> {
     let end = find_end_of_support(version)?;
     let message =
         format!("it runs {version}; etcd {}.{} gets no more repairs since {}", version.major, version.minor, end.since);
     let remedy = format!("plan the upgrade with `cluster upgrade-check {}.{}`", version.major, version.minor + 1);
-    let finding = DoctorFinding::new(ReleaseSeverity::Warning, DoctorCode::VersionUnsupported, message, remedy);
-    Some(DoctorFinding { source: Some(end.source), ..finding })
+    let finding = ClusterFinding::new(ReleaseSeverity::Warning, FindingCode::VersionUnsupported, message, remedy);
+    Some(ClusterFinding { source: Some(end.source), ..finding })
 }
 
-fn check_differences(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_differences(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let versions = || facts.view.members.iter().filter_map(|m| Some((m.etcd_version()?, m.member.display_name())));
     let (oldest, newest) = (versions().min()?, versions().max()?);
     if oldest.0 == newest.0 {
@@ -75,15 +74,15 @@ fn check_differences(facts: &DoctorFacts) -> Option<DoctorFinding> {
     } else {
         "upgrade the other members to the same release".to_owned()
     };
-    Some(DoctorFinding::new(severity, DoctorCode::VersionsDiffer, message, remedy))
+    Some(ClusterFinding::new(severity, FindingCode::VersionsDiffer, message, remedy))
 }
 
-fn check_downgrade(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_downgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let known = || facts.view.members.iter().filter_map(MemberView::known_status);
     if let Some(target) = known().find_map(|status| status.downgrade_target.as_deref()) {
         let message = format!("a downgrade to {} is not finished", escape_word(target));
         let remedy = "`downgrade status` shows what is left; finish it, or cancel it with `downgrade cancel`";
-        return Some(DoctorFinding::new(ReleaseSeverity::Warning, DoctorCode::DowngradeInProgress, message, remedy));
+        return Some(ClusterFinding::new(ReleaseSeverity::Warning, FindingCode::DowngradeInProgress, message, remedy));
     }
     // The storage version follows with the first raft snapshot after the last upgrade, so it may lag for long, and only an older minor
     // version of the whole cluster matters.
@@ -95,28 +94,17 @@ fn check_downgrade(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let member = facts.view.members.iter().find(is_behind)?;
     let message = "its data still has the format of the previous minor version";
     let remedy = "wait: it changes with the next raft snapshot, when all members run the new version";
-    let finding = DoctorFinding::new(ReleaseSeverity::Info, DoctorCode::DowngradeInProgress, message, remedy);
+    let finding = ClusterFinding::new(ReleaseSeverity::Info, FindingCode::DowngradeInProgress, message, remedy);
     Some(finding.for_member(member))
 }
 
 /// Names what prevents the next upgrade, unless other findings do.
-fn check_next_upgrade(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_next_upgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let oldest = facts.view.oldest_version()?;
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
-    let is_uniform = facts.view.members.iter().filter_map(MemberView::etcd_version).all(|v| v < next);
-    if next > NEWEST_KNOWN_VERSION || !is_uniform {
-        return None;
-    }
-    let report = check_upgrade(&facts.view, VersionSpec { version: next, exact: false }, &ClusterInspection::default());
-    let own = ["patch_too_old", "unsupported_flag", "v2_data", "auth_enabled"];
-    let errors =
-        report.findings.iter().filter(|f| f.severity == ReleaseSeverity::Error && own.contains(&f.code.as_str()));
-    let count = errors.clone().count();
-    let first = errors.clone().next()?;
-    let message = format!(
-        "findings that prevent an upgrade to {}.{}: {count}. The first: {}",
-        next.major, next.minor, first.message
-    );
+    let (count, first) = (facts.upgrade_obstacles.len(), facts.upgrade_obstacles.first()?);
+    let message =
+        format!("findings that prevent an upgrade to {}.{}: {count}. The first: {}", next.major, next.minor, first);
     let remedy = format!("`cluster upgrade-check {}.{}` shows all", next.major, next.minor);
-    Some(DoctorFinding::new(ReleaseSeverity::Info, DoctorCode::UpgradeBlocked, message, remedy))
+    Some(ClusterFinding::new(ReleaseSeverity::Info, FindingCode::UpgradeBlocked, message, remedy))
 }

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::super::code::DoctorCode;
-use super::super::facts::DoctorFacts;
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::ClusterFacts;
+use super::super::finding::ClusterFinding;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity::{Info, Warning};
 use crate::units::escape_word;
 
-pub(super) fn check_topology(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_number_of_voters(facts));
     found.extend(check_machines(facts));
     for (member, _) in facts.each_member() {
@@ -18,7 +18,7 @@ pub(super) fn check_topology(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>
     }
 }
 
-fn check_number_of_voters(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_number_of_voters(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let voters = facts.view.voters().count();
     let message = match voters {
         0..=2 => return None,
@@ -27,7 +27,7 @@ fn check_number_of_voters(facts: &DoctorFacts) -> Option<DoctorFinding> {
         _ => return None,
     };
     let remedy = "add a voter with `member add`, or remove one with `member remove MEMBER`";
-    Some(DoctorFinding::new(Info, DoctorCode::EvenVoters, message, remedy))
+    Some(ClusterFinding::new(Info, FindingCode::EvenVoters, message, remedy))
 }
 
 fn parse_url(url: impl AsRef<str>) -> Option<Endpoint> {
@@ -35,7 +35,7 @@ fn parse_url(url: impl AsRef<str>) -> Option<Endpoint> {
 }
 
 /// Checks that no machine has a quorum of the voters. Test clusters on one machine use its local address, and are meant so.
-fn check_machines(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_machines(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let mut machines: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for voter in facts.view.voters() {
         let endpoint = voter.member.peer_urls.iter().find_map(parse_url).filter(|endpoint| !endpoint.is_loopback());
@@ -49,7 +49,7 @@ fn check_machines(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let message =
         format!("{} have the address {host}: if that machine fails, nothing can be written", voters.join(", "));
     let remedy = "move voters to other machines with `member replace MEMBER --name NEW_NAME --peer-urls URL`";
-    Some(DoctorFinding::new(Warning, DoctorCode::VotersOnOneHost, message, remedy).with_evidence("host", host))
+    Some(ClusterFinding::new(Warning, FindingCode::VotersOnOneHost, message, remedy).with_evidence("host", host))
 }
 
 /// Returns whether a URL only works on its own machine.
@@ -57,7 +57,7 @@ fn is_only_local(endpoint: &Endpoint) -> bool {
     endpoint.is_loopback() || matches!(endpoint.host(), "0.0.0.0" | "::" | "[::]")
 }
 
-fn check_urls(facts: &DoctorFacts, member: &MemberView) -> Option<DoctorFinding> {
+fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
     let name = member.member.command_name();
     let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
     let mut other_urls = others.flat_map(|other| &other.member.peer_urls).filter_map(parse_url);
@@ -66,12 +66,12 @@ fn check_urls(facts: &DoctorFacts, member: &MemberView) -> Option<DoctorFinding>
     if let Some(url) = local(&member.member.peer_urls).filter(|_| has_remote_peer) {
         let message = format!("it advertises the peer URL {url}, which other members cannot reach");
         let remedy = format!("correct it with `member update {name} --peer-urls URL`");
-        return Some(DoctorFinding::new(Warning, DoctorCode::UrlOnlyLocal, message, remedy));
+        return Some(ClusterFinding::new(Warning, FindingCode::UrlOnlyLocal, message, remedy));
     }
     // Another address led here, so clients on other machines exist.
     let came_from_afar = member.endpoint.as_ref().is_some_and(|endpoint| !is_only_local(endpoint));
     let url = local(&member.member.client_urls).filter(|_| came_from_afar || has_remote_peer)?;
     let message = format!("it advertises the client URL {url}, which clients on other machines cannot reach");
     let remedy = "correct its --advertise-client-urls, then run `rolling-restart`";
-    Some(DoctorFinding::new(Warning, DoctorCode::UrlOnlyLocal, message, remedy))
+    Some(ClusterFinding::new(Warning, FindingCode::UrlOnlyLocal, message, remedy))
 }

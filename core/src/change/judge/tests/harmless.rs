@@ -3,34 +3,34 @@
 use super::*;
 
 #[rstest]
-#[case::one_long_pause_of_a_member(|f: &mut DoctorFacts| {
+#[case::one_long_pause_of_a_member(|f: &mut ClusterFacts| {
     let name = |part: &str| format!("etcd_network_peer_round_trip_time_seconds_{part}");
     let (count, sum) = (name("count{To=\"3\"}"), name("sum{To=\"3\"}"));
     let (fast, slow) = (name("bucket{To=\"3\",le=\"0.0008\"}"), name("bucket{To=\"3\",le=\"+Inf\"}"));
     let paused = [(sum.as_str(), 20.0), (&count, 100.0), (&fast, 90.0), (&slow, 100.0)];
     set_metrics(f, &paused, &paused);
 })]
-#[case::terms_without_a_leader(|f: &mut DoctorFacts| {
+#[case::terms_without_a_leader(|f: &mut ClusterFacts| {
     f.terms = vec![(now().0 - HOUR / 3, 2)];
     change_status(f, 1, |s| s.raft_term = 90);
 })]
-#[case::many_entries_in_one_flush(|f: &mut DoctorFacts| {
+#[case::many_entries_in_one_flush(|f: &mut ClusterFacts| {
     let written = [
         ("etcd_server_proposals_applied_total", 9000.0),
         ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1001.0),
     ];
     set_metrics(f, &[], &written);
 })]
-#[case::member_catches_up(|f: &mut DoctorFacts| {
+#[case::member_catches_up(|f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_proposals_applied_total", 9000.0)]);
     if let Some(Ok(status)) = &mut f.view.members[1].status {
         status.raft_applied_index = 500;
     }
 })]
-#[case::few_pages_in_swap(|f: &mut DoctorFacts| {
+#[case::few_pages_in_swap(|f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { in_swap: Some(1 << 20), ..MachineFacts::default() }));
 })]
-#[case::disk_for_the_wal_alone(|f: &mut DoctorFacts| {
+#[case::disk_for_the_wal_alone(|f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.db_size, s.db_in_use) = (GIB, GIB));
     let disk = |mount: &str, gigabytes: i64| DiskFacts {
         mount: mount.to_owned(),
@@ -40,7 +40,7 @@ use super::*;
     let disks = vec![disk("/var/lib/etcd", 100), disk("/wal", 1)];
     f.members[1].machine = Some(Ok(MachineFacts { disks, ..MachineFacts::default() }));
 })]
-#[case::data_loaded_long_ago(|f: &mut DoctorFacts| {
+#[case::data_loaded_long_ago(|f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_in_use = GIB);
     visit(f, 50, GIB / 10);
     visit(f, 24, GIB);
@@ -58,7 +58,7 @@ fn growth_is_measured_over_the_last_day() {
     change_status(&mut facts, 2, |status| status.db_in_use = GIB);
     visit(&mut facts, 24 * 60, GIB / 2);
     visit(&mut facts, 24, GIB / 2);
-    assert_eq!(codes(&facts), [(Warning, DoctorCode::DbFullSoon)]);
+    assert_eq!(codes(&facts), [(Warning, FindingCode::DbFullSoon)]);
 }
 
 /// The second look has a short time limit, which a busy member may miss.
@@ -75,7 +75,7 @@ fn slow_answer_does_not_hide_the_missing_tolerance() {
         ],
     );
     facts.later.as_mut().unwrap().members[1] = build_member(2, cut, false, Some(1), 0);
-    assert!(codes(&facts).contains(&(Warning, DoctorCode::NoTolerance)));
+    assert!(codes(&facts).contains(&(Warning, FindingCode::NoTolerance)));
 }
 
 /// A state in one of the looks only is no finding.
@@ -105,7 +105,7 @@ fn leadership_moves_only_to_a_faster_disk(#[case] slow: &[u64], #[case] moves: b
         let known = facts.members.iter_mut().find(|known| known.id == MemberId(*id)).unwrap();
         known.metrics = [Ok(metrics(*id, &[])), Ok(later)];
     }
-    let of_leader = |finding: &&super::super::finding::DoctorFinding| finding.member.as_deref() == Some("infra1");
+    let of_leader = |finding: &&super::super::finding::ClusterFinding| finding.member.as_deref() == Some("infra1");
     let found = run_checks(&facts);
     assert_eq!(found.iter().find(of_leader).unwrap().remedy.contains("`leader move"), moves, "{found:#?}");
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::facts::{DoctorFacts, MemberFacts};
+use super::facts::{ClusterFacts, MemberFacts};
 use super::metrics::{LatencyHistogram, MemberMetrics};
 use crate::caller_dirs::CallerDirs;
 use crate::change::view::MemberView;
@@ -26,34 +26,34 @@ const MAX_VISITS: usize = 200;
 
 /// The counters of one visit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct VisitRecord {
-    pub(super) form: u32,
+pub(crate) struct VisitRecord {
+    pub(crate) form: u32,
     #[serde(serialize_with = "write_time", deserialize_with = "read_time")]
-    pub(super) time: i64,
-    pub(super) revision: i64,
-    pub(super) term: i64,
+    pub(crate) time: i64,
+    pub(crate) revision: i64,
+    pub(crate) term: i64,
     /// The members by ID.
-    pub(super) members: BTreeMap<String, VisitedMember>,
+    pub(crate) members: BTreeMap<String, VisitedMember>,
 }
 
 /// The counters of a member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct VisitedMember {
+pub(crate) struct VisitedMember {
     /// The part of its database that is in use.
-    pub(super) db_in_use: i64,
+    pub(crate) db_in_use: i64,
     /// The start of its process in seconds since 1970.
-    pub(super) started: Option<f64>,
+    pub(crate) started: Option<f64>,
     /// Durations of writes to its WAL: border in seconds, and count.
     #[serde(default)]
-    pub(super) fsync: Vec<(f64, f64)>,
+    pub(crate) fsync: Vec<(f64, f64)>,
     /// Durations of writes to its database.
     #[serde(default)]
-    pub(super) commit: Vec<(f64, f64)>,
+    pub(crate) commit: Vec<(f64, f64)>,
 }
 
 impl VisitedMember {
     /// Returns the stored durations, if the member still runs the same process.
-    pub(super) fn histogram_of(&self, metrics: &MemberMetrics, is_fsync: bool) -> Option<LatencyHistogram> {
+    pub(crate) fn histogram_of(&self, metrics: &MemberMetrics, is_fsync: bool) -> Option<LatencyHistogram> {
         let is_same = self.started.is_some() && self.started == metrics.value("process_start_time_seconds");
         let buckets = if is_fsync { &self.fsync } else { &self.commit };
         let total = buckets.iter().map(|(_, count)| *count).fold(0.0, f64::max);
@@ -64,9 +64,9 @@ impl VisitedMember {
 }
 
 /// The name of the histogram of writes to the WAL.
-pub(super) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
+pub(crate) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// The name of the histogram of writes to the database.
-pub(super) const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
+pub(crate) const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
 
 fn visits_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
     dirs.state.join("beacons").join(format!("{cluster}.visits.jsonl"))
@@ -74,7 +74,7 @@ fn visits_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
 
 /// Reads the earlier visits to a cluster, the oldest first. Those of a cluster that was recreated under the same ID do not count, nor those
 /// of a wrong clock.
-pub(super) fn read_visits(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64, i64)) -> Vec<VisitRecord> {
+pub(crate) fn read_visits(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64, i64)) -> Vec<VisitRecord> {
     let text = std::fs::read_to_string(visits_path(dirs, cluster)).unwrap_or_default();
     let (time, revision, term) = now;
     let is_earlier = |visit: &VisitRecord| {
@@ -84,7 +84,7 @@ pub(super) fn read_visits(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64,
 }
 
 /// Stores the counters of this visit, unless the last one is recent. Write errors are ignored, because the findings do not depend on it.
-pub(super) fn record_visit(dirs: &CallerDirs, facts: &DoctorFacts) {
+pub(crate) fn record_visit(dirs: &CallerDirs, facts: &ClusterFacts) {
     let is_recent = facts.visits.last().is_some_and(|last| facts.now.0 - last.time < VISIT_INTERVAL_NS);
     let Some(visit) = build_visit(facts).filter(|_| !is_recent) else { return };
     let Ok(line) = serde_json::to_string(&visit) else { return };
@@ -109,7 +109,7 @@ fn keep_newest(path: &Path) -> std::io::Result<()> {
     std::fs::rename(&part, path)
 }
 
-fn build_visit(facts: &DoctorFacts) -> Option<VisitRecord> {
+fn build_visit(facts: &ClusterFacts) -> Option<VisitRecord> {
     let view = facts.newest_view();
     let term = view.members.iter().filter_map(MemberView::known_status).map(|status| status.raft_term).max()?;
     let revision = view.newest_revision()?.0;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
-use super::facts::{BackupFacts, DoctorFacts, Fact, MemberFacts};
+use super::facts::{BackupFacts, ClusterFacts, Fact, MemberFacts};
 use super::metrics::MemberMetrics;
 use super::visit::read_visits;
 use crate::change::ObserveDepth;
@@ -21,7 +21,6 @@ use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
 use crate::id::MemberId;
-use crate::ops::backup::lookup::find_newest_backup;
 use crate::rpc::{Cluster, Node, PresentedCertificates, ReadConsistency, read_certificate_file};
 use crate::units::{UtcTimestamp, escape_text};
 use crate::value::{Value, parse_time};
@@ -36,7 +35,7 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// No member responds, or the call was interrupted.
-pub(super) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Result<DoctorFacts> {
+pub(crate) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Result<ClusterFacts> {
     let (start, cluster) = (Instant::now(), ctx.require_cluster()?);
     let view = observe_with_hosts(ctx, ObserveDepth::Reads).await?;
     let auth = async {
@@ -65,7 +64,7 @@ pub(super) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Res
     let read = |setting, path: &Option<std::path::PathBuf>| {
         path.as_deref().and_then(|path| read_certificate_file(setting, path).ok()).unwrap_or_default()
     };
-    Ok(DoctorFacts {
+    Ok(ClusterFacts {
         window,
         members: looks.into_iter().map(MemberLook::into_facts).collect(),
         now,
@@ -77,7 +76,8 @@ pub(super) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Res
         visits: read_visits(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
         own_elections: list_own_elections(state, &view),
         terms: list_terms(ctx.caller_dirs(), newest),
-        backups: read_backups(profile.backups.as_deref(), &view),
+        backups: BackupFacts::NoFolder,
+        upgrade_obstacles: Vec::new(),
         later,
         view,
     })
@@ -100,16 +100,8 @@ fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
     steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()
 }
 
-fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
-    let Some(folder) = folder else { return BackupFacts::NoFolder };
-    match find_newest_backup(folder, view.cluster_id) {
-        Ok(newest) => BackupFacts::Newest { folder: folder.to_string_lossy().into_owned(), newest },
-        Err(error) => BackupFacts::Unreadable(error.to_single_line()),
-    }
-}
-
 /// Reads the certificates of the endpoints in the settings, for a cluster whose members cannot be asked.
-pub(super) async fn read_endpoints(cluster: &Cluster) -> Vec<(Endpoint, PresentedCertificates)> {
+pub(crate) async fn read_endpoints(cluster: &Cluster) -> Vec<(Endpoint, PresentedCertificates)> {
     let reads = cluster.seed_endpoints().iter().filter(|endpoint| endpoint.uses_tls());
     let reads = reads.map(async |endpoint| Some((endpoint.clone(), cluster.read_certificates(endpoint).await.ok()?)));
     join_all(reads).await.into_iter().flatten().collect()

@@ -1,8 +1,8 @@
 //! Alarms, the database quota, and the history.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{DoctorFacts, MemberFacts, to_integer};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
+use super::super::finding::ClusterFinding;
 use super::super::visit::VisitRecord;
 use crate::change::view::MemberView;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
@@ -12,7 +12,7 @@ use crate::value::Value;
 
 const HOUR: i64 = 3_600_000_000_000;
 
-pub(super) fn check_space(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(facts.newest_view().alarms.iter().map(|alarm| describe_alarm(facts, *alarm)));
     for (member, known) in facts.each_member() {
         let checks = [
@@ -26,19 +26,19 @@ pub(super) fn check_space(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
 }
 
 /// Returns the option that `alarm disarm` needs for servers before 3.6, which do not report their quota.
-fn quota_option(facts: &DoctorFacts) -> String {
+fn quota_option(facts: &ClusterFacts) -> String {
     let is_silent = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
     let quotas = facts.each_member().filter(|(member, _)| is_silent(member));
     let quota = quotas.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min();
     quota.map(|quota| format!(" --quota {quota}B")).unwrap_or_default()
 }
 
-fn describe_alarm(facts: &DoctorFacts, alarm: Alarm) -> DoctorFinding {
+fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
     let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
         let message = format!("the alarm {kind} of {}, which is not a member, stops all writes", alarm.member_id);
         let remedy = format!("disarm it with `alarm disarm {} --kind {kind}{}`", alarm.member_id, quota_option(facts));
-        return DoctorFinding::new(Error, DoctorCode::OrphanAlarm, message, remedy);
+        return ClusterFinding::new(Error, FindingCode::OrphanAlarm, message, remedy);
     };
     let name = member.member.command_name();
     let (message, remedy) = match (alarm.kind, facts.size_and_quota(member, known)) {
@@ -63,10 +63,10 @@ fn describe_alarm(facts: &DoctorFacts, alarm: Alarm) -> DoctorFinding {
             format!("confirm it with `hash`, then run `member replace {name}`"),
         ),
     };
-    DoctorFinding::new(Error, DoctorCode::AlarmRaised, message, remedy).for_member(member).with_evidence("kind", kind)
+    ClusterFinding::new(Error, FindingCode::AlarmRaised, message, remedy).for_member(member).with_evidence("kind", kind)
 }
 
-fn check_quota(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (size, quota) = facts.size_and_quota(member, known)?;
     let usage = ShareOfWhole::of(size, quota)?;
     let severity = match usage.0 {
@@ -86,12 +86,12 @@ fn check_quota(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) ->
         ByteSize(quota),
         ByteSize(free)
     );
-    let finding = DoctorFinding::new(severity, DoctorCode::DbNearQuota, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::DbNearQuota, message, remedy);
     Some(finding.with_evidence("db_size", Value::Size(size)).with_evidence("quota", Value::Size(quota)))
 }
 
 /// Estimates when the database reaches its quota. Compactions free space, so the parts in use are compared, over at least an hour.
-fn check_growth(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (_, quota) = facts.size_and_quota(member, known)?;
     let in_use = member.known_status()?.db_in_use;
     let id = member.member.id.to_string();
@@ -120,12 +120,12 @@ fn check_growth(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -
     let message =
         format!("its data grew by {grown_size} in {took}, so it reaches its quota in {}", ElapsedTime(left).to_words());
     let remedy = "`usage` shows what grows; free space with `space recover`";
-    let finding = DoctorFinding::new(severity, DoctorCode::DbFullSoon, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::DbFullSoon, message, remedy);
     Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
 }
 
 /// Reports a file that is mostly free. That alone harms nobody, because etcd uses the free part again.
-fn check_free_pages(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let status = member.known_status()?;
     let free = (status.db_size - status.db_in_use).max(0);
     let is_fragmented = status.db_size >= 100 << 20 && ShareOfWhole::of(free, status.db_size)?.0 >= 0.45;
@@ -136,7 +136,8 @@ fn check_free_pages(facts: &DoctorFacts, member: &MemberView, known: &MemberFact
     let message = format!("{} of its {} are free inside the file", ByteSize(free), ByteSize(status.db_size));
     let remedy = "to release them, run `defrag`";
     Some(
-        DoctorFinding::new(Info, DoctorCode::DbFragmented, message, remedy).with_evidence("db_free", Value::Size(free)),
+        ClusterFinding::new(Info, FindingCode::DbFragmented, message, remedy)
+            .with_evidence("db_free", Value::Size(free)),
     )
 }
 
@@ -145,7 +146,7 @@ const MAX_UNCOMPACTED: i64 = 100_000;
 /// Number of kept revisions that is always a finding.
 const MAX_HISTORY: i64 = 1_000_000;
 
-fn check_history(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_history(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let metrics = facts.members.iter().find_map(MemberFacts::newest_metrics)?;
     let value = |name: &str| metrics.value(name).map(to_integer);
     let compacted = value("etcd_debugging_mvcc_compact_revision")?;
@@ -159,5 +160,8 @@ fn check_history(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let never = if is_never { "; the history was never compacted" } else { "" };
     let message = format!("etcd keeps {kept} revisions{keys}{never}");
     let remedy = "run `compact --keep 10000`, and start all members with --auto-compaction-retention";
-    Some(DoctorFinding::new(Warning, DoctorCode::HistoryNotCompacted, message, remedy).with_evidence("revisions", kept))
+    Some(
+        ClusterFinding::new(Warning, FindingCode::HistoryNotCompacted, message, remedy)
+            .with_evidence("revisions", kept),
+    )
 }

@@ -1,14 +1,14 @@
 //! Links between members, elections, and clocks.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{DoctorFacts, MemberFacts, to_integer};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
+use super::super::finding::ClusterFinding;
 use crate::change::view::MemberView;
 use crate::id::MemberId;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::units::ElapsedTime;
 
-pub(super) fn check_network(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_network(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_links(facts, found);
     for (member, known) in facts.each_member() {
         found.extend(check_round_trips(facts, known).map(|finding| finding.for_member(member)));
@@ -21,7 +21,7 @@ pub(super) fn check_network(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>)
 const CONNECTING_TIME: f64 = 10.0;
 
 /// Returns the members to which a member has no link. After a restart etcd does not list a lost link at all.
-fn find_missing_links<'f>(facts: &'f DoctorFacts, member: &MemberView, known: &MemberFacts) -> Vec<&'f MemberView> {
+fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &MemberFacts) -> Vec<&'f MemberView> {
     let Some((first, later)) = known.both_metrics() else { return Vec::new() };
     if first.uptime(facts.now_seconds() - facts.window.as_secs_f64()).is_none_or(|uptime| uptime < CONNECTING_TIME) {
         return Vec::new();
@@ -41,7 +41,7 @@ fn find_missing_links<'f>(facts: &'f DoctorFacts, member: &MemberView, known: &M
     others.filter(|other| facts.is_running(other) && !is_young(other) && !has_link(other.member.id)).collect()
 }
 
-fn check_links(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut reported: Vec<(MemberId, MemberId)> = Vec::new();
     for (member, known) in facts.each_member().filter(|(member, _)| facts.is_serving(member)) {
         let missing = find_missing_links(facts, member, known);
@@ -63,12 +63,12 @@ fn check_links(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
             None => (String::new(), "open the peer port between them; the logs of both name the cause"),
         };
         let message = format!("it has no link to {names}{cause}");
-        found.push(DoctorFinding::new(severity, DoctorCode::PeerLinkDown, message, remedy).for_member(member));
+        found.push(ClusterFinding::new(severity, FindingCode::PeerLinkDown, message, remedy).for_member(member));
     }
 }
 
 /// Returns the name of a member whose peer certificate is not valid now.
-fn expired_peer(facts: &DoctorFacts, member: &MemberView) -> Option<String> {
+fn expired_peer(facts: &ClusterFacts, member: &MemberView) -> Option<String> {
     let known = facts.members.iter().find(|facts| facts.id == member.member.id)?;
     let leaf = known.peer_port.as_ref()?.as_ref().ok()?.chain.first()?;
     let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
@@ -78,7 +78,7 @@ fn expired_peer(facts: &DoctorFacts, member: &MemberView) -> Option<String> {
 /// Time after its start in which the smoothed round trip time of a member is too low, in seconds.
 const SMOOTHING_TIME: f64 = 120.0;
 
-fn check_round_trips(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let (mean, other) = slowest_peer(facts, known)?;
     let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
     let limit = timeout.map_or(150.0, |timeout| (timeout / 10.0).min(150.0));
@@ -86,13 +86,13 @@ fn check_round_trips(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorF
         let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
         let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
         let remedy = "start all members with a larger --election-timeout, at least 10 round trips";
-        DoctorFinding::new(Warning, DoctorCode::PeerSlow, message, remedy).with_evidence("milliseconds", mean)
+        ClusterFinding::new(Warning, FindingCode::PeerSlow, message, remedy).with_evidence("milliseconds", mean)
     })
 }
 
 /// Returns the longest mean round trip time in milliseconds, and the name of the other member. A member that was paused once had a few very
 /// long ones, which raise the mean for hours, so the mean counts only up to what half of them took.
-pub(super) fn slowest_peer(facts: &DoctorFacts, known: &MemberFacts) -> Option<(f64, String)> {
+pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
     const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
     let metrics = known.newest_metrics()?;
     metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
@@ -116,7 +116,7 @@ const QUARTER: i64 = 900_000_000_000;
 const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 
 /// Counts elections by the raft term. Those that this machine caused, by a restart or a transfer of the leadership, do not count.
-fn check_elections(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let now = facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|s| s.raft_term).max()?;
     // In etcd 3.4, members without a quorum raise the term every second or two, without any leader.
     let changes = facts.members.iter().filter_map(|known| known.newest_metrics()?.value(LEADER_CHANGES));
@@ -131,11 +131,14 @@ fn check_elections(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let (elections, span) = from_terms.or_else(|| count_from_start(facts))?;
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
     let remedy = "look for slow disks, slow networks and busy processors among the other findings; `change list` shows planned restarts";
-    Some(DoctorFinding::new(Warning, DoctorCode::LeaderUnstable, message, remedy).with_evidence("elections", elections))
+    Some(
+        ClusterFinding::new(Warning, FindingCode::LeaderUnstable, message, remedy)
+            .with_evidence("elections", elections),
+    )
 }
 
 /// Counts elections since the start of a member that has run for a short time, if no earlier term is known.
-fn count_from_start(facts: &DoctorFacts) -> Option<(i64, i64)> {
+fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
     let counts = facts.members.iter().filter_map(MemberFacts::newest_metrics).filter_map(|metrics| {
         let uptime = to_integer(metrics.uptime(facts.now_seconds())? * 1e9);
         // It sees one when it starts.
@@ -147,7 +150,7 @@ fn count_from_start(facts: &DoctorFacts) -> Option<(i64, i64)> {
     counts.filter(|(seen, uptime)| *seen >= MAX_ELECTIONS * quarters(*uptime)).max()
 }
 
-fn check_clocks(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let known: Vec<_> = facts.each_member().filter_map(|(m, known)| Some((m, known.clock_offset?))).collect();
     // Only what lies surely outside counts: the distance of the range from zero.
     let distance = |(from, to): (f64, f64)| if from > 0.0 { from } else { to.min(0.0) };
@@ -161,13 +164,13 @@ fn check_clocks(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
         let Some((_, by)) = off.first() else { return };
         let (severity, span, direction) = describe(-by);
         let message = format!("the clock of this machine is {span} {direction} those of all members");
-        found.push(DoctorFinding::new(severity, DoctorCode::ClockOff, message, remedy));
+        found.push(ClusterFinding::new(severity, FindingCode::ClockOff, message, remedy));
         return;
     }
     for (member, by) in off {
         let (severity, span, direction) = describe(by);
         let message = format!("its clock is {span} {direction} that of this machine");
-        let finding = DoctorFinding::new(severity, DoctorCode::ClockOff, message, remedy);
+        let finding = ClusterFinding::new(severity, FindingCode::ClockOff, message, remedy);
         found.push(finding.for_member(member).with_evidence("seconds", by));
     }
 }

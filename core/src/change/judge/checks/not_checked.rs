@@ -1,15 +1,15 @@
 //! Findings about checks that were not possible, one for each reason.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{BackupFacts, DoctorFacts, MemberFacts};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{BackupFacts, ClusterFacts, MemberFacts};
+use super::super::finding::ClusterFinding;
 use super::disk::has_too_few_writes;
 use crate::change::view::MemberView;
 use crate::releases::ReleaseSeverity::Info;
 
-pub(super) fn list_unchecked(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut add = |message: String, remedy: &str| {
-        found.push(DoctorFinding::new(Info, DoctorCode::NotChecked, message, remedy));
+        found.push(ClusterFinding::new(Info, FindingCode::NotChecked, message, remedy));
     };
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     if facts.later.is_none() || facts.members.iter().any(is_incomplete) {

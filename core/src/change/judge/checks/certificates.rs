@@ -1,8 +1,8 @@
 //! Certificates of the members, of the caller, and of their authorities.
 
-use super::super::code::DoctorCode;
-use super::super::facts::DoctorFacts;
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::ClusterFacts;
+use super::super::finding::ClusterFinding;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity;
@@ -12,17 +12,17 @@ use crate::units::{ElapsedTime, UtcTimestamp, escape_word, format_minutes};
 
 const DAY: i64 = 86_400_000_000_000;
 
-pub(super) fn check_certificates(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_certificates(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let (client, peer) = (known.client_port.as_ref(), known.peer_port.as_ref());
         if let Some(Ok(presented)) = client {
-            let (remedy, code) = (RENEW_SERVER, DoctorCode::ServerCertExpiring);
+            let (remedy, code) = (RENEW_SERVER, FindingCode::ServerCertExpiring);
             found.extend(check_leaf(facts, presented, code, "client", remedy).map(|f| f.for_member(member)));
             found.extend(check_client_name(facts, member, presented).map(|f| f.for_member(member)));
         }
         if let Some(Ok(presented)) = peer {
             let remedy = "renew it, and restart no member before that: open links go on, but new ones are refused";
-            let code = DoctorCode::PeerCertExpiring;
+            let code = FindingCode::PeerCertExpiring;
             found.extend(check_leaf(facts, presented, code, "peer", remedy).map(|f| f.for_member(member)));
             found.extend(check_peer_name(member, presented).map(|f| f.for_member(member)));
         }
@@ -32,12 +32,12 @@ pub(super) fn check_certificates(facts: &DoctorFacts, found: &mut Vec<DoctorFind
 }
 
 /// Checks the certificates of endpoints that this machine refuses, so that nothing else can be asked.
-pub(in crate::ops::doctor) fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<DoctorFinding> {
+pub(crate) fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<ClusterFinding> {
     let judge = |(endpoint, presented): &(Endpoint, PresentedCertificates)| {
         let leaf = presented.chain.first()?;
         let (severity, end) = judge_validity(leaf, UtcTimestamp::now())?;
         let message = format!("the certificate of {endpoint} {end}");
-        let finding = DoctorFinding::new(severity, DoctorCode::ServerCertExpiring, message, RENEW_SERVER);
+        let finding = ClusterFinding::new(severity, FindingCode::ServerCertExpiring, message, RENEW_SERVER);
         Some(add_end(finding, leaf))
     };
     presented.iter().filter_map(judge).collect()
@@ -67,7 +67,7 @@ fn judge_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(
     Some((severity, format!("ends in {}, on {}", ElapsedTime(left).to_words(), format_minutes(until))))
 }
 
-fn add_end(finding: DoctorFinding, certificate: &CertificateFacts) -> DoctorFinding {
+fn add_end(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFinding {
     let subject = escape_word(&certificate.subject);
     finding
         .with_evidence("not_after", crate::value::Value::Time(certificate.not_after.0))
@@ -75,15 +75,18 @@ fn add_end(finding: DoctorFinding, certificate: &CertificateFacts) -> DoctorFind
 }
 
 fn check_leaf(
-    facts: &DoctorFacts,
+    facts: &ClusterFacts,
     presented: &PresentedCertificates,
-    code: DoctorCode,
+    code: FindingCode,
     port: &str,
     remedy: &str,
-) -> Option<DoctorFinding> {
+) -> Option<ClusterFinding> {
     let leaf = presented.chain.first()?;
     let (severity, end) = judge_validity(leaf, facts.now)?;
-    Some(add_end(DoctorFinding::new(severity, code, format!("the certificate of its {port} port {end}"), remedy), leaf))
+    Some(add_end(
+        ClusterFinding::new(severity, code, format!("the certificate of its {port} port {end}"), remedy),
+        leaf,
+    ))
 }
 
 /// Returns the first host in these URLs that a certificate is not valid for.
@@ -98,10 +101,10 @@ fn describe_names(certificate: &CertificateFacts) -> String {
 }
 
 fn check_client_name(
-    facts: &DoctorFacts,
+    facts: &ClusterFacts,
     member: &MemberView,
     presented: &PresentedCertificates,
-) -> Option<DoctorFinding> {
+) -> Option<ClusterFinding> {
     let leaf = presented.chain.first().filter(|_| !facts.has_server_name)?;
     let host = find_other_name(&member.member.client_urls, leaf)?;
     let message = format!(
@@ -110,10 +113,10 @@ fn check_client_name(
         describe_names(leaf)
     );
     let remedy = "issue a certificate with that name, or correct --advertise-client-urls";
-    Some(DoctorFinding::new(Warning, DoctorCode::CertNameMismatch, message, remedy).with_evidence("expected", host))
+    Some(ClusterFinding::new(Warning, FindingCode::CertNameMismatch, message, remedy).with_evidence("expected", host))
 }
 
-fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Option<DoctorFinding> {
+fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Option<ClusterFinding> {
     let leaf = presented.chain.first()?;
     let host = find_other_name(&member.member.peer_urls, leaf)?;
     let message = format!(
@@ -125,19 +128,19 @@ fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Op
         "issue a certificate with that name, or correct the URL with `member update {} --peer-urls URL`",
         member.member.command_name()
     );
-    Some(DoctorFinding::new(Error, DoctorCode::CertNameMismatch, message, remedy).with_evidence("expected", host))
+    Some(ClusterFinding::new(Error, FindingCode::CertNameMismatch, message, remedy).with_evidence("expected", host))
 }
 
-fn check_own_certificate(facts: &DoctorFacts) -> Option<DoctorFinding> {
+fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let own = facts.own_certificates.first()?;
     let (severity, end) = judge_validity(own, facts.now)?;
     let message = format!("the client certificate of these settings {end}");
     let remedy = "renew the file that `profile show` names as cert";
-    Some(add_end(DoctorFinding::new(severity, DoctorCode::ClientCertExpiring, message, remedy), own))
+    Some(add_end(ClusterFinding::new(severity, FindingCode::ClientCertExpiring, message, remedy), own))
 }
 
 /// Checks the authorities that signed a certificate that was seen. A bundle may have old ones that nobody needs.
-fn check_authorities(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let ports = facts.members.iter().flat_map(|member| [&member.client_port, &member.peer_port]).flatten();
     let chains: Vec<&[CertificateFacts]> = ports.flatten().map(|presented| presented.chain.as_slice()).collect();
     let issuers: Vec<&str> = chains.iter().flat_map(|chain| chain.iter()).map(|c| c.issuer.as_str()).collect();
@@ -157,6 +160,6 @@ fn check_authorities(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
         let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
         let message = format!("the authority {subject}, which signed certificates in use, ends on {end}");
         let remedy = "add the new authority to the trusted file of every member, then run `rolling-restart`: etcd reads this file only at its start";
-        found.push(add_end(DoctorFinding::new(severity, DoctorCode::AuthorityExpiring, message, remedy), authority));
+        found.push(add_end(ClusterFinding::new(severity, FindingCode::AuthorityExpiring, message, remedy), authority));
     }
 }

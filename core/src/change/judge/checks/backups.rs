@@ -1,20 +1,20 @@
 //! The age of the newest backup.
 
-use super::super::code::DoctorCode;
-use super::super::facts::{BackupFacts, DoctorFacts};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{BackupFacts, ClusterFacts};
+use super::super::finding::ClusterFinding;
 use crate::releases::ReleaseSeverity::{Error, Warning};
 use crate::units::{ElapsedTime, quote_argument};
 use crate::value::Value;
 
 const HOUR: i64 = 3_600_000_000_000;
 
-pub(super) fn check_backups(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Newest { folder, newest } = &facts.backups else { return };
     let remedy = format!("run `backup run {}`, and let a timer repeat it", quote_argument(folder));
     let Some((time, revision)) = newest else {
         let message = format!("{folder} has no sound backup of this cluster");
-        found.push(DoctorFinding::new(Error, DoctorCode::BackupOld, message, remedy));
+        found.push(ClusterFinding::new(Error, FindingCode::BackupOld, message, remedy));
         return;
     };
     let age = facts.now.0 - time.0;
@@ -28,6 +28,6 @@ pub(super) fn check_backups(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>)
     let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - revision.0).max(0));
     let message =
         format!("the newest sound backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
-    let finding = DoctorFinding::new(severity, DoctorCode::BackupOld, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::BackupOld, message, remedy);
     found.push(finding.with_evidence("age", Value::Elapsed(age)).with_evidence("missing_revisions", missing));
 }

@@ -12,42 +12,44 @@ use crate::rpc::{CertificateFacts, NO_QUOTA, PresentedCertificates};
 use crate::units::UtcTimestamp;
 
 /// A fact, or the reason why it is unknown.
-pub(super) type Fact<T> = std::result::Result<T, String>;
+pub(crate) type Fact<T> = std::result::Result<T, String>;
 
 /// Facts about a cluster.
 #[derive(Debug, Clone)]
-pub(super) struct DoctorFacts {
+pub(crate) struct ClusterFacts {
     /// The first look.
-    pub(super) view: ClusterView,
+    pub(crate) view: ClusterView,
     /// The second look; none if it took too long.
-    pub(super) later: Option<ClusterView>,
+    pub(crate) later: Option<ClusterView>,
     /// The time between them.
-    pub(super) window: Duration,
+    pub(crate) window: Duration,
     /// The members of the first look, in its order.
-    pub(super) members: Vec<MemberFacts>,
-    pub(super) now: UtcTimestamp,
+    pub(crate) members: Vec<MemberFacts>,
+    pub(crate) now: UtcTimestamp,
     /// The certificates of the caller, the own one first.
-    pub(super) own_certificates: Vec<CertificateFacts>,
+    pub(crate) own_certificates: Vec<CertificateFacts>,
     /// The authorities that the caller trusts.
-    pub(super) authorities: Vec<CertificateFacts>,
+    pub(crate) authorities: Vec<CertificateFacts>,
     /// True if the caller expects another name than the host of an endpoint.
-    pub(super) has_server_name: bool,
+    pub(crate) has_server_name: bool,
     /// True if the profile configures the members' hosts.
-    pub(super) has_hosts: bool,
+    pub(crate) has_hosts: bool,
     /// Whether users are asked for; none if no member told.
-    pub(super) is_auth_enabled: Option<bool>,
+    pub(crate) is_auth_enabled: Option<bool>,
     /// Earlier looks of this machine, the oldest first.
-    pub(super) visits: Vec<VisitRecord>,
+    pub(crate) visits: Vec<VisitRecord>,
     /// Changes of the leader that runs of this machine made: their times.
-    pub(super) own_elections: Vec<i64>,
+    pub(crate) own_elections: Vec<i64>,
     /// Raft terms that this machine has seen, with their times, the oldest first.
-    pub(super) terms: Vec<(i64, i64)>,
-    pub(super) backups: BackupFacts,
+    pub(crate) terms: Vec<(i64, i64)>,
+    pub(crate) backups: BackupFacts,
+    /// What prevents the upgrade to the next minor version.
+    pub(crate) upgrade_obstacles: Vec<String>,
 }
 
 /// Facts about the backups of a cluster.
 #[derive(Debug, Clone)]
-pub(super) enum BackupFacts {
+pub(crate) enum BackupFacts {
     /// No folder is known.
     NoFolder,
     /// The folder cannot be read.
@@ -58,29 +60,29 @@ pub(super) enum BackupFacts {
 
 /// Facts about a member.
 #[derive(Debug, Clone)]
-pub(super) struct MemberFacts {
-    pub(super) id: MemberId,
+pub(crate) struct MemberFacts {
+    pub(crate) id: MemberId,
     /// Its metrics in both looks.
-    pub(super) metrics: [Fact<MemberMetrics>; 2],
+    pub(crate) metrics: [Fact<MemberMetrics>; 2],
     /// Its settings, as far as they are known.
-    pub(super) settings: Fact<Vec<StartSetting>>,
+    pub(crate) settings: Fact<Vec<StartSetting>>,
     /// True if these are all settings. Otherwise a missing one may come from a variable or a file.
-    pub(super) knows_all_settings: bool,
+    pub(crate) knows_all_settings: bool,
     /// The certificates of its client port; none without TLS.
-    pub(super) client_port: Option<Fact<PresentedCertificates>>,
+    pub(crate) client_port: Option<Fact<PresentedCertificates>>,
     /// The certificates of its peer port; none without TLS.
-    pub(super) peer_port: Option<Fact<PresentedCertificates>>,
+    pub(crate) peer_port: Option<Fact<PresentedCertificates>>,
     /// The range of its clock's offset from this machine's, in seconds.
-    pub(super) clock_offset: Option<(f64, f64)>,
+    pub(crate) clock_offset: Option<(f64, f64)>,
     /// Its member list in both looks.
-    pub(super) lists: [Option<Vec<MemberId>>; 2],
+    pub(crate) lists: [Option<Vec<MemberId>>; 2],
     /// Its machine; none without `hosts`.
-    pub(super) machine: Option<Fact<MachineFacts>>,
+    pub(crate) machine: Option<Fact<MachineFacts>>,
 }
 
 impl MemberFacts {
     /// Returns facts about a member that tells nothing.
-    pub(super) fn unknown(id: MemberId, why: &str) -> Self {
+    pub(crate) fn unknown(id: MemberId, why: &str) -> Self {
         MemberFacts {
             id,
             metrics: [Err(why.to_owned()), Err(why.to_owned())],
@@ -95,81 +97,81 @@ impl MemberFacts {
     }
 
     /// Returns the newest metrics.
-    pub(super) fn newest_metrics(&self) -> Option<&MemberMetrics> {
+    pub(crate) fn newest_metrics(&self) -> Option<&MemberMetrics> {
         self.metrics.iter().rev().find_map(|metrics| metrics.as_ref().ok())
     }
 
     /// Returns the metrics of both looks, if they are of the same process.
-    pub(super) fn both_metrics(&self) -> Option<(&MemberMetrics, &MemberMetrics)> {
+    pub(crate) fn both_metrics(&self) -> Option<(&MemberMetrics, &MemberMetrics)> {
         let [Ok(first), Ok(later)] = &self.metrics else { return None };
         later.is_same_process(first).then_some((first, later))
     }
 
     /// Returns by how much a counter has grown between the looks.
-    pub(super) fn growth(&self, name: &str) -> Option<f64> {
+    pub(crate) fn growth(&self, name: &str) -> Option<f64> {
         self.both_metrics().and_then(|(first, later)| later.growth(first, name))
     }
 
     /// Returns the value of the first of these settings that is set.
-    pub(super) fn setting(&self, names: &[&str]) -> Option<&str> {
+    pub(crate) fn setting(&self, names: &[&str]) -> Option<&str> {
         let settings = self.settings.as_ref().ok()?;
         settings.iter().find(|setting| names.contains(&setting.name.as_str())).map(|setting| setting.value.as_str())
     }
 
     /// Returns whether a switch is on. A flag needs no value.
-    pub(super) fn has_switch(&self, names: &[&str]) -> bool {
+    pub(crate) fn has_switch(&self, names: &[&str]) -> bool {
         self.setting(names).is_some_and(|value| !matches!(value.to_lowercase().as_str(), "false" | "f" | "0"))
     }
 }
 
-impl DoctorFacts {
+impl ClusterFacts {
     /// Returns all members with their facts.
-    pub(super) fn each_member(&self) -> impl Iterator<Item = (&MemberView, &MemberFacts)> {
+    pub(crate) fn each_member(&self) -> impl Iterator<Item = (&MemberView, &MemberFacts)> {
         self.view.members.iter().zip(&self.members)
     }
 
     /// Returns a member in the second look.
-    pub(super) fn find_later(&self, id: MemberId) -> Option<&MemberView> {
+    pub(crate) fn find_later(&self, id: MemberId) -> Option<&MemberView> {
         self.later.as_ref().and_then(|later| later.get(id))
     }
 
     /// Returns the newest view.
-    pub(super) fn newest_view(&self) -> &ClusterView {
+    pub(crate) fn newest_view(&self) -> &ClusterView {
         self.later.as_ref().unwrap_or(&self.view)
     }
 
     /// Returns whether a member serves in both looks.
-    pub(super) fn is_serving(&self, member: &MemberView) -> bool {
+    pub(crate) fn is_serving(&self, member: &MemberView) -> bool {
         member.is_serving() && self.find_later(member.member.id).is_none_or(MemberView::is_serving)
     }
 
     /// Returns the size of the database of a member and its quota. Servers before 3.6 tell the quota only in their metrics.
-    pub(super) fn size_and_quota(&self, member: &MemberView, facts: &MemberFacts) -> Option<(i64, i64)> {
+    pub(crate) fn size_and_quota(&self, member: &MemberView, facts: &MemberFacts) -> Option<(i64, i64)> {
         let of_metrics = facts.newest_metrics().and_then(|metrics| metrics.value("etcd_server_quota_backend_bytes"));
         let (size, quota) = member.size_and_quota(of_metrics.map(to_integer))?;
         (quota > 0 && quota != NO_QUOTA).then_some((size, quota))
     }
 
     /// Returns whether a member runs: it serves, or only its certificate keeps this machine from asking it.
-    pub(super) fn is_running(&self, member: &MemberView) -> bool {
+    pub(crate) fn is_running(&self, member: &MemberView) -> bool {
         self.is_serving(member) || has_refused_certificate(member)
     }
 
     /// Returns the current time in seconds since 1970.
     #[expect(clippy::cast_precision_loss, reason = "microseconds are enough")]
-    pub(super) fn now_seconds(&self) -> f64 {
+    pub(crate) fn now_seconds(&self) -> f64 {
         self.now.0 as f64 / 1e9
     }
 }
 
 /// Returns whether the certificate of a member is the reason why it was not asked. The member itself may be well.
-pub(super) fn has_refused_certificate(member: &MemberView) -> bool {
+pub(crate) fn has_refused_certificate(member: &MemberView) -> bool {
     let codes = ["tls_expired", "tls_name"];
     member.first_failure().is_some_and(|failure| codes.contains(&failure.code))
 }
 
 /// Converts a number of the metrics. Larger ones than fit do not occur.
 #[expect(clippy::cast_possible_truncation, reason = "the conversion saturates")]
-pub(super) fn to_integer(number: f64) -> i64 {
+pub(crate) fn to_integer(number: f64) -> i64 {
     number.round() as i64
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::code::DoctorCode;
-use super::super::facts::{DoctorFacts, MemberFacts, to_integer};
-use super::super::finding::DoctorFinding;
+use super::super::code::FindingCode;
+use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
+use super::super::finding::ClusterFinding;
 use super::super::visit::FSYNC;
 use super::network::slowest_peer;
 use crate::change::guard::MAX_LAG;
@@ -14,7 +14,7 @@ use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::units::{ByteSize, escape_word};
 
-pub(super) fn check_settings(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+pub(super) fn check_settings(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_differences(facts, found);
     for (member, known) in facts.each_member() {
         let checks = [
@@ -39,7 +39,7 @@ const SHARED_SETTINGS: [(&str, &str, ReleaseSeverity); 6] = [
     ("snapshot-count", "", Info),
 ];
 
-fn check_differences(facts: &DoctorFacts, found: &mut Vec<DoctorFinding>) {
+fn check_differences(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (name, default, severity) in SHARED_SETTINGS {
         // A flag that is missing on the command line may be set by a variable or a file, so such a member is not compared.
         let value = |known: &MemberFacts| match known.setting(&[name]) {
@@ -60,7 +60,7 @@ fn describe_difference(
     name: &str,
     values: impl Iterator<Item = (String, String)>,
     severity: ReleaseSeverity,
-) -> Option<DoctorFinding> {
+) -> Option<ClusterFinding> {
     let mut by_value: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (value, member) in values {
         by_value.entry(value).or_default().push(member);
@@ -72,11 +72,11 @@ fn describe_difference(
             .collect();
         let message = format!("the members have different values for {name}: {}", groups.join("; "));
         let remedy = "start all members with the same value, one at a time with `rolling-restart`";
-        DoctorFinding::new(severity, DoctorCode::SettingsDiffer, message, remedy).with_evidence("setting", name)
+        ClusterFinding::new(severity, FindingCode::SettingsDiffer, message, remedy).with_evidence("setting", name)
     })
 }
 
-fn check_fsync(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let message = if known.has_switch(&["unsafe-no-fsync"]) {
         "it runs with --unsafe-no-fsync: a power cut destroys its data".to_owned()
     } else {
@@ -94,14 +94,14 @@ fn check_fsync(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) ->
         )
     };
     let remedy = "start it without --unsafe-no-fsync, one member at a time with `rolling-restart`";
-    Some(DoctorFinding::new(Error, DoctorCode::FsyncOff, message, remedy))
+    Some(ClusterFinding::new(Error, FindingCode::FsyncOff, message, remedy))
 }
 
-fn check_new_cluster(known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_new_cluster(known: &MemberFacts) -> Option<ClusterFinding> {
     known.has_switch(&["force-new-cluster"]).then(|| {
         let message = "it runs with --force-new-cluster: its next start makes it a cluster of its own";
         let remedy = "remove the flag before anything restarts this member";
-        DoctorFinding::new(Error, DoctorCode::ForceNewCluster, message, remedy)
+        ClusterFinding::new(Error, FindingCode::ForceNewCluster, message, remedy)
     })
 }
 
@@ -110,7 +110,7 @@ const MAX_QUOTA: i64 = 8 << 30;
 /// Largest request that etcd recommends.
 const MAX_REQUEST: i64 = 10 << 20;
 
-fn check_sizes(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_sizes(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let quota = facts.size_and_quota(member, known).map(|(_, quota)| quota).filter(|quota| *quota > MAX_QUOTA);
     let request = known.setting(&["max-request-bytes"]).and_then(|text| text.parse::<i64>().ok());
     let message = match (quota, request.filter(|size| *size > MAX_REQUEST)) {
@@ -123,10 +123,10 @@ fn check_sizes(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) ->
         (None, None) => return None,
     };
     let remedy = "keep large data elsewhere, and set the recommended value";
-    Some(DoctorFinding::new(Info, DoctorCode::SettingsUnfit, message, remedy))
+    Some(ClusterFinding::new(Info, FindingCode::SettingsUnfit, message, remedy))
 }
 
-fn check_election_timeout(facts: &DoctorFacts, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_election_timeout(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let timeout: f64 = known.setting(&["election-timeout"])?.parse().ok()?;
     let (round_trip, other) = slowest_peer(facts, known)?;
     // A slow network alone has its own finding.
@@ -136,7 +136,7 @@ fn check_election_timeout(facts: &DoctorFacts, known: &MemberFacts) -> Option<Do
             to_integer(round_trip)
         );
         let remedy = "start all members with a larger --election-timeout";
-        DoctorFinding::new(Warning, DoctorCode::SettingsUnfit, message, remedy)
+        ClusterFinding::new(Warning, FindingCode::SettingsUnfit, message, remedy)
     })
 }
 
@@ -146,7 +146,7 @@ fn remote_url(urls: &[String], is_searched: impl Fn(&Endpoint) -> bool) -> Optio
     urls.iter().find(|url| Endpoint::parse(url, false).is_ok_and(is_remote))
 }
 
-fn check_client_port(facts: &DoctorFacts, member: &MemberView, known: &MemberFacts) -> Option<DoctorFinding> {
+fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let url = remote_url(&member.member.client_urls, |_| true).filter(|_| facts.is_auth_enabled == Some(false))?;
     let asks = match &known.client_port {
         Some(Ok(presented)) => presented.asks_for_certificate,
@@ -160,14 +160,14 @@ fn check_client_port(facts: &DoctorFacts, member: &MemberView, known: &MemberFac
             escape_word(url)
         );
         let remedy = "start it with --client-cert-auth and --trusted-ca-file, or enable authentication";
-        DoctorFinding::new(Warning, DoctorCode::ClientPortOpen, message, remedy)
+        ClusterFinding::new(Warning, FindingCode::ClientPortOpen, message, remedy)
     })
 }
 
-fn check_encryption(member: &MemberView) -> Option<DoctorFinding> {
+fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
     let urls: Vec<String> = member.member.client_urls.iter().chain(&member.member.peer_urls).cloned().collect();
     let url = remote_url(&urls, |endpoint| !endpoint.uses_tls())?;
     let message = format!("it uses {} without TLS, so others on the network can read the data", escape_word(url));
     let remedy = "configure TLS for clients and peers, and change the URLs to https";
-    Some(DoctorFinding::new(Warning, DoctorCode::TrafficUnencrypted, message, remedy))
+    Some(ClusterFinding::new(Warning, FindingCode::TrafficUnencrypted, message, remedy))
 }

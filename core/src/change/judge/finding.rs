@@ -1,6 +1,6 @@
 //! Findings of `doctor`: one row for each cause, the gravest first.
 
-use super::code::DoctorCode;
+use super::code::FindingCode;
 use crate::change::view::MemberView;
 use crate::record;
 use crate::releases::ReleaseSeverity;
@@ -21,7 +21,7 @@ record! {
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
         /// Stable code, for `--ignore` and for scripts.
-        code: DoctorCode,
+        code: FindingCode,
         /// The numbers of the message, as values.
         #[role(Detail)]
         evidence: Value,
@@ -33,35 +33,35 @@ record! {
 
 /// A finding before it is shown.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct DoctorFinding {
-    pub(super) severity: ReleaseSeverity,
-    pub(super) code: DoctorCode,
+pub(crate) struct ClusterFinding {
+    pub(crate) severity: ReleaseSeverity,
+    pub(crate) code: FindingCode,
     /// The member; none if it concerns the whole cluster.
-    pub(super) member: Option<String>,
+    pub(crate) member: Option<String>,
     /// A sentence about the member, which begins with `it`, or one about the cluster.
-    pub(super) message: String,
-    pub(super) remedy: String,
-    pub(super) evidence: Record,
-    pub(super) source: Option<&'static str>,
+    pub(crate) message: String,
+    pub(crate) remedy: String,
+    pub(crate) evidence: Record,
+    pub(crate) source: Option<&'static str>,
 }
 
-impl DoctorFinding {
-    pub(super) fn new(
+impl ClusterFinding {
+    pub(crate) fn new(
         severity: ReleaseSeverity,
-        code: DoctorCode,
+        code: FindingCode,
         message: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
         let (message, remedy, evidence) = (message.into(), remedy.into(), Record::new());
-        DoctorFinding { severity, code, member: None, message, remedy, evidence, source: None }
+        ClusterFinding { severity, code, member: None, message, remedy, evidence, source: None }
     }
 
-    pub(super) fn for_member(mut self, member: &MemberView) -> Self {
+    pub(crate) fn for_member(mut self, member: &MemberView) -> Self {
         self.member = Some(member.member.display_name());
         self
     }
 
-    pub(super) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+    pub(crate) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.evidence.insert(name, value);
         self
     }
@@ -80,14 +80,14 @@ impl DoctorFinding {
 }
 
 /// Sorts the findings, the gravest first, and joins those that all members share.
-pub(super) fn build_rows(findings: Vec<DoctorFinding>, members: usize) -> Vec<DoctorRow> {
-    let mut joined: Vec<DoctorFinding> = Vec::new();
+pub(crate) fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRow> {
+    let mut joined: Vec<ClusterFinding> = Vec::new();
     for finding in &findings {
-        let is_same = |other: &&DoctorFinding| {
+        let is_same = |other: &&ClusterFinding| {
             (other.code, other.severity, &other.remedy) == (finding.code, finding.severity, &finding.remedy)
                 && other.member.is_some()
         };
-        let alike: Vec<&DoctorFinding> = findings.iter().filter(is_same).collect();
+        let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
         if finding.member.is_none() || members < 2 || alike.len() < members {
             joined.push(finding.clone());
         } else if alike.first().is_some_and(|first| std::ptr::eq(*first, finding)) {
@@ -95,10 +95,10 @@ pub(super) fn build_rows(findings: Vec<DoctorFinding>, members: usize) -> Vec<Do
         }
     }
     joined.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
-    joined.into_iter().map(DoctorFinding::into_row).collect()
+    joined.into_iter().map(ClusterFinding::into_row).collect()
 }
 
-fn join_findings(first: &DoctorFinding, alike: &[&DoctorFinding]) -> DoctorFinding {
+fn join_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFinding {
     let member = first.member.as_deref().unwrap_or_default();
     let message = if alike.iter().all(|other| other.message == first.message) {
         format!("all {} members: {}", alike.len(), first.message)
@@ -107,7 +107,7 @@ fn join_findings(first: &DoctorFinding, alike: &[&DoctorFinding]) -> DoctorFindi
     };
     let evidence =
         alike.iter().filter_map(|other| Some((other.member.clone()?, Value::Record(other.evidence.clone()))));
-    DoctorFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
+    ClusterFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
 }
 
 #[cfg(test)]
@@ -116,12 +116,12 @@ mod tests {
 
     #[test]
     fn finding_of_all_members_is_one_row() {
-        let of = |member: &str, severity, message: &str| DoctorFinding {
+        let of = |member: &str, severity, message: &str| ClusterFinding {
             member: Some(member.to_owned()),
-            ..DoctorFinding::new(severity, DoctorCode::TrafficUnencrypted, message, "use TLS")
+            ..ClusterFinding::new(severity, FindingCode::TrafficUnencrypted, message, "use TLS")
         };
         let (warning, error) = (ReleaseSeverity::Warning, ReleaseSeverity::Error);
-        let rows = |findings: Vec<DoctorFinding>| {
+        let rows = |findings: Vec<ClusterFinding>| {
             let rows = build_rows(findings, 2).into_iter().map(|row| (row.severity, row.member, row.message));
             rows.collect::<Vec<_>>()
         };
