@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationEffect};
-use crate::change::offline::advise_start;
+use crate::change::offline::{advise_start, find_other_members};
 use crate::change::stopped::interrupted_after_end;
 use crate::context::{CallContext, ClosureFn, InputFn, SecretFn, UnpackedFiles};
 use crate::data_source::DataSource;
@@ -50,6 +50,12 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
         _ => return error,
     };
     error.with_help(advice)
+}
+
+async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
+    // After Ctrl-C the operation reports how far it came.
+    ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
+    entry.run(ctx, args).await
 }
 
 /// Runs operations for synchronous callers, and keeps connections between calls.
@@ -107,10 +113,7 @@ impl OperationRunner {
             }
             Some(DataSource::Cluster(profile)) => {
                 let (cluster, is_new) = self.get_or_create_cluster(profile)?;
-                if let Some(endpoint) = cluster.profile().find_plaintext_endpoint().filter(|_| is_new) {
-                    let message = format!(
-                        "the connection to {endpoint} is not encrypted, so others on the network can read the password or token"
-                    );
+                if let Some(message) = cluster.profile().describe_plaintext().filter(|_| is_new) {
                     events(&OperationEvent::Warning { message });
                 }
                 (Some(cluster), None, None)
@@ -134,7 +137,7 @@ impl OperationRunner {
                 memory: None,
                 unpacked: UnpackedFiles::default(),
             };
-            let work = AssertUnwindSafe(entry.run(&ctx, args)).catch_unwind();
+            let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
             let done = if entry.card.effect == OperationEffect::Reads {
                 tokio::select! {
                     biased;

@@ -11,7 +11,7 @@ use crate::id::{ClusterId, MemberId};
 pub use start_configuration::StartConfiguration;
 
 /// A member, as in the member list.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// ID.
     pub id: MemberId,

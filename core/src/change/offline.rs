@@ -7,6 +7,7 @@ use super::{ClusterView, ObserveDepth, observe_cluster, observe_hosts};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
+use crate::event::OperationEvent;
 use crate::host::{DataOwner, HostProcessState, MemberDriver, StoredState};
 use crate::id::ClusterId;
 use crate::member::Member;
@@ -29,6 +30,43 @@ pub(crate) fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     } else {
         error
     }
+}
+
+/// Finds the other members before a call, if the endpoints in the profile are silent: those of the last visit, or else those that the
+/// members' disks list. If none answers, the call itself reports the failure of its endpoints.
+pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
+    let Some(cluster) = &ctx.cluster else { return Ok(()) };
+    cluster.remember_in(&ctx.caller_dirs().state);
+    if !cluster.known_members().is_empty() {
+        return Ok(());
+    }
+    let noted = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
+    let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
+    let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
+    if noted.is_none() && !has_more_hosts {
+        return Ok(());
+    }
+    // A refused certificate or password is an answer, and may come from another cluster.
+    let silence = match cluster.probe_seeds().await {
+        Err(error) if is_no_answer(&error) || matches!(error.code(), "not_for_learners" | "no_leader") => error,
+        _ => return Ok(()),
+    };
+    let mut reached = match noted {
+        Some(list) => cluster.reach_through(list.cluster_id, &list.members).await,
+        None => None,
+    };
+    if reached.is_none()
+        && has_more_hosts
+        && let Some(view) = view_of_hosts(ctx).await?
+    {
+        let members: Vec<_> = view.members.into_iter().map(|view| view.member).collect();
+        reached = cluster.reach_through(view.cluster_id, &members).await;
+    }
+    if let Some(endpoint) = reached {
+        let message = format!("{}; the cluster is reached through its member at {endpoint}", silence.to_single_line());
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
+    Ok(())
 }
 
 /// Observes a cluster. If no member responds, the view is built from the members' hosts.

@@ -85,6 +85,7 @@ impl Operation for DoctorOperation {
             Err(error) => return Ok(build_rows(vec![explain_expired_certificate(error)?], 0)),
         };
         let ctx = &ctx.with_cluster(cluster);
+        crate::change::offline::find_other_members(ctx).await?;
         let (findings, members) = match gather::gather_facts(ctx, sample.to_duration()).await {
             Ok(mut facts) => {
                 facts.backups = read_backups(ctx.require_cluster()?.profile().backups.as_deref(), &facts.view);

@@ -210,10 +210,20 @@ impl Default for Profile {
 }
 
 impl Profile {
-    /// Returns an endpoint that would receive the password or the token unencrypted over the network.
-    pub(crate) fn find_plaintext_endpoint(&self) -> Option<&Endpoint> {
-        let has_secret = self.user.is_some() || self.token.is_some();
-        self.endpoints.iter().find(|endpoint| has_secret && !endpoint.uses_tls() && !endpoint.is_loopback())
+    /// Returns a warning if plain text crosses the network, although the settings have a secret or a certificate.
+    pub fn describe_plaintext(&self) -> Option<String> {
+        let endpoint = self.endpoints.iter().find(|endpoint| !endpoint.uses_tls() && !endpoint.is_loopback())?;
+        let consequence = if self.user.is_some() || self.token.is_some() {
+            "others on the network can read the password or token".to_owned()
+        } else if self.tls.cacert.is_some() || self.tls.cert.is_some() {
+            format!(
+                "the certificates are not used, and all data is plain text; for TLS use {}",
+                endpoint.with_tls(true)
+            )
+        } else {
+            return None;
+        };
+        Some(format!("the connection to {endpoint} is not encrypted, so {consequence}"))
     }
 
     /// Returns a key under which connections are reused. It covers all settings, a hash of each secret, and the

@@ -26,7 +26,7 @@ impl Node {
             let Some(cluster) = self.cluster.upgrade() else {
                 return self.request_token(user, deadline).await.map_err(|error| vec![error]);
             };
-            let mut endpoints = cluster.profile.endpoints.clone();
+            let mut endpoints = cluster.known_endpoints();
             if !endpoints.contains(self.endpoint()) {
                 endpoints.push(self.endpoint().clone());
             }

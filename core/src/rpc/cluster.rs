@@ -1,6 +1,7 @@
 //! Client for a cluster, with one connection per endpoint.
 
 use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use super::dial::EndpointDialer;
 use super::error::{CLUSTER_MISMATCH, RpcError, RpcFailure};
 use super::failover::{AllEndpointsFailed, is_user_error, try_in_order};
 use super::identity::ClusterIdentity;
+use super::member_note;
 use super::node::Node;
 use super::tls::{TlsSetup, check_endpoint};
 use super::token::SharedToken;
@@ -40,6 +42,8 @@ pub(super) struct ClusterContext {
     nodes: Mutex<HashMap<Endpoint, Arc<Node>>>,
     /// Members in the latest member list.
     members: Mutex<Vec<Member>>,
+    /// File that keeps the member list for later processes.
+    note: Mutex<Option<PathBuf>>,
 }
 
 impl Cluster {
@@ -59,6 +63,7 @@ impl Cluster {
             token: Arc::new(SharedToken::new(profile.user.clone(), profile.token.as_ref())),
             nodes: Mutex::default(),
             members: Mutex::default(),
+            note: Mutex::default(),
             profile,
         };
         Ok(Cluster { context: Arc::new(context), timeout })
@@ -126,8 +131,63 @@ impl Cluster {
     pub async fn list_members(&self, consistency: ReadConsistency, deadline: Instant) -> Result<ClusterMembership> {
         let ask = |node: Arc<Node>| async move { node.list_members(consistency, deadline).await };
         let found = self.read_first(&self.context.known_endpoints(), deadline, ask).await?;
-        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found.members);
+        self.accept_members(&found);
         Ok(found)
+    }
+
+    /// Notes all further member lists in a state folder.
+    pub(crate) fn remember_in(&self, state: &Path) {
+        let path = member_note::build_path(state, self.profile());
+        *self.context.note.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+    }
+
+    /// Returns the last member list that any process has read through the endpoints in the profile.
+    pub(crate) fn remembered_members(&self) -> Option<ClusterMembership> {
+        member_note::read_note(self.context.note.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
+    }
+
+    fn accept_members(&self, list: &ClusterMembership) {
+        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
+        if let Some(path) = &*self.context.note.lock().unwrap_or_else(PoisonError::into_inner) {
+            member_note::update_note(path, self.profile(), list);
+        }
+    }
+
+    /// Returns the client endpoints of members, except those in the profile.
+    pub(crate) fn list_further_endpoints(&self, members: &[Member]) -> Vec<Endpoint> {
+        let advertised = members.iter().flat_map(|member| self.context.advertised_endpoints(member));
+        advertised.filter(|endpoint| !self.seed_endpoints().contains(endpoint)).collect()
+    }
+
+    /// Asks the endpoints in the profile for their members, briefly. Their answer overrules what is remembered.
+    ///
+    /// # Errors
+    /// No endpoint has listed the members within half the time for connecting.
+    pub(crate) async fn probe_seeds(&self) -> Result<()> {
+        let deadline = Instant::now() + self.timeout.min(self.profile().connect_timeout) / 2;
+        let ask = |node: Arc<Node>| async move { node.list_unchecked_members(deadline).await };
+        let list = self.try_endpoints(self.seed_endpoints(), deadline, &ask).await;
+        let list = list.map_err(AllEndpointsFailed::combine_errors)?;
+        // Several endpoints may lead to several clusters. The call itself selects one.
+        if let [only] = self.seed_endpoints() {
+            self.context.identity.check_cluster_id(only, list.cluster_id)?;
+            self.accept_members(&list);
+        }
+        Ok(())
+    }
+
+    /// Asks the members of an earlier list. If one answers for the same cluster, calls use its members, and its endpoint is returned.
+    pub(crate) async fn reach_through(&self, cluster_id: ClusterId, members: &[Member]) -> Option<Endpoint> {
+        let deadline = self.call_deadline();
+        let ask = |node: Arc<Node>| async move {
+            let list = node.list_unchecked_members(deadline).await?;
+            ClusterIdentity::new(Some(cluster_id)).check_cluster_id(node.endpoint(), list.cluster_id)?;
+            Ok((node.endpoint().clone(), list))
+        };
+        let (endpoint, list) = self.try_endpoints(&self.list_further_endpoints(members), deadline, &ask).await.ok()?;
+        self.context.identity.check_cluster_id(&endpoint, cluster_id).ok()?;
+        self.accept_members(&list);
+        Some(endpoint)
     }
 
     /// Sends a read to the endpoints in the profile, then to other known members, until one succeeds.
@@ -210,7 +270,7 @@ impl Cluster {
 
 impl ClusterContext {
     /// Returns all known endpoints in the order in which they are tried.
-    fn known_endpoints(&self) -> Vec<Endpoint> {
+    pub(super) fn known_endpoints(&self) -> Vec<Endpoint> {
         let mut known = self.profile.endpoints.clone();
         let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         let listed = members.iter().flat_map(|member| self.advertised_endpoints(member));

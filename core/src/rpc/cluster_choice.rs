@@ -15,7 +15,6 @@ use super::call::CallKind;
 use super::cluster::{Cluster, HEDGE};
 use super::error::RpcError;
 use super::node::{Node, read_member};
-use super::raw::{self, MemberListRequest};
 use crate::endpoint::Endpoint;
 use crate::error::Result;
 use crate::id::{ClusterId, MemberId};
@@ -176,15 +175,8 @@ impl Node {
             let mut maintenance = self.client.maintenance_client();
             async move { maintenance.status().await }
         };
-        let list = || {
-            raw::call_unary(
-                self.channel_service(),
-                "/etcdserverpb.Cluster/MemberList",
-                MemberListRequest { linearizable: false },
-            )
-        };
         let status = self.call("Status", CallKind::Read, deadline, status);
-        let list = self.call::<PbMemberListResponse, _>("MemberList", CallKind::Read, deadline, list);
+        let list = self.request_members(false, deadline);
         let (status, list) = join(status, list).await;
         let status = status.ok().map(|status| status.0);
         let has_leader = status.as_ref().is_some_and(|status| status.leader != 0);

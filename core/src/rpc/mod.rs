@@ -20,6 +20,7 @@ mod key_reader;
 mod key_writer;
 mod lease_lock;
 mod link;
+mod member_note;
 mod message_splitter;
 mod node;
 mod page;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use etcd_client::proto::{PbMember, PbResponseHeader, PbStatusResponse};
+use etcd_client::proto::{PbMember, PbMemberListResponse, PbResponseHeader, PbStatusResponse};
 use etcd_client::{AlarmAction, AlarmType, DowngradeOptions, GetOptions};
 use futures_util::FutureExt;
 use tonic::body::Body;
@@ -124,13 +124,31 @@ impl Node {
             // The server would ignore `linearizable` and return its local list. After a linearizable read, that list is up to date.
             self.probe_read(consistency, deadline).await?;
         }
+        let answer = self.request_members(linearizable, deadline).await?;
+        self.read_membership(answer.header, answer.members, linearizable).map_err(Into::into)
+    }
+
+    /// Returns the local member list of a server of any cluster, without selecting that cluster.
+    pub(super) async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
+        let answer = self.request_members(false, deadline).await?;
+        let Some(header) = answer.header.filter(|_| answer.members.len() <= MAX_MEMBERS) else {
+            return Err(self.invalid_response("the member list is not that of a member").into());
+        };
+        let mut members: Vec<_> = answer.members.into_iter().map(read_member).collect();
+        members.sort_by_key(|member| member.id);
+        Ok(ClusterMembership { cluster_id: ClusterId(header.cluster_id), members, linearizable: false })
+    }
+
+    pub(super) async fn request_members(
+        &self,
+        linearizable: bool,
+        deadline: Instant,
+    ) -> Result<PbMemberListResponse, RpcError> {
         let ask = || {
             let request = MemberListRequest { linearizable };
             raw::call_unary(self.channel_service(), "/etcdserverpb.Cluster/MemberList", request)
         };
-        let answer: etcd_client::proto::PbMemberListResponse =
-            self.call("MemberList", CallKind::Read, deadline, ask).await?;
-        self.read_membership(answer.header, answer.members, linearizable).map_err(Into::into)
+        self.call("MemberList", CallKind::Read, deadline, ask).await
     }
 
     /// Returns true from 3.5 on. The response itself does not show whether a list is linearizable.

@@ -60,6 +60,7 @@ mod proxied_cluster;
 mod read_only_inputs;
 mod read_operations;
 mod releases;
+mod remembered_members;
 mod repl;
 mod repl_words;
 mod restart_after_reboot;

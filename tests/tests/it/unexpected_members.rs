@@ -145,7 +145,7 @@ fn learner_as_endpoint_supports_some_operations() {
         let added = cluster.call("member add", add).unwrap();
         let initial_cluster = &added["start"]["ETCD_INITIAL_CLUSTER"];
         cluster.call("sandbox join", json!({ "member": "infra4", "initial_cluster": initial_cluster })).unwrap();
-        let profile = cluster.profile_of_members(&["infra4"]);
+        let profile = Profile { hosts: None, ..cluster.profile_of_members(&["infra4"]) };
         let call = |name: &str, args: Json| cluster.call_with_profile(&profile, name, args);
         wait_until("the learner has the key", || {
             let found =
@@ -184,7 +184,8 @@ fn grpc_proxy_as_endpoint_supports_some_operations() {
         cluster.run_etcdctl(&["del", "gone"]);
         cluster.run_etcdctl(&["put", "color", "blue"]);
         let proxy = GrpcProxy::start(&cluster);
-        let call = |name: &str, args: Json| cluster.call_with_profile(&proxy.profile, name, args);
+        let profile = Profile { hosts: None, ..proxy.profile.clone() };
+        let call = |name: &str, args: Json| cluster.call_with_profile(&profile, name, args);
         wait_until("the proxy serves", || {
             let found = call("get", json!({ "key": "color" })).map_err(|error| error_text(&error))?;
             if found["value"] == "blue" { Ok(()) } else { Err(found.to_string()) }

@@ -120,7 +120,9 @@ fn check_frozen_member(version: &str) {
                 assert_eq!(json!(facts), json!(["degraded", 2, 0, leader, [frozen]]));
                 continue;
             }
-            assert_eq!(list_names(&answer), ["infra1", "infra2", "infra3"]);
+            let mut names = ["infra1", "infra2", "infra3"];
+            names.sort_by_key(|name| **name != frozen);
+            assert_eq!(list_names(&answer), names);
             let ill = get_row(&answer, &frozen);
             assert!(names_duration(&ill["error"]), "{ill}");
             assert_eq!((&ill["role"], &ill["latency"]), (&json!("unknown"), &Json::Null));

@@ -48,7 +48,9 @@ pub(super) async fn observe_old_cluster(
 /// Connects without checking the cluster id: the profile may have the old cluster's ID.
 pub(super) fn connect_any_cluster(ctx: &CallContext<'_>) -> Result<Arc<Cluster>> {
     let profile = ctx.require_cluster()?.profile().clone();
-    Ok(Arc::new(Cluster::new(Profile { cluster_id: None, ..profile })?))
+    let cluster = Cluster::new(Profile { cluster_id: None, ..profile })?;
+    cluster.remember_in(&ctx.caller_dirs().state);
+    Ok(Arc::new(cluster))
 }
 
 /// Checks that the cluster has lost its quorum, or that the user allows to replace it. One voter that serves a linearizable read proves a
