@@ -70,7 +70,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
     },
     ReleaseBug {
         code: "update_promotes_learner",
-        since: release(3, 5, 0),
+        since: release(3, 4, 0),
         fixed: &[release(3, 5, 31), release(3, 6, 12)],
         description: "updating the peer URLs of a learner promotes it to a voter",
         remedy: "do not update a learner; remove it and add it again",
@@ -170,7 +170,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
     },
     ReleaseBug {
         code: "watch_shows_later_keys",
-        since: release(3, 5, 0),
+        since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "with authentication enabled, a watch on one key can show all later keys",
         remedy: "give watch permissions only to trusted users",
@@ -180,13 +180,33 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
     },
     ReleaseBug {
         code: "unfinished_handshakes",
-        since: release(3, 5, 0),
+        since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "unfinished TLS handshakes can use up the resources of a member",
         remedy: "allow only trusted machines to reach the client port",
         severity: ReleaseSeverity::Info,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-6vch-q96h-7gc3",
+    },
+    ReleaseBug {
+        code: "received_snapshot_lost",
+        since: release(3, 4, 0),
+        fixed: &[release(3, 5, 35), release(3, 6, 15), release(3, 7, 2)],
+        description: "a member that has just received a snapshot may not start after a power cut",
+        remedy: "replace a member whose log says \"failed to find database snapshot file\"",
+        severity: ReleaseSeverity::Warning,
+        needs_auth: false,
+        source: "https://github.com/etcd-io/etcd/issues/22340",
+    },
+    ReleaseBug {
+        code: "raft_messages_reversed",
+        since: release(3, 7, 0),
+        fixed: &[release(3, 7, 3)],
+        description: "a member sends raft messages in reverse order",
+        remedy: "upgrade it to 3.7.3 or later",
+        severity: ReleaseSeverity::Warning,
+        needs_auth: false,
+        source: "https://github.com/etcd-io/etcd/compare/v3.7.2...v3.7.3",
     },
     ReleaseBug {
         code: "future_read_inconsistency",
@@ -199,3 +219,21 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/issues/18667",
     },
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case("update_promotes_learner", "3.4.23 3.4.45 3.5.30", "3.5.31 3.7.0")]
+    #[case("watch_shows_later_keys", "3.4.23 3.4.45 3.7.0", "3.5.33 3.7.1")]
+    #[case("unfinished_handshakes", "3.4.0 3.4.45 3.6.13", "3.6.14")]
+    #[case("received_snapshot_lost", "3.4.45 3.5.34 3.6.14 3.7.1", "3.5.35 3.6.15 3.7.2")]
+    #[case("raft_messages_reversed", "3.7.0 3.7.2", "3.6.16 3.7.3")]
+    fn bugs_have_their_releases(#[case] code: &str, #[case] with: &str, #[case] without: &str) {
+        let bug = RELEASE_BUGS.iter().find(|bug| bug.code == code).unwrap();
+        let is_affected = |version| bug.affects_release(Version::parse(version).unwrap());
+        assert!(with.split(' ').all(is_affected) && !without.split(' ').any(is_affected));
+    }
+}
