@@ -74,6 +74,8 @@ args! {
         rewrite: bool,
         /// Remove all alarms.
         scrub_alarms: bool,
+        /// Disable authentication, for a cluster whose root password is lost. Users and roles stay.
+        scrub_auth: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
         /// Checks to override: member_answers.
@@ -251,7 +253,7 @@ pub(super) fn build_spec(args: &Args, folder: &std::path::Path) -> Result<Restor
         target_version: args.target_version.map(VersionSpec::cluster_version),
         rewrite: args.rewrite,
         kept_alarms: if args.scrub_alarms { KeptAlarms::None } else { KeptAlarms::All },
-        without_auth: false,
+        without_auth: args.scrub_auth,
         skip_hash_check: args.skip_hash_check,
     })
 }

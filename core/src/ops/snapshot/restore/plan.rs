@@ -70,6 +70,8 @@ args! {
         rewrite: bool,
         /// Remove all alarms.
         scrub_alarms: bool,
+        /// Disable authentication, for a cluster whose root password is lost. Users and roles stay.
+        scrub_auth: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
         /// Timeout of each step on a member's machine, and until all members serve.
@@ -306,10 +308,12 @@ impl Operation for SnapshotRestorePlan {
 
 /// Reads and checks the snapshot.
 async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckReport> {
-    let skip = args.skip_hash_check;
+    let (skip, scrub_auth) = (args.skip_hash_check, args.scrub_auth);
     offline::create_from_file(ctx, "file", &args.file, move |image| {
         restore::check_has_hash(image, skip)?;
-        Ok(check_file(image)?)
+        let mut checked = check_file(image)?;
+        checked.records.auth_enabled.take_if(|_| scrub_auth);
+        Ok(checked)
     })
     .await
 }
@@ -330,7 +334,7 @@ fn check_arguments(args: &Args) -> Result<(), BadArgument> {
 /// Returns the revision bump and the token. A resumed restore on hosts takes its bump from the token.
 fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBump, sha256: &str) -> (u64, String) {
     let target_version = args.target_version.map(VersionSpec::cluster_version);
-    let content = TokenInputs { sha256, target_version, scrub_alarms: args.scrub_alarms };
+    let content = TokenInputs { sha256, target_version, scrub_alarms: args.scrub_alarms, scrub_auth: args.scrub_auth };
     let token = args.initial_cluster_token.as_ref();
     if let Some(resumed) = token.filter(|_| args.hosts)
         && let Some(by) = content.find_bump(resumed, given)
@@ -380,7 +384,7 @@ fn build_specs(
             target_version: args.target_version.map(VersionSpec::cluster_version),
             rewrite: args.rewrite,
             kept_alarms: if args.scrub_alarms { KeptAlarms::None } else { KeptAlarms::All },
-            without_auth: false,
+            without_auth: args.scrub_auth,
             skip_hash_check: args.skip_hash_check,
         };
         if name.contains('/') || Path::new(name).components().count() != 1 {

@@ -71,7 +71,11 @@ fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     if spec.skip_hash_check {
         switches.push("skip-hash-check");
     }
-    let own = [("rewrite", spec.rewrite), ("scrub-alarms", spec.kept_alarms == KeptAlarms::None)];
+    let own = [
+        ("rewrite", spec.rewrite),
+        ("scrub-alarms", spec.kept_alarms == KeptAlarms::None),
+        ("scrub-auth", spec.without_auth),
+    ];
     switches.extend(own.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
     if let Some(version) = &spec.target_version {
         flags.push(("target-version", format!("{}.{}", version.major, version.minor)));

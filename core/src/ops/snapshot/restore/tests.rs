@@ -24,6 +24,7 @@ fn empty_values_and_invalid_folder_names_are_refused() {
         mark_compacted: false,
         target_version: None,
         rewrite: false,
+        scrub_auth: false,
         scrub_alarms: false,
         skip_hash_check: false,
         allow: vec![],
