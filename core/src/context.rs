@@ -176,6 +176,12 @@ impl CallContext<'_> {
         CallContext { cluster: Some(cluster), ..self.derive() }
     }
 
+    /// Returns a context whose cluster is a client [for keys](Cluster::for_keys).
+    pub(crate) fn for_keys(&self) -> CallContext<'_> {
+        let cluster = self.cluster.as_deref().map(Cluster::for_keys);
+        CallContext { cluster, memory: self.memory.clone(), ..self.derive() }
+    }
+
     /// Returns a context for the same cluster and caller.
     fn derive(&self) -> CallContext<'_> {
         CallContext {

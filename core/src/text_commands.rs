@@ -133,7 +133,8 @@ fn find_option(name: &str, params: &[KnownParam]) -> Option<KnownParam> {
 pub fn parse_value(kind: Kind, text: &str) -> Value {
     match kind {
         Kind::Int => kind.parse_literal(text),
-        Kind::List(item) if text.contains(',') => {
+        // A comma can be part of a key.
+        Kind::List(item) if text.contains(',') && *item != Kind::KeyBytes => {
             Value::List(text.split(',').map(|text| parse_value(*item, text)).collect())
         }
         Kind::List(item) => parse_value(*item, text),

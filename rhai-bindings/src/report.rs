@@ -323,7 +323,8 @@ fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
 
 /// Converts a value to JSON. A number that JSON cannot express becomes null.
 fn to_json(value: &Dynamic) -> Json {
-    serde_json::to_value(SerializedValue(&from_dynamic(value), CommandLanguage::Rhai)).unwrap_or_default()
+    let text = serde_json::to_string(&SerializedValue(&from_dynamic(value), CommandLanguage::Rhai));
+    text.and_then(|text| serde_json::from_str(&text)).unwrap_or_default()
 }
 
 fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signature: &str) {

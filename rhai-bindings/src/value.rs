@@ -76,7 +76,11 @@ impl Serialize for SerializedValue<'_> {
             Value::Null | Value::Closure(_) => to.serialize_unit(),
             Value::Bool(flag) => to.serialize_bool(*flag),
             Value::Int(number) | Value::Size(number) | Value::Elapsed(number) => to.serialize_i64(*number),
-            Value::Float(number) => to.serialize_f64(*number),
+            // Go writes a whole number beyond 64 bits in digits, up to 21 of them.
+            Value::Float(number) => match (9e18..1e21).contains(&number.abs()).then(|| number.to_string().parse()) {
+                Some(Ok(digits)) => to.serialize_i128(digits),
+                _ => to.serialize_f64(*number),
+            },
             Value::Text(text) => to.serialize_str(text),
             Value::Message(text) => to.serialize_str(&self.1.translate(text)),
             Value::Time(nanoseconds) => to.serialize_str(&format_rfc3339(*nanoseconds)),

@@ -26,7 +26,7 @@ pub(crate) async fn compare_statuses(cluster: &Arc<Cluster>, view: &ClusterView)
 /// Returns the members that have applied the same entry but differ in their revision. A single look may catch a member between two steps, so
 /// only what a second look confirms is certain.
 pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, Revision)>> {
-    let known: Vec<_> = view.members.iter().filter_map(MemberView::known_status).collect();
+    let known: Vec<_> = view.members.iter().filter_map(MemberView::known_status).filter(|s| !s.is_bare()).collect();
     let group = known.iter().find_map(|status| {
         let alike: Vec<_> =
             known.iter().filter(|other| other.raft_applied_index == status.raft_applied_index).collect();

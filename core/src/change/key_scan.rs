@@ -13,9 +13,6 @@ use crate::wait::MAX_PAUSE;
 /// The time to wait for the next changes, in timeouts of a call. A server first reads up to a thousand revisions.
 const SCAN_TIMEOUTS: u32 = 6;
 
-/// Help for a user who may read the selected keys, but not all.
-const OLD_SERVER_HELP: &str = "before 3.4.25 and 3.5.8, etcd reports old changes only to users who may read all keys";
-
 /// Destination of the changes.
 pub(crate) trait ChangeSink: Send {
     /// Accepts the next changes.
@@ -25,8 +22,7 @@ pub(crate) trait ChangeSink: Send {
 /// A scan of the key history.
 pub(crate) struct KeyScan {
     cluster: Arc<Cluster>,
-    key: Vec<u8>,
-    end: Vec<u8>,
+    keys: KeySelection,
     deletions_only: bool,
     /// The revision to continue from, and the number of its changes that were passed on.
     from: Revision,
@@ -40,8 +36,8 @@ pub(crate) struct KeyScan {
 impl KeyScan {
     /// Creates a scan of the selected keys, from one revision to another, with both.
     pub(crate) fn new(cluster: &Arc<Cluster>, keys: &KeySelection, from: Revision, upto: Revision) -> Self {
-        let (key, end) = keys.to_range();
-        KeyScan { cluster: Arc::clone(cluster), key, end, deletions_only: false, from, passed: 0, repeated: 0, upto }
+        let keys = keys.clone();
+        KeyScan { cluster: Arc::clone(cluster), keys, deletions_only: false, from, passed: 0, repeated: 0, upto }
     }
 
     /// Leaves out everything but deletions.
@@ -67,21 +63,22 @@ impl KeyScan {
     }
 
     async fn read_from_member(&mut self, node: &Arc<Node>, sink: &mut impl ChangeSink) -> Result<()> {
-        // An older server does not report when a watch has caught up. Every revision has a change of some key, so all keys are watched.
         let reports_progress = node.supports_watch_progress(self.cluster.call_deadline()).await?;
-        let (key, end) = (self.key.clone(), self.end.clone());
-        let scope = match (reports_progress, self.deletions_only, end.is_empty()) {
-            (false, ..) => WatchScope::Range { key: NO_RANGE_END, end: NO_RANGE_END },
-            (true, true, _) => WatchScope::Deletions { key: &key, end: &end },
-            (true, false, true) => WatchScope::Key(&key),
-            (true, false, false) => WatchScope::Range { key: &key, end: &end },
+        let (key, end) = self.keys.to_range();
+        let scope = match (self.deletions_only, end.is_empty()) {
+            (true, _) => WatchScope::Deletions { key: &key, end: &end },
+            (false, true) => WatchScope::Key(&key),
+            (false, false) => WatchScope::Range { key: &key, end: &end },
         };
         self.repeated = self.passed;
         let idle = self.cluster.profile().timeout * SCAN_TIMEOUTS;
-        let mut watch = node.watch_changes(scope, self.from, idle).await.map_err(|error| match error.code() {
-            "permission_denied" if !reports_progress => error.with_help(OLD_SERVER_HELP),
-            _ => error,
-        })?;
+        let mut watch = if reports_progress {
+            node.watch_changes(scope, self.from, idle).await?
+        } else {
+            let all = WatchScope::Range { key: NO_RANGE_END, end: NO_RANGE_END };
+            node.watch_without_progress(all, (&key, &end), self.from, idle).await?
+        };
+        let reports_progress = reports_progress || watch.finds_progress();
         loop {
             match watch.next(reports_progress.then_some(MAX_PAUSE)).await? {
                 WatchEvent::Compacted(_) => return Err(CompactedDuringScan.into()),
@@ -108,7 +105,7 @@ impl KeyScan {
             if change.revision > self.from {
                 (self.from, self.passed, self.repeated) = (change.revision, 0, 0);
             }
-            let is_wanted = self.has_key(&change.key) && change.revision <= self.upto;
+            let is_wanted = self.keys.contains(&change.key) && change.revision <= self.upto;
             if !is_wanted || (self.deletions_only && change.put.is_some()) {
                 continue;
             }
@@ -123,14 +120,6 @@ impl KeyScan {
             (self.from, self.passed, self.repeated) = (Revision(self.from.0.saturating_add(1)), 0, 0);
         }
         wanted
-    }
-
-    fn has_key(&self, key: &[u8]) -> bool {
-        match self.end.as_slice() {
-            [] => key == self.key,
-            NO_RANGE_END => key >= self.key.as_slice(),
-            end => key >= self.key.as_slice() && key < end,
-        }
     }
 }
 
@@ -159,6 +148,26 @@ pub(crate) struct DeletedKeys {
 }
 
 impl DeletedKeys {
+    /// Adds the deletions from one revision to another. A list is divided until the user may read the range of each part.
+    pub(crate) async fn scan_keys(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        keys: &KeySelection,
+        from: Revision,
+        upto: Revision,
+    ) -> Result<()> {
+        let mut parts = vec![keys.clone()];
+        while let Some(part) = parts.pop() {
+            match (KeyScan::new(cluster, &part, from, upto).with_deletions_only().read_changes(self).await, part) {
+                (Err(error), KeySelection::List(mut keys)) if error.code() == "permission_denied" && keys.len() > 1 => {
+                    parts.extend([keys.split_off(keys.len() / 2), keys].map(KeySelection::List));
+                }
+                (done, _) => done?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether a key was deleted. Two different keys have the same hash about once in 10^19 pairs.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         !self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(key))

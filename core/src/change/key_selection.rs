@@ -8,7 +8,7 @@ use crate::id::{LeaseId, Revision};
 use crate::rpc::{RangeQuery, ReadConsistency, prefix_end};
 use crate::units::{KeyBytes, escape_word, printable_text};
 
-/// A key, or all keys with a prefix.
+/// A key, all keys with a prefix, or a list of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeySelection {
@@ -16,15 +16,50 @@ pub enum KeySelection {
     Key(KeyBytes),
     /// All keys that begin with these bytes, which are never empty.
     Prefix(KeyBytes),
+    /// These keys, sorted and each once.
+    List(Vec<KeyBytes>),
 }
 
 impl KeySelection {
-    /// Returns the first key, and the end of the range, which is empty for one key.
+    /// Returns the first key, and the end of the range, which is empty for one key. The range of a list has other keys too.
     pub(crate) fn to_range(&self) -> (Vec<u8>, Vec<u8>) {
         match self {
             KeySelection::Key(key) => (key.0.clone(), Vec::new()),
             KeySelection::Prefix(prefix) => (prefix.0.clone(), prefix_end(&prefix.0)),
+            KeySelection::List(keys) => {
+                (self.first_key().to_vec(), keys.last().map(|last| [&last.0[..], &[0]].concat()).unwrap_or_default())
+            }
         }
+    }
+
+    /// Returns ranges with exactly the selected keys.
+    pub(crate) fn list_ranges(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        match self {
+            KeySelection::List(keys) => keys.iter().map(|key| (key.0.clone(), Vec::new())).collect(),
+            _ => vec![self.to_range()],
+        }
+    }
+
+    /// Returns the lowest key that can be selected. A user who may read the selection may read it.
+    pub(crate) fn first_key(&self) -> &[u8] {
+        match self {
+            KeySelection::Key(key) | KeySelection::Prefix(key) => &key.0,
+            KeySelection::List(keys) => keys.first().map_or(&[], |key| &key.0),
+        }
+    }
+
+    /// Returns whether a key is selected.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            KeySelection::Key(only) => only.0 == key,
+            KeySelection::Prefix(prefix) => key.starts_with(&prefix.0),
+            KeySelection::List(keys) => keys.binary_search_by(|listed| listed.0.as_slice().cmp(key)).is_ok(),
+        }
+    }
+
+    /// Returns the cheapest query for the newest revision, or for whether an older one is readable.
+    pub(crate) fn to_probe(&self, revision: Revision) -> RangeQuery {
+        RangeQuery { end: Vec::new(), count_only: true, ..self.to_query(revision, true) }
     }
 
     /// Returns the query for the keys at a revision, or at the newest if it is 0.
@@ -39,6 +74,7 @@ impl KeySelection {
         match self {
             KeySelection::Key(key) => label_key(&key.0),
             KeySelection::Prefix(prefix) => format!("{}*", label_key(&prefix.0)),
+            KeySelection::List(_) => format!("the list {}, …", label_key(self.first_key())),
         }
     }
 
@@ -51,6 +87,7 @@ impl KeySelection {
         match self {
             KeySelection::Key(key) => quote(key),
             KeySelection::Prefix(prefix) => format!("--prefix {}", quote(prefix)),
+            KeySelection::List(_) => "KEY".to_owned(),
         }
     }
 }

@@ -57,7 +57,7 @@ pub use view::{ClusterView, HostAccess};
 
 use crate::args::{Args, BadArgument, Param};
 use crate::caller_dirs::CallerDirs;
-use crate::card::OperationCard;
+use crate::card::{Capability, OperationCard};
 use crate::change::differing_data::compare_statuses;
 use crate::change::report::QuorumReport;
 use crate::change::step_errors::{ClusterChanged, SnapshotFileExists};
@@ -183,6 +183,8 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     type Report = ChangeReport;
 
     async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
+        let for_keys = matches!(C::CARD.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
+        let ctx = for_keys.as_ref().unwrap_or(ctx);
         let allowed = args.options.allow.clone();
         run_change::<C>(ctx, args).await.map(|report| report.with_summary(&allowed))
     }

@@ -279,7 +279,7 @@ pub(super) async fn ask_endpoint(
             ObserveDepth::Reads => probe_reads(&node, learner, deadline).await,
         }
     };
-    let (status, (serializable, linearizable)) = join(node.member_status(deadline), reads).await;
+    let (status, (serializable, linearizable)) = join(cluster.ask_status(&node, deadline), reads).await;
     let latency = status.is_ok().then(|| start.elapsed());
     EndpointAnswer { endpoint, status: status.map_err(MemberFailure::from), serializable, linearizable, latency }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn resolve_revision(
         let help = "pass `--revision`; `snapshot status` shows the newest one";
         return Err(BadArgument::invalid("at", "needs a running cluster", help).into());
     };
-    let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+    let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
     Ok(Some(resolve_time(ctx, &view, "at", at)?.revision.0))
 }
 

@@ -184,6 +184,18 @@ pub(crate) fn find_revision_at(
     Ok(RecordedRevision { revision, time, is_exact: next.revision == found.revision })
 }
 
+/// Returns the recorded revisions of a cluster that is now at `newest`, with their times, the oldest first.
+pub(crate) fn list_revision_times(
+    dirs: &CallerDirs,
+    cluster: ClusterId,
+    newest: Revision,
+) -> Vec<(Revision, UtcTimestamp)> {
+    let now = RevisionSample { time: UtcTimestamp::now().0, revision: newest.0, term: i64::MAX, uptime: read_uptime() };
+    let written = read_samples(&samples_path(dirs, cluster));
+    let known = filter_plausible(find_current_samples(&written, &now), &now);
+    known.into_iter().map(|sample| (Revision(sample.revision), UtcTimestamp(sample.time))).collect()
+}
+
 /// Returns the time at which a cluster had reached a revision, if that is recorded.
 pub(crate) fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revision) -> Option<UtcTimestamp> {
     let samples = read_samples(&samples_path(dirs, cluster));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::join;
+use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -15,10 +16,12 @@ use crate::format::view;
 use crate::id::Revision;
 use crate::offline;
 use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
-use crate::units::quote_argument;
+use crate::units::{KeyBytes, quote_argument};
 
 /// Pages between the reader and its user.
 const PAGES_AHEAD: usize = 2;
+/// Number of single keys that are read at the same time.
+pub(crate) const PARALLEL_READS: usize = 64;
 /// Number of keys that are looked up at once.
 const LOOKUP_KEYS: usize = 5_000;
 
@@ -64,12 +67,20 @@ pub(crate) async fn read_stored_keys(
 ) -> Result<()> {
     let (sender, mut pages) = mpsc::channel::<Vec<KeyValue>>(PAGES_AHEAD);
     let produce = async move {
-        match source {
-            ValueSource::Revision(revision) => {
+        match (source, keys) {
+            (ValueSource::Revision(revision), KeySelection::List(listed)) => {
+                let (cluster, mut queue) = (ctx.require_cluster()?, PageQueue(sender));
+                let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+                for part in listed.chunks(PARALLEL_READS) {
+                    queue.accept_keys(read_listed_keys(cluster, &node, part, *revision, keys_only).await?).await?;
+                }
+                Ok(())
+            }
+            (ValueSource::Revision(revision), _) => {
                 let query = keys.to_query(*revision, keys_only);
                 read_keys(ctx.require_cluster()?, query, None, &mut PageQueue(sender)).await.map(drop)
             }
-            ValueSource::Snapshot(path) => {
+            (ValueSource::Snapshot(path), _) => {
                 let mut query = keys.to_query(Revision(0), keys_only);
                 if query.end.is_empty() {
                     query.end = [query.key.as_slice(), &[0]].concat();
@@ -86,13 +97,30 @@ pub(crate) async fn read_stored_keys(
         }
     };
     let consume = async move {
-        while let Some(page) = pages.recv().await {
+        while let Some(mut page) = pages.recv().await {
+            page.retain(|item| keys.contains(&item.key));
             accept(page).await?;
         }
         Ok(())
     };
     let (produced, consumed) = join(produce, consume).await;
     consumed.and(produced)
+}
+
+/// Reads keys one by one, because those between them may be many, or denied to the user. The member must have reached the revision.
+pub(crate) async fn read_listed_keys(
+    cluster: &Cluster,
+    node: &Node,
+    keys: &[KeyBytes],
+    revision: Revision,
+    keys_only: bool,
+) -> Result<Vec<KeyValue>> {
+    let read = async |key: &KeyBytes| {
+        let query = KeySelection::Key(key.clone()).to_query(revision, keys_only);
+        let consistency = if revision.0 > 0 { ReadConsistency::Serializable } else { query.consistency };
+        node.read_range(&RangeQuery { consistency, ..query }, cluster.call_deadline()).await.map(|page| page.items)
+    };
+    futures_util::stream::iter(keys).map(read).buffered(PARALLEL_READS).try_concat().await
 }
 
 /// The keys of a source that do not exist now.
@@ -125,19 +153,35 @@ pub(crate) async fn count_missing_keys(
             check(&item.key);
             batch.push(item.key);
             if batch.len() >= LOOKUP_KEYS {
-                missing.add_batch(std::mem::take(&mut batch), cluster, &node, named).await?;
+                missing.add_batch(std::mem::take(&mut batch), keys, cluster, &node, named).await?;
             }
         }
         Ok(())
     })
     .await?;
-    missing.add_batch(batch, cluster, &node, named).await?;
+    missing.add_batch(batch, keys, cluster, &node, named).await?;
     Ok(missing)
 }
 
 impl MissingKeys {
-    async fn add_batch(&mut self, batch: Vec<Vec<u8>>, cluster: &Cluster, node: &Node, named: usize) -> Result<()> {
-        let existing = find_existing_keys(cluster, node, &batch).await?;
+    async fn add_batch(
+        &mut self,
+        batch: Vec<Vec<u8>>,
+        keys: &KeySelection,
+        cluster: &Cluster,
+        node: &Node,
+        named: usize,
+    ) -> Result<()> {
+        let existing = if let KeySelection::Prefix(_) = keys {
+            find_existing_keys(cluster, node, &batch).await?
+        } else {
+            let listed: Vec<_> = batch.iter().cloned().map(KeyBytes).collect();
+            read_listed_keys(cluster, node, &listed, Revision(0), true)
+                .await?
+                .into_iter()
+                .map(|item| item.key)
+                .collect()
+        };
         for key in batch {
             if existing.contains(&key) {
                 self.existing += 1;
@@ -203,8 +247,7 @@ pub(crate) async fn read_stored_key(
 /// No member responds.
 pub(crate) async fn is_revision_readable(cluster: &Arc<Cluster>, keys: &KeySelection, at: Revision) -> Result<bool> {
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    let query = RangeQuery { limit: 1, ..keys.to_query(at, true) };
-    match node.read_range(&query, cluster.call_deadline()).await {
+    match node.read_range(&keys.to_probe(at), cluster.call_deadline()).await {
         Ok(_) => Ok(true),
         Err(error) if error.code() == "compacted" => Ok(false),
         Err(error) => Err(error),

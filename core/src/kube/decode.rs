@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+
 use super::json_value::{parse_json, sort_fields};
 use super::schema::{FieldKind, FieldSchema, FieldShape, ShownRule, TypeId, load_schema};
 use crate::format::proto::{FieldContent, ProtobufError, read_fields};
@@ -163,6 +165,7 @@ impl MessageDecoder {
     fn choose_value(&mut self, field: &FieldSchema, stored: Option<Value>, depth: usize) -> Result<Option<Value>> {
         let value = match (field.shown, stored) {
             (ShownRule::IfStored | ShownRule::UnlessEmpty, None) => return Ok(None),
+            (_, None) if matches!(field.kind, FieldKind::Bytes) => return Ok(None),
             (ShownRule::NullIfNotStored, None) => Value::Null,
             (ShownRule::Always | ShownRule::Inline, None) if field.shape == FieldShape::Single => {
                 self.default_value(field.kind, depth)?
@@ -200,7 +203,7 @@ impl MessageDecoder {
         let bytes = expect_bytes(content)?;
         Ok(match kind {
             FieldKind::Text => Value::Text(decode_text(bytes)),
-            FieldKind::Bytes => Value::Text(encode_base64(bytes)),
+            FieldKind::Bytes => Value::Text(BASE64_STANDARD.encode(bytes)),
             FieldKind::Message(id) => Value::Record(self.decode_nested(id, bytes, depth + 1)?),
             FieldKind::Time => decode_time(bytes, chrono::SecondsFormat::Secs)?,
             FieldKind::MicroTime => decode_time(bytes, chrono::SecondsFormat::Micros)?,
@@ -275,20 +278,6 @@ fn decode_time(message: &[u8], precision: chrono::SecondsFormat) -> Result<Value
     Ok(Value::Text(time.ok_or(DecodeError::Time)?.to_rfc3339_opts(precision, true)))
 }
 
-/// Encodes bytes in base64 with padding.
-fn encode_base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let bits = group.iter().chain([0, 0].iter()).take(3).fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
-        for (place, shift) in [18, 12, 6, 0].into_iter().enumerate() {
-            let digit = DIGITS.get(bits >> shift & 63).copied().unwrap_or_default();
-            text.push(if place <= group.len() { char::from(digit) } else { '=' });
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -347,10 +336,6 @@ mod tests {
         };
         assert_eq!(port(message().with_number(1, 0).with_number(2, 8080).with_bytes(3, b"")), 8080);
         assert_eq!(port(message().with_number(1, 1).with_number(2, 0).with_bytes(3, b"http")), "http");
-        assert_eq!(
-            [&b""[..], b"f", b"fo", b"foo", b"foob"].map(encode_base64),
-            ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]
-        );
     }
 
     #[test]

@@ -18,6 +18,15 @@ pub(crate) fn parse_json(text: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice::<JsonValue>(text).map(|JsonValue(value)| value)
 }
 
+/// Converts an object in YAML to JSON. Like API servers, it takes the first document, and the last of two equal fields.
+pub(super) fn convert_yaml(bytes: &[u8]) -> Option<Vec<u8>> {
+    let text = crate::text_file::decode_text(bytes).ok()?;
+    let mut options = serde_saphyr::Options::default();
+    options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
+    let object: serde_json::Value = serde_saphyr::read_with_options(&mut text.as_bytes(), options).next()?.ok()?;
+    (object.get("apiVersion")?.is_string() && object.get("kind")?.is_string()).then(|| object.to_string().into_bytes())
+}
+
 /// Sorts the fields of a record by name. Of fields with the same name, the last one stays.
 pub(super) fn sort_fields(mut fields: Vec<(Cow<'static, str>, Value)>) -> Record {
     if !fields.is_sorted_by(|(one, _), (other, _)| one < other) {

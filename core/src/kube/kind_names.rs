@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde::Deserialize;
 
 use super::schema::load_schema;
-use super::storage_key::{plural_of_kind, resource_of_kind};
+use super::storage_key::{OPENSHIFT_RESOURCES, plural_of_kind, resource_of_kind};
 use crate::error::find_similar_name;
 
 /// Resource of custom resource definitions.
@@ -16,7 +16,7 @@ const JSON_KINDS: [(&str, &str); 2] =
     [("apiextensions.k8s.io/v1", "CustomResourceDefinition"), ("apiregistration.k8s.io/v1", "APIService")];
 
 /// Short names of kubectl.
-const SHORT_NAMES: [(&str, &str); 29] = [
+const SHORT_NAMES: [(&str, &str); 30] = [
     ("cj", "CronJob"),
     ("cm", "ConfigMap"),
     ("crd", "CustomResourceDefinition"),
@@ -28,6 +28,7 @@ const SHORT_NAMES: [(&str, &str); 29] = [
     ("ev", "Event"),
     ("hpa", "HorizontalPodAutoscaler"),
     ("ing", "Ingress"),
+    ("ip", "IPAddress"),
     ("limits", "LimitRange"),
     ("netpol", "NetworkPolicy"),
     ("no", "Node"),
@@ -90,11 +91,27 @@ pub(crate) fn find_built_in_resource(name: &str) -> Option<&'static str> {
     BUILT_IN_KINDS.iter().find(fits).map(|known| known.resource.as_str())
 }
 
+/// Returns whether a resource in a key is that of a built-in kind.
+pub(crate) fn is_built_in_resource(resource: &str) -> bool {
+    BUILT_IN_KINDS.iter().any(|known| known.resource == resource)
+}
+
+/// Finds the resource of a kind of OpenShift whose keys do not have its plural.
+pub(crate) fn find_openshift_resource(name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_lowercase();
+    let word = name.trim_end_matches(".oauth.openshift.io").trim_end_matches(".user.openshift.io");
+    let known =
+        OPENSHIFT_RESOURCES.iter().find(|(kind, _)| kind.eq_ignore_ascii_case(word) || plural_of_kind(kind) == word);
+    known.map(|(_, resource)| *resource)
+}
+
 /// Returns the kind of a resource, or the name of a custom resource, such as `databases.example.com`.
 pub(crate) fn name_of_resource(resource: &str) -> String {
-    let known = BUILT_IN_KINDS.iter().find(|known| known.resource == resource);
+    let known = BUILT_IN_KINDS.iter().find(|known| known.resource == resource).map(|known| known.kind);
+    let known =
+        known.or_else(|| OPENSHIFT_RESOURCES.iter().find(|(_, known)| *known == resource).map(|(kind, _)| *kind));
     match (known, resource.split_once('/')) {
-        (Some(known), _) => known.kind.to_owned(),
+        (Some(known), _) => known.to_owned(),
         (None, Some((group, plural))) => format!("{plural}.{group}"),
         (None, None) => resource.to_owned(),
     }

@@ -35,6 +35,15 @@ const SPECIAL_RESOURCES: [(&str, &str); 8] = [
     ("APIService", "apiregistration.k8s.io/apiservices"),
 ];
 
+/// The same for kinds of OpenShift.
+pub(crate) const OPENSHIFT_RESOURCES: [(&str, &str); 5] = [
+    ("OAuthAccessToken", "oauth/accesstokens"),
+    ("OAuthAuthorizeToken", "oauth/authorizetokens"),
+    ("OAuthClient", "oauth/clients"),
+    ("OAuthClientAuthorization", "oauth/clientauthorizations"),
+    ("Identity", "useridentities"),
+];
+
 /// What Kubernetes has at a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KubernetesKey<'k> {
@@ -92,7 +101,7 @@ impl<'k> ObjectKey<'k> {
     /// Parses the part of a key behind the prefix.
     fn parse_path(path: &'k str) -> Option<Self> {
         let (first, _) = path.split_once('/')?;
-        let length = if first.contains('.') || first == "services" {
+        let length = if first.contains('.') || matches!(first, "services" | "oauth") {
             first.len() + 1 + path.get(first.len() + 1..)?.find('/')?
         } else {
             first.len()

@@ -6,14 +6,19 @@
 //! | `k8s\0` | protobuf: an envelope with API version, kind and object |
 //! | `{` | JSON: custom resources, and a few built-in kinds |
 //! | `d9 d9 f7` | CBOR, which custom resources can have |
+//!
+//! API servers also read YAML, and protobuf, JSON or YAML in base64.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use base64::Engine;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::decode::{DecodeError, decode_text, find_bytes, find_number};
+use super::json_value::convert_yaml;
 use crate::format::proto::{FieldContent, read_fields};
 use crate::units::UtcTimestamp;
 use crate::value::{Value, parse_time};
@@ -83,6 +88,39 @@ impl<'v> StoredValue<'v> {
 /// Returns whether no API server can read a value. What this program cannot read, such as a new kind, may be whole. But all kinds have
 /// metadata, and fields of the same form.
 pub(crate) fn is_damaged(value: &[u8]) -> bool {
+    lacks_usual_form(value) && convert_rare_form(value).is_none()
+}
+
+/// Converts an object in YAML or base64 to JSON or protobuf. Also returns the word for the way it is stored.
+pub(crate) fn convert_rare_form(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
+    if !lacks_usual_form(value) {
+        return None;
+    }
+    // Go skips line ends and unused bits.
+    let digits: Vec<u8> = value.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+    match GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true)).decode(digits) {
+        Ok(inner) if lacks_usual_form(&inner) => Some(("base64", convert_yaml(&inner)?)),
+        Ok(inner) => Some(("base64", inner)),
+        Err(_) => Some(("yaml", convert_yaml(value)?)),
+    }
+}
+
+/// Returns the word for the way any value is stored.
+pub(crate) fn name_stored_form(value: &[u8]) -> String {
+    match lacks_usual_form(value) {
+        true => convert_rare_form(value).map_or(UNREADABLE, |(name, _)| name).to_owned(),
+        false => StoredValue::parse(value).format_name().into_owned(),
+    }
+}
+
+/// Returns the name of the key or KMS plugin in `k8s:enc:PROVIDER:VERSION:NAME:`. A name with a colon is cut there.
+pub(crate) fn find_encryption_key(value: &[u8]) -> Option<&str> {
+    let mut parts = value.strip_prefix(ENCRYPTION_PREFIX)?.split(|byte| *byte == b':');
+    let (name, _data) = (parts.nth(2)?, parts.next()?);
+    std::str::from_utf8(name).ok()
+}
+
+fn lacks_usual_form(value: &[u8]) -> bool {
     let stored = StoredValue::parse(value);
     match stored {
         StoredValue::Unreadable => !value.starts_with(ENCRYPTION_PREFIX),
@@ -93,7 +131,7 @@ pub(crate) fn is_damaged(value: &[u8]) -> bool {
 }
 
 /// Word for a value that no API server can read.
-pub(crate) const UNREADABLE: &str = "unreadable";
+const UNREADABLE: &str = "unreadable";
 
 fn open_envelope(envelope: &[u8]) -> Option<StoredValue<'_>> {
     let type_meta = find_bytes(envelope, 1).ok()??;

@@ -1,18 +1,26 @@
 //! The operation `delete`.
 
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
 use crate::args;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::{refuse_kubernetes_key, refuse_unexpected_count};
-use crate::change::key_selection::KeySelection;
-use crate::change::observe_keys::{observe_keys, select_keys};
+use crate::change::key_selection::{KeySelection, ObservedKeys, label_key};
+use crate::change::observe_keys::{observe_keys, observe_list, select_keys};
 use crate::change::view::MemberView;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::id::Revision;
+use crate::ops::put::read_input;
 use crate::rpc::{KeySink, KeyValue, read_keys};
+use crate::text_file::decode_text;
 use crate::units::{ByteSize, KeyBytes};
+use crate::value::Value;
 
 /// The largest size of keys and values that are deleted at once. The members load them into memory to compare their revisions.
 const MAX_DELETED_BYTES: i64 = 1 << 30;
@@ -25,6 +33,12 @@ args! {
     ) {
         /// Prefix of the keys to delete.
         prefix: Option<KeyBytes>,
+        /// Several keys to delete. In a plain command, repeat the option for each: a comma is part of the key.
+        keys: Option<Vec<KeyBytes>>,
+        /// Text file with the keys to delete, one in each line.
+        file: Option<PathBuf>,
+        /// Read the keys from standard input, one in each line. Only plain commands have one.
+        stdin: bool,
         /// Number of keys that will be deleted. Needed for more than 10; a dry run shows it.
         expect: Option<i64>,
         /// Save a snapshot first, so that the keys can be restored even after a compaction.
@@ -38,11 +52,12 @@ pub struct DeleteOperation;
 impl ClusterChange for DeleteOperation {
     const CARD: OperationCard = OperationCard {
         name: "delete",
-        summary: "Delete a key, or all keys with a prefix.",
+        summary: "Delete a key, a list of keys, or all keys with a prefix.",
         details: "All keys are deleted in one transaction, and only if no other client wrote one of them after they \
                   were counted. Otherwise nothing is deleted. A dry run shows the number of keys and the first of \
                   them. `change undo` or `undelete` restores the keys until etcd compacts its history. Objects of \
-                  Kubernetes are refused: delete them through its API server.",
+                  Kubernetes are refused: delete them through its API server. A list takes one transaction for \
+                  128 keys, and stops at the first one that fails.",
         search: &["etcdctl", "remove", "rm", "prefix"],
         effect: OperationEffect::Destroys,
         capability: Capability::Write,
@@ -57,11 +72,18 @@ impl ClusterChange for DeleteOperation {
                 about: "Delete the 1,200 keys with a prefix",
                 args: &[("prefix", ExampleValue::Text("/sessions/")), ("expect", ExampleValue::Int(1200))],
             },
+            OperationExample {
+                about: "Delete the 300 keys that a file names",
+                args: &[("file", ExampleValue::Text("orphans.txt")), ("expect", ExampleValue::Int(300))],
+            },
         ],
     };
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+        if args.keys.is_some() || args.file.is_some() || args.stdin {
+            return prepare_list(ctx, view, args).await;
+        }
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
         let (observed, _) = observe_keys(ctx, &keys).await?;
         check_deleted_size(ctx, view, &keys, observed.revision).await?;
@@ -74,8 +96,12 @@ impl ClusterChange for DeleteOperation {
         if args.expect.is_some_and(|count| count < 0) {
             return Err(BadArgument::invalid("expect", "is negative", "use the number of keys").into());
         }
-        let keys = select_keys(args.key, args.prefix)?;
+        let keys = args.keys.map_or_else(|| select_keys(args.key, args.prefix), |keys| Ok(KeySelection::List(keys)))?;
         let mut plan = ChangePlan::new(Self::CARD.name, view);
+        if let KeySelection::List(_) = keys {
+            // A resumed run finds the keys in the step.
+            plan = plan.with_resume_argument("keys", Value::List(Vec::new()));
+        }
         plan.objections.extend(refuse_kubernetes_key(&keys, observed, None)?);
         if observed.count == 0 {
             return Ok(plan);
@@ -89,6 +115,63 @@ impl ClusterChange for DeleteOperation {
     }
 }
 
+/// Reads a list, and leaves its existing keys in the arguments.
+async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    let Some(state) = ctx.resume_state() else {
+        let listed = read_list(ctx, &args)?;
+        let (observed, existing) = observe_list(ctx, &listed).await?;
+        if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
+            let (missing, first) = (listed.len() - existing.len(), label_key(&first.0));
+            let message =
+                format!("the cluster lacks {missing} of the {} listed keys, such as \"{first}\"", listed.len());
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        view.inputs.keys = Some(observed);
+        return Ok(Args { keys: Some(existing), ..args });
+    };
+    // The rest is deleted as it was approved: only with the values of that time.
+    let planned = state.planned.iter().find_map(|step| match ChangeAction::deserialize(step) {
+        Ok(ChangeAction::DeleteKeys { keys: KeySelection::List(keys), revision }) => Some((keys, revision)),
+        _ => None,
+    });
+    let (listed, revision) = planned.unwrap_or((Vec::new(), Revision(0)));
+    let (observed, existing) = observe_list(ctx, &listed).await?;
+    let expect = Some(observed.count);
+    view.inputs.keys = Some(ObservedKeys { revision, ..observed });
+    Ok(Args { keys: Some(existing), expect, ..args })
+}
+
+/// Returns the listed keys, sorted and each once. Blanks are part of a key, and empty lines are skipped.
+fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
+    let argument = if args.stdin {
+        "stdin"
+    } else if args.file.is_some() {
+        "file"
+    } else {
+        "keys"
+    };
+    let given = [args.key.is_some(), args.prefix.is_some(), args.keys.is_some(), args.file.is_some(), args.stdin];
+    if given.into_iter().filter(|given| *given).count() > 1 {
+        let help = "pass only one of a key, `--prefix`, `--keys`, `--file` and `--stdin`";
+        return Err(BadArgument::invalid(argument, "is combined with other keys", help).into());
+    }
+    let mut keys = match &args.keys {
+        Some(keys) => keys.clone(),
+        None => {
+            let bytes = read_input(ctx, args.file.as_deref(), "keys")?;
+            let bytes = bytes.ok_or_else(|| BadArgument::invalid(argument, "is too large", "divide the list"))?;
+            let help = "pass keys that are not text with `--keys`";
+            let text = decode_text(&bytes)
+                .map_err(|error| BadArgument::invalid(argument, format!("is no list of keys: {error}"), help))?;
+            text.lines().map(|line| KeyBytes(line.into())).collect()
+        }
+    };
+    keys.retain(|key| !key.0.is_empty());
+    keys.sort();
+    keys.dedup();
+    Ok(keys)
+}
+
 /// Checks that the members can load all keys to delete. Small databases need no check.
 async fn check_deleted_size(
     ctx: &CallContext<'_>,
@@ -96,8 +179,9 @@ async fn check_deleted_size(
     keys: &KeySelection,
     revision: Revision,
 ) -> Result<()> {
-    let used = view.members.iter().filter_map(MemberView::known_status).map(|status| status.db_in_use).max();
-    if used.unwrap_or(0) <= MAX_DELETED_BYTES || matches!(keys, KeySelection::Key(_)) {
+    let mut statuses = view.members.iter().filter_map(MemberView::known_status);
+    let is_small = statuses.all(|status| !status.is_bare() && status.db_in_use <= MAX_DELETED_BYTES);
+    if is_small || matches!(keys, KeySelection::Key(_)) {
         return Ok(());
     }
     let mut size = SizeCounter(0);
@@ -147,7 +231,6 @@ mod tests {
     use super::*;
     use crate::change::exhaustive::{build_view, build_voters};
     use crate::change::guard::{RefusalCode, approve_plan};
-    use crate::change::key_selection::ObservedKeys;
 
     fn plan(count: i64, expect: Option<i64>) -> Result<ChangePlan> {
         let mut view = build_view(build_voters(3));
@@ -155,7 +238,10 @@ mod tests {
         let observed = ObservedKeys { revision: Revision(9), count, first, mod_revision: None, kubernetes: None };
         view.inputs.keys = Some(observed);
         let prefix = Some(KeyBytes(b"/app/".to_vec()));
-        let plan = DeleteOperation::plan(&view, Args { key: None, prefix, expect, snapshot_first: false })?;
+        let plan = DeleteOperation::plan(
+            &view,
+            Args { key: None, prefix, keys: None, file: None, stdin: false, expect, snapshot_first: false },
+        )?;
         Ok(approve_plan(plan, &view, &[]).map_err(Error::from)?.plan().clone())
     }
 

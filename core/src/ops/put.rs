@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use crate::args;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::execute::refuse_large_value;
 use crate::change::guard::{KubernetesUse, refuse_kubernetes_key};
 use crate::change::key_selection::{KeySelection, NewValue};
 use crate::change::observe_keys::{is_kubernetes_value, observe_keys};
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::id::{LeaseId, Revision};
 use crate::ops::keys::check_key;
 use crate::rpc::{KeyValue, ReadConsistency, find_reader};
@@ -20,7 +22,9 @@ use crate::units::{ByteSize, KeyBytes};
 use crate::value::Value;
 
 /// The default of etcd's `--max-request-bytes`.
-const MAX_REQUEST: usize = 1_572_864;
+const USUAL_REQUEST: usize = 1_572_864;
+/// The most bytes that are read from a file or standard input, far above the 10 MiB that etcd advises at most.
+const MAX_INPUT: usize = 128 << 20;
 /// The size of a request without its key and value.
 const REQUEST_OVERHEAD: usize = 256;
 
@@ -53,7 +57,7 @@ impl ClusterChange for PutOperation {
         details: "The value is written only if no other client changes the key after it was read for the plan. No \
                   journal or log has the value, so an interrupted `put` is run again, not resumed. `change undo` \
                   brings the old value back until etcd compacts its history. Objects of Kubernetes are refused: \
-                  change them through its API server.",
+                  change them through its API server. The user needs access to read the key too.",
         search: &["etcdctl", "write", "set", "store", "create"],
         effect: OperationEffect::Changes,
         capability: Capability::Write,
@@ -85,7 +89,10 @@ impl ClusterChange for PutOperation {
             Err(error) if ctx.resume_state().is_some() => return Err(explain_resume(&keys, error)),
             value => value?,
         };
-        check_size(&args.key, value.len())?;
+        if args.key.0.len() + value.len() + REQUEST_OVERHEAD > USUAL_REQUEST {
+            let message = "etcd accepts more than 1.5 MiB only if its --max-request-bytes was raised".to_owned();
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
         if let Some(lease) = args.lease {
             check_lease(ctx, lease).await?;
         }
@@ -132,16 +139,9 @@ fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
     let invalid = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
     match (&args.value, &args.file, args.stdin) {
         (Some(value), None, false) => Ok(value.0.clone()),
-        (None, Some(path), false) => read_file(path, MAX_REQUEST),
-        (None, None, true) => match ctx.standard_input() {
-            Some(read) => tokio::task::block_in_place(|| read(MAX_REQUEST + 1)).map_err(|source| {
-                ValueUnreadable { argument: "stdin", place: "standard input".to_owned(), source }.into()
-            }),
-            None => {
-                let help = "pass the value itself, as text or bytes, or `--file`";
-                invalid("stdin", "is not available here: only a plain command has standard input", help)
-            }
-        },
+        (None, Some(_), false) | (None, None, true) => {
+            read_input(ctx, args.file.as_deref(), "value")?.ok_or_else(refuse_large_value)
+        }
         (None, None, false) => invalid(
             "value",
             "is missing",
@@ -151,31 +151,37 @@ fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
     }
 }
 
-/// Reads a file of any content. A file over the limit is not read to its end.
-fn read_file(path: &Path, limit: usize) -> Result<Vec<u8>> {
-    let mut content = Vec::new();
-    let limit = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
-    let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));
-    let place = || path.display().to_string();
-    read.map_err(|source| ValueUnreadable { argument: "file", place: place(), source })?;
-    Ok(content)
+/// Reads a file of any content, or else standard input. Returns none if it is too large.
+pub(super) fn read_input(ctx: &CallContext<'_>, file: Option<&Path>, what: &'static str) -> Result<Option<Vec<u8>>> {
+    let (argument, place, content) = match (file, ctx.standard_input()) {
+        (Some(path), _) => ("file", path.display().to_string(), read_file(path, MAX_INPUT)),
+        (None, Some(read)) => {
+            ("stdin", "standard input".to_owned(), tokio::task::block_in_place(|| read(MAX_INPUT + 1)))
+        }
+        (None, None) => {
+            let problem = "is not available here: only a plain command has standard input";
+            return Err(
+                BadArgument::invalid("stdin", problem, format!("pass the {what} as an argument, or `--file`")).into()
+            );
+        }
+    };
+    let content = content.map_err(|source| InputUnreadable { argument, what, place, source })?;
+    Ok(Some(content).filter(|content| content.len() <= MAX_INPUT))
 }
 
-/// Checks that etcd accepts the size of a request.
-fn check_size(key: &KeyBytes, value: usize) -> Result<()> {
-    if key.0.len() + value + REQUEST_OVERHEAD <= MAX_REQUEST {
-        return Ok(());
-    }
-    let problem = "is too large: etcd accepts requests of up to 1.5 MiB";
-    Err(BadArgument::invalid("value", problem, "store a smaller value, or split it over several keys").into())
+/// Reads a file. One over the limit is not read to its end.
+fn read_file(path: &Path, limit: usize) -> std::io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    File::open(path)?.take(limit as u64 + 1).read_to_end(&mut content)?;
+    Ok(content)
 }
 
 async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    match node.lease_status(lease, cluster.call_deadline()).await? {
-        Some(_) => Ok(()),
-        None => {
+    match node.has_lease(lease, cluster.call_deadline()).await? {
+        true => Ok(()),
+        false => {
             let problem = format!("names the lease {lease}, which has expired or never existed");
             Err(BadArgument::invalid("lease", problem, "`lease list` shows the leases").into())
         }
@@ -236,14 +242,15 @@ impl ErrorInfo for PutNotResumable {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read the value from {place}")]
-struct ValueUnreadable {
+#[error("cannot read the {what} from {place}")]
+struct InputUnreadable {
     argument: &'static str,
+    what: &'static str,
     place: String,
     source: std::io::Error,
 }
 
-impl ErrorInfo for ValueUnreadable {
+impl ErrorInfo for InputUnreadable {
     fn code(&self) -> &'static str {
         "file_unreadable"
     }
@@ -311,10 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_are_refused_before_they_are_sent() {
-        let key = KeyBytes(b"/a".to_vec());
-        assert!(check_size(&key, 0).is_ok() && check_size(&key, 1_572_000).is_ok());
-        assert_eq!(check_size(&key, MAX_REQUEST).unwrap_err().code(), "invalid_argument");
+    fn large_file_is_not_read_to_its_end() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), [0xff; 20]).unwrap();
         assert_eq!(read_file(file.path(), 5).unwrap().len(), 6);

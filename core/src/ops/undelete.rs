@@ -8,7 +8,7 @@ use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, Oper
 use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
 use crate::change::key_scan::{DeletionSummary, KeyScan};
 use crate::change::key_selection::{KeySelection, ObservedKeys};
-use crate::change::observe_keys::{NAMED_KEYS, observe_keys, select_keys};
+use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys, select_keys};
 use crate::change::revision_at_time::resolve_time;
 use crate::change::stored_keys::{ValueSource, count_missing_keys};
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
@@ -48,12 +48,12 @@ pub struct UndeleteOperation;
 impl ClusterChange for UndeleteOperation {
     const CARD: OperationCard = OperationCard {
         name: "undelete",
-        summary: "Restore deleted keys.",
+        summary: "Restore deleted keys, or copy keys from a snapshot of another cluster.",
         details: "The values come from etcd's history, or from a snapshot if the history is compacted. Only keys that \
                   do not exist are written, so no newer value is lost. A key keeps its lease if the lease still \
-                  exists. Many keys are written in transactions of 128; an interrupted run can be resumed. Objects \
+                  exists. Many keys are written in transactions of up to 128; an interrupted run can be resumed. Objects \
                   of Kubernetes are refused: create them again through its API server.",
-        search: &["restore", "recover", "deleted", "undo", "history"],
+        search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
         effect: OperationEffect::Changes,
         capability: Capability::Write,
         target: OperationTarget::Cluster,
@@ -110,7 +110,7 @@ impl ClusterChange for UndeleteOperation {
             count: missing.count,
             first: missing.first.into_iter().map(KeyBytes).collect(),
             mod_revision: None,
-            kubernetes,
+            kubernetes: add_older_use(ctx, &keys, &choose_source(&args)?, kubernetes).await?,
         });
         Ok(args)
     }
@@ -165,7 +165,7 @@ async fn find_last_deletion(
 ) -> Result<Revision> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    let compacted = node.compacted_revision(cluster.call_deadline()).await?;
+    let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
     let (mut deletions, oldest) = (DeletionSummary::default(), compacted.unwrap_or(Revision(1)));
     let (mut upto, mut length) = (newest, FIRST_SEARCH);
     while upto >= oldest {

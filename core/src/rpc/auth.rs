@@ -10,7 +10,7 @@ use super::error::{RpcError, RpcFailure};
 use super::failover::{is_user_error, rank_error_code, try_in_order};
 use super::node::Node;
 use crate::error::ErrorInfo;
-use crate::profile::UserCredentials;
+use crate::profile::{SecretText, UserCredentials};
 use crate::wait::sleep;
 
 /// Delay before the next endpoint is tried. Servers check passwords slowly on purpose, so it is longer than for other calls.
@@ -72,6 +72,12 @@ impl Node {
             Err(error) if error.code() == "unauthenticated" => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns whether a user was added without a password. Only the refusal of a login tells, while authentication is enabled.
+    pub(crate) async fn lacks_password(&self, name: &str, deadline: Instant) -> bool {
+        let user = UserCredentials { name: name.to_owned(), password: SecretText::new(String::new()) };
+        self.request_token(&user, deadline).await.is_err_and(|error| error.to_string().contains("no password user"))
     }
 
     async fn request_token(&self, user: &UserCredentials, deadline: Instant) -> Result<Option<HeaderValue>, RpcError> {

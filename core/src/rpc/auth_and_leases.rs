@@ -45,7 +45,7 @@ impl Node {
     /// # Errors
     /// The call failed or timed out.
     pub async fn lease_status(&self, id: LeaseId, deadline: Instant) -> Result<Option<LiveLease>> {
-        let answer = self.ask_lease(id, deadline).await?;
+        let answer = self.ask_lease(id, true, deadline).await?;
         let (granted, remaining, keys) = (answer.granted_ttl, answer.ttl, answer.keys.len() as u64);
         // etcd reports a TTL of -1 for a lease that does not exist.
         Ok((remaining >= 0).then_some(LiveLease { id, granted, remaining, keys }))
@@ -56,13 +56,23 @@ impl Node {
     /// # Errors
     /// The call failed or timed out.
     pub async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<Option<Vec<Vec<u8>>>> {
-        let answer = self.ask_lease(id, deadline).await?;
+        let answer = self.ask_lease(id, true, deadline).await?;
         Ok((answer.ttl >= 0).then_some(answer.keys))
     }
 
-    async fn ask_lease(&self, id: LeaseId, deadline: Instant) -> Result<PbLeaseTimeToLiveResponse> {
+    /// Returns whether a lease exists. This needs no permission for its keys.
+    pub(crate) async fn has_lease(&self, id: LeaseId, deadline: Instant) -> Result<bool> {
+        Ok(self.ask_lease(id, false, deadline).await?.ttl >= 0)
+    }
+
+    pub(super) async fn ask_lease(
+        &self,
+        id: LeaseId,
+        keys: bool,
+        deadline: Instant,
+    ) -> Result<PbLeaseTimeToLiveResponse> {
         let ask = || {
-            let request = LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys: true };
+            let request = LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys };
             raw::call_unary_with_limit(
                 LARGEST_ANSWER,
                 self.channel_service(),

@@ -31,6 +31,8 @@ pub struct Cluster {
     context: Arc<ClusterContext>,
     /// Timeout of a call.
     timeout: Duration,
+    /// See [`Cluster::for_keys`].
+    pub(super) is_for_keys: bool,
 }
 
 /// State shared by all connections to a cluster.
@@ -66,12 +68,17 @@ impl Cluster {
             note: Mutex::default(),
             profile,
         };
-        Ok(Cluster { context: Arc::new(context), timeout })
+        Ok(Cluster { context: Arc::new(context), timeout, is_for_keys: false })
     }
 
     /// Returns a client with the same connections and another timeout.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
-        Cluster { context: Arc::clone(&self.context), timeout }
+        Cluster { context: Arc::clone(&self.context), timeout, ..*self }
+    }
+
+    /// Returns a client with the same connections for work on keys, which goes on if the user may not see the members' status.
+    pub(crate) fn for_keys(&self) -> Arc<Self> {
+        Arc::new(Cluster { is_for_keys: true, ..self.with_timeout(self.timeout) })
     }
 
     /// Drops the user's token, because the cluster that issued it is replaced. The next call authenticates again.
@@ -129,7 +136,7 @@ impl Cluster {
     /// # Errors
     /// No member responded in time.
     pub async fn list_members(&self, consistency: ReadConsistency, deadline: Instant) -> Result<ClusterMembership> {
-        let ask = |node: Arc<Node>| async move { node.list_members(consistency, deadline).await };
+        let ask = |node: Arc<Node>| self.ask_members(node, consistency, deadline);
         let found = self.read_first(&self.context.known_endpoints(), deadline, ask).await?;
         self.accept_members(&found);
         Ok(found)

@@ -11,19 +11,16 @@ use super::types::{RangeQuery, ReadConsistency};
 use crate::error::Result;
 use crate::id::Revision;
 
-/// Key of both requests; it need not exist.
-const KEY: &str = "health";
-
 impl Node {
     /// Returns the compacted revision; `None` if nothing was compacted. It needs one read and, after a compaction, one watch.
     /// A server cancels a watch on a compacted revision and reports the compacted revision. It checks such watches every 100 ms,
     /// so this takes that long.
     ///
     /// # Errors
-    /// The call failed or timed out; `permission_denied` if the user may not read keys.
-    pub async fn compacted_revision(&self, deadline: Instant) -> Result<Option<Revision>> {
+    /// The call failed or timed out; `permission_denied` if the user may not read `key`, which need not exist.
+    pub async fn compacted_revision(&self, key: &[u8], deadline: Instant) -> Result<Option<Revision>> {
         let first = RangeQuery {
-            key: KEY.into(),
+            key: key.into(),
             end: Vec::new(),
             revision: 1,
             limit: 1,
@@ -39,7 +36,7 @@ impl Node {
         let ask = || {
             let mut watches = self.client.watch_client();
             async move {
-                let mut watch = watches.watch(KEY, Some(WatchOptions::new().with_start_revision(1))).await?;
+                let mut watch = watches.watch(key, Some(WatchOptions::new().with_start_revision(1))).await?;
                 loop {
                     let answer = watch.message().await?.map(|answer| answer.0);
                     match answer {

@@ -42,33 +42,37 @@ impl ClusterWriter<'_> {
         Ok(answer.succeeded().then_some(revision))
     }
 
-    /// Deletes a key, or all keys from `key` up to `end`, if none of them was written after the revision `newest`. Returns their number
+    /// Deletes keys, each alone or up to the end of its range, if none of them was written after the revision `newest`. Returns their number
     /// and the revision of the deletion, or nothing if one was written.
     ///
     /// # Errors
     /// The server refused, or its response was lost.
     pub async fn delete_keys(
         &self,
-        key: &[u8],
-        end: &[u8],
+        ranges: &[(Vec<u8>, Vec<u8>)],
         newest: Revision,
         deadline: Instant,
     ) -> Result<Option<(i64, Revision)>> {
-        let unwritten = Compare::mod_revision(key, CompareOp::Less, newest.0.saturating_add(1));
-        let (unwritten, options) = match end {
-            [] => (unwritten, None),
-            end => (unwritten.with_range(end), Some(DeleteOptions::new().with_range(end))),
+        let build = |(key, end): &(Vec<u8>, Vec<u8>)| {
+            let unwritten = Compare::mod_revision(&key[..], CompareOp::Less, newest.0.saturating_add(1));
+            match &end[..] {
+                [] => (unwritten, TxnOp::delete(&key[..], None)),
+                end => (unwritten.with_range(end), TxnOp::delete(&key[..], Some(DeleteOptions::new().with_range(end)))),
+            }
         };
-        let txn = Txn::new().when([unwritten]).and_then([TxnOp::delete(key, options)]);
+        let (unwritten, deletions): (Vec<_>, Vec<_>) = ranges.iter().map(build).unzip();
+        let txn = Txn::new().when(unwritten).and_then(deletions);
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         if !answer.succeeded() {
             return Ok(None);
         }
-        let deleted = answer.op_responses().into_iter().find_map(|response| match response {
+        let deleted = answer.op_responses().into_iter().filter_map(|response| match response {
             TxnOpResponse::Delete(deleted) => Some(deleted.deleted()),
             _ => None,
         });
-        let deleted = deleted.ok_or_else(|| self.node.invalid_response("the number of deleted keys is missing"))?;
+        let deleted = deleted
+            .reduce(i64::saturating_add)
+            .ok_or_else(|| self.node.invalid_response("the number of deleted keys is missing"))?;
         Ok(Some((self.node.check_not_negative("number of deleted keys", deleted)?, revision)))
     }
 

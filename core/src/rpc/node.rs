@@ -17,6 +17,7 @@ use super::identity::ClusterIdentity;
 use super::lease_lock::LeaseLock;
 use super::link::{ChannelService, EndpointChannel};
 use super::raw::{self, MemberListRequest};
+use super::rights::ignore_denial;
 use super::sandbox_client::SandboxClient;
 use super::token::EndpointToken;
 use super::types::{NO_QUOTA, ReadConsistency, StatusResponse, StoreHash};
@@ -156,7 +157,9 @@ impl Node {
         match self.lists_linearizably.get() {
             Some(known) => Ok(*known),
             None => {
-                let version = self.member_status(deadline).await?.version;
+                let Some(StatusResponse { version, .. }) = ignore_denial(self.member_status(deadline).await)? else {
+                    return Ok(false);
+                };
                 let old = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."].iter().any(|old| version.starts_with(old));
                 Ok(*self.lists_linearizably.get_or_init(|| !old))
             }

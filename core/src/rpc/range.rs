@@ -13,8 +13,10 @@ use super::error::RpcError;
 use super::message_splitter::SplitLevel;
 use super::node::Node;
 use super::raw::{self, RangeStreamResponse};
+use super::rights::ignore_denial;
 use super::types::{KeyValue, RangePage, RangeQuery, ReadConsistency};
 use crate::error::{Error, Result};
+use crate::format::schema::KeyAccess;
 use crate::id::{LeaseId, Revision};
 
 /// Maximum response size, as in etcdctl. tonic's default of 4 MiB is less than one page.
@@ -28,6 +30,18 @@ impl Node {
     /// # Errors
     /// The call failed or timed out.
     pub async fn read_range(&self, query: &RangeQuery, deadline: Instant) -> Result<RangePage> {
+        match self.ask_range(query, deadline).await {
+            Err(error) => Err(self.explain_denial(error, KeyAccess::Read, &query.key, &query.end).await),
+            page => page,
+        }
+    }
+
+    /// Reads a page that the caller can do without. Returns none if the user may not read it.
+    pub(crate) async fn read_if_permitted(&self, query: &RangeQuery, deadline: Instant) -> Result<Option<RangePage>> {
+        ignore_denial(self.ask_range(query, deadline).await)
+    }
+
+    async fn ask_range(&self, query: &RangeQuery, deadline: Instant) -> Result<RangePage> {
         let ask = || {
             let mut kv = self.client.kv_client().max_decoding_message_size(LARGEST_ANSWER);
             let (key, options) = range_request(query);
@@ -90,7 +104,13 @@ impl Node {
             RangeMode::Page => "Range",
             RangeMode::Stream => "RangeStream",
         };
-        let ((parts, first), connection) = self.open_stream(method, CallKind::Read, Instant::now() + idle, ask).await?;
+        let ((parts, first), connection) = match self
+            .open_stream(method, CallKind::Read, Instant::now() + idle, ask)
+            .await
+        {
+            Ok(opened) => opened,
+            Err(error) => return Err(self.explain_denial(error.into(), KeyAccess::Read, &query.key, &query.end).await),
+        };
         let incoming = ResponseStream::new(self, connection, "the next keys", idle);
         let from = query.key.clone();
         Ok(RangeParts { incoming, mode, parts, first, revision: None, from, more: false, empty: true })

@@ -47,6 +47,7 @@ const UNKNOWN_USER_HELP: &str =
     "pass an existing user with `--user`; without it, etcd uses the common name of the client certificate";
 const LEARNER_HELP: &str = "this member is a learner: pass the client URL of a voter; a learner serves only `status`, \
                                   `snapshot save` and reads with `--serializable`";
+const DENIED_HELP: &str = "pass another user with `--user`: maintenance and users need the role root, and a lease needs access to all its keys";
 const SEE_LOG_HELP: &str = "see the member's log, or try another endpoint";
 
 /// The first entry whose text is part of the message applies, so longer texts come before shorter ones.
@@ -63,11 +64,12 @@ static SERVER_ERRORS: &[KnownServerError] = &[
         .with_token_renewal()
         .help("try again; users or roles have just changed"),
     server_error("invalid user ID or password", "unauthenticated").help("check the user and the password"),
+    server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key`, and no user"),
     server_error("user name not found", "unauthenticated").help(UNKNOWN_USER_HELP),
     // Returned by streams of servers before 3.6.
     server_error("auth: user not found", "unauthenticated").help(UNKNOWN_USER_HELP),
     server_error("permission denied", "permission_denied")
-        .help("use a user with the required role; most operations need the role root"),
+        .help(DENIED_HELP),
     server_error("authentication is not enabled", "auth_not_enabled").help("remove the user from the call or the profile"),
     // Leader and quorum. A proposal made before the leader was lost may still be applied.
     server_error("not leader", "not_leader").help("try again; the leader has changed"),
@@ -127,6 +129,7 @@ static SERVER_ERRORS: &[KnownServerError] = &[
         .help("try again a few seconds after the start, when the members have agreed on a cluster version"),
     server_error("corrupt cluster", "corrupt").help("`alarm list` shows the corrupt member; replace it with `member replace`"),
     server_error("requested lease not found", "lease_not_found").help("`lease list` shows the leases; the lease has expired, or never existed"),
+    server_error("too many operations in txn", "too_large").help("raise the members' --max-txn-ops"),
     server_error("request is too large", "too_large").help("send a smaller request; the server's --max-request-bytes is the limit"),
     // This error is raised on the client side, so the server has applied the request.
     server_error("message length too large", "too_large")
@@ -145,8 +148,7 @@ static SERVER_ERRORS: &[KnownServerError] = &[
     server_error("Missing response message", "protocol").help(INVALID_RESPONSE_HELP),
 ];
 
-static PERMISSION_DENIED: KnownServerError =
-    server_error("", "permission_denied").help("use a user with the required role; most operations need the role root");
+static PERMISSION_DENIED: KnownServerError = server_error("", "permission_denied").help(DENIED_HELP);
 static UNAUTHENTICATED: KnownServerError =
     server_error("", "unauthenticated").with_token_renewal().help("check the user and the password");
 static UNSUPPORTED: KnownServerError =

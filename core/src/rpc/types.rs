@@ -49,6 +49,13 @@ pub struct StatusResponse {
     pub downgrade_target: Option<String>,
 }
 
+impl StatusResponse {
+    /// Returns whether only the IDs, the term and the revision are known, because the user may not see the status.
+    pub(crate) fn is_bare(&self) -> bool {
+        self.version.is_empty()
+    }
+}
+
 /// Key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyValue {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use etcd_client::proto::{PbEvent, PbWatchResponse};
+use etcd_client::proto::{PbEvent, PbResponseHeader, PbWatchResponse};
 use etcd_client::{ConnectOptions, Error as EtcdError, WatchFilterType, WatchOptions, WatchStream};
 
 use super::call::{CallKind, ResponseStream};
@@ -11,6 +11,7 @@ use super::error::{RpcError, RpcFailure};
 use super::message_splitter::{SplitLevel, SplittingService};
 use super::node::{Node, create_client};
 use super::range::{LARGEST_ANSWER, to_key_value};
+use super::rights::ignore_denial;
 use super::types::{KeyValue, ReadConsistency};
 use crate::error::{Error, Result, SendState};
 use crate::id::{ClusterId, Revision};
@@ -26,18 +27,37 @@ const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 const ZERO_KEY: [u8; 1] = [0];
 
 impl Node {
-    /// Returns true if the server reports the progress of a watch correctly. A gRPC proxy does not pass the request on.
+    /// Returns true if the server is known to report the progress of a watch correctly. A gRPC proxy does not pass the request on.
     ///
     /// # Errors
     /// The call failed or timed out.
     pub async fn supports_watch_progress(&self, deadline: Instant) -> Result<bool> {
-        let version = self.member_status(deadline).await?.version;
-        let is_new = Version::parse(&version).is_some_and(|version| version.has_backport(&WATCH_PROGRESS_SINCE));
-        let is_proxy = async || {
-            let listed = self.list_members(ReadConsistency::Serializable, deadline).await;
-            listed.is_err_and(|error| error.code() == "grpc_proxy")
-        };
-        Ok(is_new && !is_proxy().await)
+        let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
+        let is_new = Version::parse(&status.version).is_some_and(|version| version.has_backport(&WATCH_PROGRESS_SINCE));
+        Ok(is_new && !self.is_grpc_proxy(deadline).await)
+    }
+
+    async fn is_grpc_proxy(&self, deadline: Instant) -> bool {
+        let listed = self.list_members(ReadConsistency::Serializable, deadline).await;
+        listed.is_err_and(|error| error.code() == "grpc_proxy")
+    }
+
+    /// Watches a server that may not report its progress, so that the end of the history shows. Every revision has a change of some key,
+    /// so `all` keys are watched. For a user who may not, the stream has only the keys from `key` to `end`, and finds its progress itself.
+    pub(crate) async fn watch_without_progress(
+        self: &Arc<Self>,
+        all: WatchScope<'_>,
+        (key, end): (&[u8], &[u8]),
+        from: Revision,
+        idle: Duration,
+    ) -> Result<KeyChangeStream> {
+        match self.watch_changes(all, from, idle).await {
+            Err(error) if error.code() == "permission_denied" && !self.is_grpc_proxy(Instant::now() + idle).await => {}
+            stream => return stream,
+        }
+        let own = if end.is_empty() { WatchScope::Key(key) } else { WatchScope::Range { key, end } };
+        let marker = RoundMarker { key: key.to_vec(), ..RoundMarker::default() };
+        Ok(KeyChangeStream { marker: Some(marker), ..self.watch_changes(own, from, idle).await? })
     }
 
     /// Watches a key, or all keys, from a revision on, until the stream is dropped. Each response, including the first, must
@@ -111,7 +131,16 @@ impl Node {
         let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
         // The response that confirms the watch has no events.
         let first = Some(first).filter(|first| !first.created || first.canceled);
-        Ok(KeyChangeStream { incoming, stream, first, from: from.0, cluster_id, endless: false, is_within: false })
+        Ok(KeyChangeStream {
+            incoming,
+            stream,
+            first,
+            from: from.0,
+            cluster_id,
+            endless: false,
+            is_within: false,
+            marker: None,
+        })
     }
 }
 
@@ -186,6 +215,71 @@ pub enum WatchEvent {
     Compacted(Revision),
 }
 
+/// Finds out when a watch has caught up. A server sends old changes in rounds, for up to 512 watches at once, and begins each round by
+/// ending the watches of compacted revisions. Two such ends without a change between them enclose a round with nothing left to send.
+#[derive(Default)]
+struct RoundMarker {
+    key: Vec<u8>,
+    /// A marking watch has not ended yet.
+    is_open: bool,
+    /// The header of the first marking watch. The server had this revision before all counted rounds.
+    header: Option<PbResponseHeader>,
+    /// Rounds that began since the last change.
+    quiet_rounds: u8,
+    /// The server refuses marking watches. Only releases that report their progress do.
+    is_refused: bool,
+}
+
+impl RoundMarker {
+    /// A store that was never compacted counts as compacted at -1.
+    const ALWAYS_COMPACTED: i64 = -2;
+
+    /// Returns the next response of the watch itself, or one with its progress.
+    async fn read_answer(&mut self, stream: &mut WatchStream) -> Result<Option<PbWatchResponse>, EtcdError> {
+        while !self.is_refused {
+            if self.quiet_rounds >= 2 {
+                self.quiet_rounds = 0;
+                return Ok(Some(PbWatchResponse { header: self.header.take(), ..PbWatchResponse::default() }));
+            }
+            if !std::mem::replace(&mut self.is_open, true) {
+                stream
+                    .watch(self.key.clone(), Some(WatchOptions::new().with_start_revision(Self::ALWAYS_COMPACTED)))
+                    .await?;
+            }
+            let Some(answer) = stream.message().await?.map(|message| message.0) else { return Ok(None) };
+            match (answer.created, answer.canceled) {
+                (true, false) => self.header = self.header.or(answer.header),
+                (true, true) if answer.cancel_reason.contains("compacted") => self.is_refused = true,
+                // The watch itself is the first of its stream, with the ID 0.
+                (false, true) if answer.watch_id > 0 => {
+                    (self.is_open, self.quiet_rounds) = (false, self.quiet_rounds + 1)
+                }
+                _ => {
+                    self.quiet_rounds = 0;
+                    return check_cancelled(answer).map(Some);
+                }
+            }
+        }
+        read_answer(stream, Some(wait::MAX_PAUSE)).await
+    }
+}
+
+/// Waits for the next response, and meanwhile requests the progress in an interval.
+async fn read_answer(
+    stream: &mut WatchStream,
+    ask_every: Option<Duration>,
+) -> Result<Option<PbWatchResponse>, EtcdError> {
+    loop {
+        tokio::select! {
+            biased;
+            message = stream.message() => return message?.map(|message| check_cancelled(message.0)).transpose(),
+            // A server that has not caught up ignores the request.
+            () = wait::sleep(ask_every.unwrap_or_default()), if ask_every.is_some() => {}
+        }
+        stream.request_progress().await?;
+    }
+}
+
 /// Stream of watch events.
 pub struct KeyChangeStream {
     incoming: ResponseStream,
@@ -198,6 +292,7 @@ pub struct KeyChangeStream {
     endless: bool,
     /// More parts of the last response follow. They have no header.
     is_within: bool,
+    marker: Option<RoundMarker>,
 }
 
 impl KeyChangeStream {
@@ -206,28 +301,20 @@ impl KeyChangeStream {
         self.cluster_id
     }
 
+    /// Returns whether the stream reports its progress without being asked.
+    pub(crate) fn finds_progress(&self) -> bool {
+        self.marker.is_some()
+    }
+
     /// Waits for the next event. If `ask_every` is given, it requests the progress in this interval until the server responds.
     ///
     /// # Errors
     /// The next event timed out, the connection was lost, or the response is invalid.
     pub async fn next(&mut self, ask_every: Option<Duration>) -> Result<WatchEvent> {
-        let answer = match self.first.take() {
-            Some(first) => Some(first),
-            None => {
-                let stream = &mut self.stream;
-                let message = async {
-                    loop {
-                        tokio::select! {
-                            biased;
-                            message = stream.message() => break message?.map(|message| check_cancelled(message.0)).transpose(),
-                            // A server that has not caught up ignores the request.
-                            () = wait::sleep(ask_every.unwrap_or_default()), if ask_every.is_some() => {}
-                        }
-                        stream.request_progress().await?;
-                    }
-                };
-                self.incoming.next_message(message).await?
-            }
+        let answer = match (self.first.take(), &mut self.marker) {
+            (Some(first), _) => Some(first),
+            (None, Some(marker)) => self.incoming.next_message(marker.read_answer(&mut self.stream)).await?,
+            (None, None) => self.incoming.next_message(read_answer(&mut self.stream, ask_every)).await?,
         };
         let node = &self.incoming.node;
         let answer = answer.ok_or_else(|| match self.endless {

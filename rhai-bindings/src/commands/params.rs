@@ -112,7 +112,7 @@ fn read_value(param: &Param, text: &OsStr, templates: &mut Vec<String>) -> Resul
         }
         (kind, Some(text)) => Ok(parse_value(kind, text)),
         // Keys may have any bytes.
-        (Kind::KeyBytes, None) => Ok(Value::Blob(text.as_bytes().to_vec())),
+        (Kind::KeyBytes | Kind::List(Kind::KeyBytes), None) => Ok(Value::Blob(text.as_bytes().to_vec())),
         (_, None) => Err(BadArgument::invalid(param.name, "is not UTF-8", "rename the file, or use another name")),
     }
 }
@@ -130,6 +130,7 @@ fn placeholder(param: &Param) -> String {
         Kind::Profile | Kind::Sandbox => "NAME",
         Kind::Closure => "COMMAND",
         Kind::List(Kind::Choice(_)) => "CODE,…",
+        Kind::List(Kind::KeyBytes) => "KEY",
         Kind::List(_) => "TEXT,…",
         _ => "TEXT",
     };

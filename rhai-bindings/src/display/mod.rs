@@ -19,6 +19,9 @@ use etcdsh_core::report::Column;
 use etcdsh_core::units::{escape_json, escape_text};
 use etcdsh_core::value::{Record, Value};
 
+use crate::language::CommandLanguage;
+use crate::value::SerializedValue;
+
 /// Layout of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextLayout {
@@ -36,9 +39,9 @@ pub struct TextLayout {
 pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: TextLayout) -> String {
     match value {
         Value::Null => String::new(),
-        Value::Record(record) if columns.is_some_and(<[Column]>::is_empty) => {
-            escape_json(&serde_json::to_string_pretty(record).unwrap_or_default())
-        }
+        Value::Record(_) if columns.is_some_and(<[Column]>::is_empty) => escape_json(
+            &serde_json::to_string_pretty(&SerializedValue(value, CommandLanguage::Plain)).unwrap_or_default(),
+        ),
         Value::Record(record) if !record.is_empty() => {
             record::format_record(record, &columns.map_or_else(|| find_columns(record), list_columns), layout)
         }

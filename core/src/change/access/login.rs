@@ -4,13 +4,15 @@
 //! with authentication enabled, which could end without anybody who may disable it again.
 
 use crate::change::save_snapshot::save_snapshot;
-use crate::change::view::ClusterView;
+use crate::change::view::{ClusterView, MemberView};
 use crate::context::CallContext;
 use crate::error::{Error, Result};
+use crate::event::OperationEvent;
 use crate::file::StagingDir;
 use crate::format::schema::read_password_hash;
 use crate::format::store::open_store;
-use crate::profile::UserCredentials;
+use crate::profile::{SecretText, UserCredentials};
+use crate::rpc::{ReadConsistency, find_reader};
 
 /// Result of the check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +33,27 @@ pub(crate) async fn check_login(ctx: &CallContext<'_>, view: &ClusterView, user:
         Ok(checked) => checked,
         Err(error) => LoginCheck::Unknown(error.to_single_line()),
     }
+}
+
+/// The largest database that is read only to see whether a user has a password.
+const MAX_READ_BYTES: i64 = 100_000_000;
+
+/// Returns whether a user is known to have been added without a password.
+pub(crate) async fn lacks_password(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<bool> {
+    if view.require_access_view()?.auth_enabled {
+        let cluster = ctx.require_cluster()?;
+        let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+        return Ok(node.lacks_password(name, cluster.call_deadline()).await);
+    }
+    if view.members.iter().filter_map(MemberView::known_status).all(|status| status.db_size <= MAX_READ_BYTES) {
+        let user = UserCredentials { name: name.to_owned(), password: SecretText::new(String::new()) };
+        if let Ok(login) = compare_hash(ctx, view, &user).await {
+            return Ok(login == LoginCheck::NoPassword);
+        }
+    }
+    let message = "it was not checked whether the user was added without a password; etcd then ignores a new one";
+    ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
+    Ok(false)
 }
 
 async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> Result<LoginCheck> {

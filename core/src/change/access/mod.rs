@@ -7,7 +7,7 @@ pub(crate) mod login;
 pub(crate) mod new_password;
 pub(crate) mod observe;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::change::view::ClusterView;
 use crate::error::{Error, Result, find_similar_name};
@@ -30,6 +30,10 @@ pub struct AccessView {
     pub roles: BTreeMap<String, Vec<PermissionRecord>>,
     /// The user of this connection.
     pub caller: Option<String>,
+    /// The common name of this connection's certificate, if it has no user.
+    pub(crate) certificate: Option<String>,
+    /// The storage prefixes of Kubernetes, if the change can take access away.
+    pub(crate) kubernetes: BTreeSet<Vec<u8>>,
     /// Whether the caller could log in, if that was checked.
     pub(crate) login: Option<LoginCheck>,
 }

@@ -7,12 +7,13 @@ use futures_util::future::{try_join, try_join_all};
 use super::AccessView;
 use super::lease::LeaseView;
 use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::observe_keys::find_storage_prefixes;
 use crate::change::plan::ChangeAction;
 use crate::change::view::ClusterView;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::id::LeaseId;
-use crate::rpc::{Cluster, Node};
+use crate::rpc::{Cluster, Node, find_certificate_user};
 
 /// Observes a cluster, with the users, roles or leases that an action changes.
 pub(crate) async fn observe_for(cluster: &Arc<Cluster>, action: &ChangeAction) -> Result<ClusterView> {
@@ -28,6 +29,14 @@ pub(crate) async fn observe_for(cluster: &Arc<Cluster>, action: &ChangeAction) -
 /// Adds the users and roles to the inputs of a plan.
 pub(crate) async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
     view.inputs.access = Some(observe_access(ctx.require_cluster()?).await?);
+    Ok(())
+}
+
+/// Like [`add_access_inputs`], for a change that can lock API servers of Kubernetes out.
+pub(crate) async fn add_lockout_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    let cluster = ctx.require_cluster()?;
+    let access = observe_access(cluster).await?;
+    view.inputs.access = Some(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access });
     Ok(())
 }
 
@@ -47,10 +56,14 @@ pub(crate) async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView>
             Ok::<_, Error>(roles.into_iter().map(|role| (role.name, role.permissions)).collect())
         };
         let (users, roles) = try_join(users, roles).await?;
-        Ok(AccessView { auth_enabled, users, roles, caller: None, login: None })
+        Ok(AccessView { auth_enabled, users, roles, ..AccessView::default() })
     };
     let caller = cluster.profile().user.as_ref().map(|user| user.name.clone());
-    Ok(AccessView { caller, ..cluster.read_any(deadline, ask).await? })
+    Ok(AccessView {
+        caller,
+        certificate: find_certificate_user(cluster.profile()),
+        ..cluster.read_any(deadline, ask).await?
+    })
 }
 
 /// Reads a lease and the names of its keys.

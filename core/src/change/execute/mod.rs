@@ -29,7 +29,7 @@ use crate::event::{OperationEvent, StepOutcome};
 use crate::value::{Value, to_value};
 use host::build_start_config;
 pub use host::{HostClosures, HostTask, RestartTask};
-pub(crate) use keys::KeysChanged;
+pub(crate) use keys::{KeysChanged, refuse_large_value};
 use run::{Executor, StepResult};
 
 /// Executes a plan.

@@ -1,17 +1,19 @@
 //! Restores keys from older data, in transactions of many keys. A key is written only if it does not exist, so that a page can be repeated
 //! and no write of another client is lost. Memory use does not depend on the number of keys.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Mutex;
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use tokio::task::JoinSet;
 
+use super::keys::is_too_large;
 use super::run::{CONNECTION_SETTLE_TIME, Executor, StepEffect};
 use super::send::create_keys_on;
 use crate::change::guard::refuse_kubernetes_value;
-use crate::change::key_scan::{DeletedKeys, KeyScan};
+use crate::change::key_scan::DeletedKeys;
 use crate::change::key_selection::KeySelection;
 use crate::change::observe_keys::is_kubernetes_value;
 use crate::change::plan::ChangeAction;
@@ -27,7 +29,7 @@ use crate::value::{Record, Value};
 use crate::wait::{MAX_PAUSE, sleep};
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
-const BATCH_KEYS: usize = 128;
+pub(super) const BATCH_KEYS: usize = 128;
 /// The size of a transaction in bytes, unless one key is larger. etcd's default limit, `--max-request-bytes`, is 1.5 MiB.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of transactions at the same time.
@@ -56,6 +58,11 @@ impl RestoreCounts {
         self.expired += other.expired;
         self.deleted += other.deleted;
         self.revision = self.revision.max(other.revision);
+    }
+
+    fn add_restored(&mut self, items: &[KeyValue], revision: Revision) {
+        self.restored += i64::try_from(items.len()).unwrap_or(i64::MAX);
+        self.revision = revision.0;
     }
 
     fn describe(&self) -> String {
@@ -102,8 +109,6 @@ struct BatchWriter {
     is_range_empty: bool,
     /// Set to restore keys without a lease if theirs is gone.
     without_lease: bool,
-    /// The existing leases, once a key needs them.
-    leases: Mutex<Option<Arc<HashSet<LeaseId>>>>,
     /// The time to wait for the effect of a lost response.
     patience: Duration,
 }
@@ -119,13 +124,13 @@ impl Executor<'_, '_> {
         self.last_endpoint = Some(first.endpoint().clone());
         let deleted = self.ctx.run_cancellable(self.find_deleted_since(first, keys, *since)).await?;
         let existing = RangeQuery { count_only: true, ..keys.to_query(Revision(0), true) };
-        let existing = self.ctx.run_cancellable(first.read_range(&existing, self.cluster.call_deadline())).await?.count;
+        let is_range_empty = matches!(keys, KeySelection::Prefix(_))
+            && self.ctx.run_cancellable(first.read_range(&existing, self.cluster.call_deadline())).await?.count == 0;
         let writer = Arc::new(BatchWriter {
             cluster: Arc::clone(self.cluster),
             nodes,
-            is_range_empty: existing == 0,
+            is_range_empty,
             without_lease: *without_lease,
-            leases: Mutex::default(),
             patience: self.bound.min(CONNECTION_SETTLE_TIME),
         });
         let mut run = RestoreRun { ctx: self.ctx, writer, tasks: JoinSet::new(), counts: RestoreCounts::default() };
@@ -166,17 +171,19 @@ impl Executor<'_, '_> {
 
     /// Returns the keys that were deleted after a revision.
     async fn find_deleted_since(&self, node: &Node, keys: &KeySelection, since: Revision) -> Result<DeletedKeys> {
-        let (mut deleted, now) = (DeletedKeys::default(), self.read_revision(node).await?);
-        let scan = |from| KeyScan::new(self.cluster, keys, from, now).with_deletions_only();
-        match scan(Revision(since.0.saturating_add(1))).read_changes(&mut deleted).await {
+        let (mut deleted, now) = (DeletedKeys::default(), self.read_revision(node, keys).await?);
+        match deleted.scan_keys(self.cluster, keys, Revision(since.0.saturating_add(1)), now).await {
             Err(error) if error.code() == "compacted" => {
-                let compacted = node.compacted_revision(self.cluster.call_deadline()).await?.unwrap_or(Revision(1));
+                let compacted = node
+                    .compacted_revision(keys.first_key(), self.cluster.call_deadline())
+                    .await?
+                    .unwrap_or(Revision(1));
                 let message = format!(
                     "the history from revision {since} to {compacted} is compacted: keys that another client created and deleted \
                      in that time come back too"
                 );
                 self.ctx.send_event(&OperationEvent::Warning { message });
-                scan(compacted).read_changes(&mut deleted).await?;
+                deleted.scan_keys(self.cluster, keys, compacted, now).await?;
             }
             done => done?,
         }
@@ -224,7 +231,16 @@ impl RestoreRun<'_, '_> {
 
 impl BatchWriter {
     /// Writes the keys that do not exist.
-    async fn write_batch(&self, mut items: Vec<KeyValue>) -> Result<RestoreCounts> {
+    async fn write_batch(&self, items: Vec<KeyValue>) -> Result<RestoreCounts> {
+        let (mut counts, mut parts) = (RestoreCounts::default(), vec![items]);
+        while let Some(part) = parts.pop() {
+            counts.add(self.write_part(part, &mut parts).await?);
+        }
+        Ok(counts)
+    }
+
+    /// Writes one transaction. Keys beyond the limits of the server are left for later.
+    async fn write_part(&self, mut items: Vec<KeyValue>, later: &mut Vec<Vec<KeyValue>>) -> Result<RestoreCounts> {
         let (mut counts, start) = (RestoreCounts::default(), Instant::now());
         let mut needs_empty_range = self.is_range_empty;
         while !items.is_empty() {
@@ -234,7 +250,7 @@ impl BatchWriter {
             }
             let found = match self.send_batch(&items, needs_empty_range).await {
                 Ok(CreatedKeys::All(revision)) => {
-                    (counts.restored, counts.revision) = (i64::try_from(items.len()).unwrap_or(i64::MAX), revision.0);
+                    counts.add_restored(&items, revision);
                     break;
                 }
                 Ok(CreatedKeys::Existing(found)) => found,
@@ -244,7 +260,10 @@ impl BatchWriter {
                 }
                 // The server has not applied these.
                 Err(error) if error.code() == "lease_not_found" && start.elapsed() < self.patience => {
-                    *self.leases.lock().await = None;
+                    continue;
+                }
+                Err(error) if is_too_large(&error) && items.len() > 1 => {
+                    later.push(items.split_off(items.len() / 2));
                     continue;
                 }
                 Err(error) if error.code() == "too_many_requests" && start.elapsed() < self.patience => {
@@ -253,8 +272,7 @@ impl BatchWriter {
                 }
                 Err(error) if error.send_state() == Some(SendState::Maybe) => {
                     if let Some(revision) = self.resolve_lost_batch(&items, error).await? {
-                        counts.revision = revision.0;
-                        counts.restored = i64::try_from(items.len()).unwrap_or(i64::MAX);
+                        counts.add_restored(&items, revision);
                         break;
                     }
                     continue;
@@ -307,7 +325,7 @@ impl BatchWriter {
         if items.iter().all(|item| item.lease.is_none()) {
             return Ok(0);
         }
-        let live = self.list_leases().await?;
+        let live = self.find_live_leases(items).await?;
         let is_gone = |item: &KeyValue| item.lease.is_some_and(|lease| !live.contains(&lease));
         if self.without_lease {
             items.iter_mut().filter(|item| is_gone(item)).for_each(|item| item.lease = None);
@@ -318,16 +336,16 @@ impl BatchWriter {
         Ok(i64::try_from(before - items.len()).unwrap_or(i64::MAX))
     }
 
-    async fn list_leases(&self) -> Result<Arc<HashSet<LeaseId>>> {
-        let mut known = self.leases.lock().await;
-        if let Some(leases) = &*known {
-            return Ok(Arc::clone(leases));
-        }
+    /// Asks for each lease, because the list of all leases needs permission for all their keys.
+    async fn find_live_leases(&self, items: &[KeyValue]) -> Result<HashSet<LeaseId>> {
+        let leases: BTreeSet<LeaseId> = items.iter().filter_map(|item| item.lease).collect();
         let deadline = self.cluster.call_deadline();
-        let ids = self.cluster.read_any(deadline, async |node: Arc<Node>| node.lease_ids(deadline).await).await?;
-        let leases = Arc::new(ids.into_iter().collect::<HashSet<_>>());
-        *known = Some(Arc::clone(&leases));
-        Ok(leases)
+        let ask = |id| {
+            self.cluster.read_any(deadline, move |node: Arc<Node>| async move {
+                Ok(node.has_lease(id, deadline).await?.then_some(id))
+            })
+        };
+        Ok(try_join_all(leases.into_iter().map(|id| ask(id).boxed())).await?.into_iter().flatten().collect())
     }
 }
 

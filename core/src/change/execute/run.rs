@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::check::describe_health;
 use super::host::HostClosures;
+use crate::change::access::error::CallerLockedOut;
 use crate::change::access::observe::observe_for;
 use crate::change::guard::{ApprovedPlan, MAX_OTHERS_LAG, PlanRefused, RefusalCode};
 use crate::change::journal::{JournalEntry, RunJournal};
@@ -269,7 +270,7 @@ impl<'r, 'c> Executor<'r, 'c> {
             ChangeAction::AwaitHealthy { who } => self.wait_until_healthy(who).await,
             ChangeAction::CheckSpace { quota } => self.check_space(*quota).await,
             ChangeAction::CheckObject { key, kind } => self.check_object(key, kind).await,
-            ChangeAction::RestoreKeys { .. } => self.restore_keys(action, view).await,
+            _ if action.writes_keys() => Box::pin(self.write_keys(action, view)).await,
             ChangeAction::StopMember { .. }
             | ChangeAction::SetDataAside { .. }
             | ChangeAction::StartMember { .. }
@@ -347,6 +348,14 @@ impl<'r, 'c> Executor<'r, 'c> {
             let view = match ctx.run_cancellable(observe_for(self.cluster, action)).await {
                 Ok(view) => view,
                 Err(error) if matches!(error.code(), "cluster_mismatch" | CallInterrupted::CODE) => return Err(error),
+                // Only a cluster with authentication refuses a user.
+                Err(error)
+                    if *action == ChangeAction::Access(AccessChange::EnableAuth)
+                        && self.approved.allowed_codes().contains(&RefusalCode::LoginUnverified)
+                        && matches!(error.code(), "unauthenticated" | "permission_denied") =>
+                {
+                    return Err(CallerLockedOut { source: error }.into());
+                }
                 Err(error) => return Ok(WaitStatus::NotYet(error.to_single_line())),
             };
             let too_few = matches!(action, ChangeAction::RestartMember { .. }) && view.has_too_few_running();

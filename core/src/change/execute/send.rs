@@ -126,8 +126,8 @@ impl Executor<'_, '_> {
                 return Ok(report_write(1, "written", revision));
             }
             ChangeAction::DeleteKeys { keys, revision } => {
-                let ((key, end), deadline) = (keys.to_range(), Instant::now() + self.copy_timeout());
-                let deleted = writer.delete_keys(&key, &end, *revision, deadline).await?;
+                let deleted =
+                    writer.delete_keys(&keys.list_ranges(), *revision, Instant::now() + self.copy_timeout()).await?;
                 let (count, revision) = deleted.ok_or_else(|| KeysChanged { keys: keys.clone() })?;
                 return Ok(report_write(count, "deleted", revision));
             }

@@ -20,7 +20,7 @@ fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
     let Some(old_state) = old_state else { return API_SERVER_HELP.to_owned() };
     let object = match keys {
         KeySelection::Key(key) => KubernetesKey::parse(&key.0),
-        KeySelection::Prefix(_) => None,
+        _ => None,
     };
     let object = match object {
         Some(KubernetesKey::Object(ObjectKey { resource, namespace, name })) => {
@@ -33,6 +33,20 @@ fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
         "create it again through the Kubernetes API server: `kube get {object} --manifest {old_state}` shows it as JSON for \
          `kubectl create -f -`"
     )
+}
+
+/// Returns what can be done with an encrypted object, or with its older state. No manifest can be made of it.
+pub(crate) fn suggest_for_encrypted(keys: &KeySelection, old_state: Option<&str>) -> String {
+    let key = keys.to_arguments();
+    match old_state.map(|state| state.replacen("--db", "--snapshot", 1)) {
+        Some(state) => format!(
+            "if it was deleted and the API servers still have its encryption key, put it back as it was: \
+             `undelete {key} {state} --allow kubernetes_key`"
+        ),
+        None => format!(
+            "use kubectl. If its encryption key is lost, kubectl cannot delete it either: `delete {key} --allow kubernetes_key`"
+        ),
+    }
 }
 
 /// Refuses to change an object of Kubernetes, or to restore it from an older state, which `kube get` finds with these arguments. The refusal
@@ -50,6 +64,11 @@ pub(crate) fn refuse_kubernetes_key(
         (KeySelection::Key(_), Some(KubernetesUse::Object)) => {
             let message = format!("{} is an object of Kubernetes", keys.label());
             let remedy = suggest_api_server(keys, old_state.as_deref());
+            Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
+        }
+        (KeySelection::Key(_), Some(KubernetesUse::Encrypted)) => {
+            let message = format!("{} is an encrypted object of Kubernetes", keys.label());
+            let remedy = suggest_for_encrypted(keys, old_state.as_deref());
             Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
         }
         (_, Some(kind)) => Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into()),
@@ -100,8 +119,8 @@ impl KubernetesKeysRefused {
     fn problem(&self) -> &'static str {
         match (&self.keys, self.kind) {
             (KeySelection::Key(_), KubernetesUse::Internal) => "belongs to Kubernetes, and nothing else may change it",
-            (KeySelection::Key(_), KubernetesUse::Object) => "is an object of Kubernetes",
-            (KeySelection::Prefix(_), _) => "has keys of Kubernetes",
+            (KeySelection::Key(_), _) => "is an object of Kubernetes",
+            _ => "has keys of Kubernetes",
         }
     }
 }
@@ -118,7 +137,8 @@ impl ErrorInfo for KubernetesKeysRefused {
     fn help(&self) -> Option<String> {
         let api_server = || suggest_api_server(&self.keys, self.old_state.as_deref());
         Some(match (&self.keys, self.kind) {
-            (KeySelection::Key(_), KubernetesUse::Object) => api_server(),
+            (KeySelection::Key(_), KubernetesUse::Object | KubernetesUse::Encrypted) => api_server(),
+            (KeySelection::List(_), _) => format!("take them off the list, and {}", api_server()),
             (KeySelection::Key(_), KubernetesUse::Internal) => {
                 "Kubernetes writes this key itself; restart its API server if the key seems wrong".to_owned()
             }

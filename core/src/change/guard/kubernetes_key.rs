@@ -4,11 +4,13 @@ use crate::kube::storage_key::{
     BOOTSTRAP_PREFIX, COMPACTION_KEY, KNOWN_PREFIXES, SERVER_RESOURCES, prefix_of_kube_system,
 };
 
-/// The use of a key by Kubernetes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The use of a key by Kubernetes. Of two that apply, the later one counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KubernetesUse {
     /// An object of the API server.
     Object,
+    /// An object that the API server has encrypted.
+    Encrypted,
     /// Data that only Kubernetes itself may change, such as allocated addresses and ports.
     Internal,
 }

@@ -9,7 +9,7 @@ mod plan_refused;
 
 pub(crate) use downtime::MAX_OTHERS_LAG;
 use downtime::suggest_healthy_voters;
-pub(crate) use keys::{refuse_kubernetes_key, refuse_kubernetes_value, refuse_unexpected_count};
+pub(crate) use keys::{refuse_kubernetes_key, refuse_kubernetes_value, refuse_unexpected_count, suggest_for_encrypted};
 pub use kubernetes_key::KubernetesUse;
 pub(crate) use kubernetes_key::{find_kubernetes_use, find_use_below};
 pub use plan_refused::PlanRefused;
@@ -84,6 +84,8 @@ crate::choice! {
         SpaceNotFree = "space_not_free",
         /// The key is an object of Kubernetes.
         KubernetesKey = "kubernetes_key",
+        /// API servers of Kubernetes would lose their access.
+        KubernetesAccess = "kubernetes_access",
         /// More keys would be deleted than were announced.
         UnexpectedCount = "unexpected_count",
         /// A running program needs the lease.

@@ -102,8 +102,10 @@ pub fn read_password_hash(image: &BoltFile, user: &str) -> storage_error::Result
             }
             Ok(())
         });
-        read.map_err(|problem| StorageError::new(image.row_location(&bucket.name, &row), problem))?;
-        return Ok(Some(hash).filter(|hash| !hash.is_empty()));
+        // 3.4 stores a password even for a user who may not log in with one.
+        let user = read.and_then(|()| UserRecord::parse(row.key, row.value));
+        let user = user.map_err(|problem| StorageError::new(image.row_location(&bucket.name, &row), problem))?;
+        return Ok(Some(hash).filter(|hash| !hash.is_empty() && !user.no_password));
     }
     Ok(None)
 }

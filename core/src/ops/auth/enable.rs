@@ -2,9 +2,9 @@
 
 use crate::args::NoArgs;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::access::guard::refuse_lockout;
+use crate::change::access::guard::{refuse_api_server_lockout, refuse_certificate, refuse_lockout};
 use crate::change::access::login::check_login;
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::observe::add_lockout_inputs;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::CallContext;
 use crate::error::Result;
@@ -20,7 +20,8 @@ impl ClusterChange for AuthEnable {
         details: "Every program then needs a user. The user root must exist and have the role root. The user of this connection \
                   must have the role root, and its password must be right. etcd checks no passwords while authentication is \
                   disabled, so the password is compared with a snapshot, which reads the whole database once. A login with a \
-                  certificate cannot be checked: it needs `--allow login_unverified`.",
+                  certificate cannot be checked: it needs `--allow login_unverified`. If Kubernetes uses the cluster, its \
+                  API servers must have a user.",
         search: &["etcdctl", "login", "rbac", "security", "on"],
         effect: OperationEffect::Changes,
         capability: Capability::Auth,
@@ -43,7 +44,7 @@ impl ClusterChange for AuthEnable {
     type Args = NoArgs;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
-        add_access_inputs(ctx, view).await?;
+        add_lockout_inputs(ctx, view).await?;
         let user = ctx.require_cluster()?.profile().user.as_ref();
         let is_relevant = view.require_access_view()?.is_ready_for_auth();
         if let Some(user) = user.filter(|_| is_relevant) {
@@ -59,6 +60,8 @@ impl ClusterChange for AuthEnable {
         let plan = ChangePlan::new(Self::CARD.name, view);
         let mut plan = plan.with_step(ChangeAction::Access(AccessChange::EnableAuth), reason);
         plan.objections.extend(refuse_lockout(access));
+        plan.objections.extend(refuse_certificate(access));
+        plan.objections.extend(refuse_api_server_lockout(view, access));
         Ok(plan)
     }
 }

@@ -8,7 +8,7 @@ use crate::args;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
 use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
-use crate::change::observe_keys::{NAMED_KEYS, observe_keys};
+use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys};
 use crate::change::record::{RunName, RunRecord, find_last_resume, find_run};
 use crate::change::step_errors::ClusterChanged;
 use crate::change::stored_keys::{ValueSource, count_missing_keys, is_revision_readable, read_stored_key};
@@ -107,6 +107,8 @@ struct RecordedWrite {
     action: ChangeAction,
     /// The revision of the write.
     revision: Revision,
+    /// The revision of its last transaction. A long list of keys takes several.
+    last: Revision,
     /// The snapshot that the run saved first, and its revision.
     snapshot: Option<(PathBuf, Revision)>,
 }
@@ -123,10 +125,18 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
 /// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written anything.
 fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
     let read = |step: &serde_json::Value| ChangeAction::deserialize(step).ok();
-    let (action, revision) = run.steps.iter().find_map(|step| {
+    let (action, revision, last) = run.steps.iter().find_map(|step| {
         let action = read(&step.action).filter(ChangeAction::writes_keys)?;
-        let revision = step.result.get("revision")?.as_i64()?;
-        (step.outcome.as_deref() == Some("done")).then_some((action, Revision(revision)))
+        let number = |name| step.result.get(name)?.as_i64().map(Revision);
+        let (first, last) = match (number("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
+            (Some(revision), _) => (revision, number("last_revision").unwrap_or(revision)),
+            // Any part of the list may be deleted, with the values that the plan has seen.
+            (None, ChangeAction::DeleteKeys { keys: KeySelection::List(_), revision }) => {
+                (Revision(revision.0 + 1), Revision(i64::MAX))
+            }
+            (None, _) => return None,
+        };
+        Some((action, first, last))
     })?;
     let snapshot = run.steps.iter().find_map(|step| match read(&step.action)? {
         ChangeAction::SaveSnapshot { path, .. } => {
@@ -136,7 +146,7 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
         }
         _ => None,
     });
-    Some(RecordedWrite { run: run.id.clone(), cluster: run.cluster_id, action, revision, snapshot })
+    Some(RecordedWrite { run: run.id.clone(), cluster: run.cluster_id, action, revision, last, snapshot })
 }
 
 /// Returns the place of the state before a write: the history, or the snapshot if the history is compacted.
@@ -175,9 +185,9 @@ async fn undo_deletion(
         count: missing.count,
         first: missing.first.into_iter().map(KeyBytes).collect(),
         mod_revision: None,
-        kubernetes,
+        kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
     });
-    let (keys, since, count) = (keys.clone(), write.revision, missing.count);
+    let (keys, since, count) = (keys.clone(), write.last, missing.count);
     view.inputs.reversal = Some(ChangeAction::RestoreKeys { keys, source, since, count, without_lease });
     Ok(())
 }
@@ -226,10 +236,10 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
     let Some(lease) = old.lease else { return Ok(None) };
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    match node.lease_status(lease, cluster.call_deadline()).await? {
-        Some(_) => Ok(Some(lease)),
-        None if without_lease => Ok(None),
-        None => Err(OldLeaseGone { lease }.into()),
+    match node.has_lease(lease, cluster.call_deadline()).await? {
+        true => Ok(Some(lease)),
+        false if without_lease => Ok(None),
+        false => Err(OldLeaseGone { lease }.into()),
     }
 }
 
@@ -281,7 +291,7 @@ impl ErrorInfo for OldStateCompacted {
         let key = self.keys.to_arguments();
         Some(match &self.keys {
             KeySelection::Key(_) => format!("a backup may have it: `get {key} --db FILE`"),
-            KeySelection::Prefix(_) => format!("restore them from a backup: `undelete {key} --snapshot FILE`"),
+            _ => format!("restore them from a backup: `undelete {key} --snapshot FILE`"),
         })
     }
 }

@@ -3,25 +3,30 @@
 mod range;
 mod watch;
 
-use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use self::range::{ChangeFilter, stream_changes};
 use self::watch::HistoryReader;
 use crate::args::{BadArgument, Kind, Typed};
+use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::key_selection::KeySelection;
 use crate::change::observe_keys::select_keys;
+use crate::change::revision_samples::list_revision_times;
 use crate::context::{CallContext, ReadSource};
 use crate::error::{ErrorInfo, Result};
+use crate::format::bolt::BoltFile;
+use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
 use crate::id::{LeaseId, Revision};
 use crate::kube::object::read_object;
 use crate::operation::Operation;
 use crate::ops::keys::check_limit;
-use crate::rpc::KeyValue;
-use crate::stream::RowStream;
+use crate::rpc::{Cluster, KeyValue, Node};
+use crate::stream::{PageSender, RowStream};
 use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
 use crate::value::Record;
 use crate::{args, choice, offline, record};
@@ -30,6 +35,9 @@ use crate::{args, choice, offline, record};
 const PAGE_BYTES: usize = 1 << 20;
 /// Approximate size in bytes of a row without its value.
 const ROW_OVERHEAD: usize = 256;
+
+/// Number of keys whose last lease is kept, to explain their deletion.
+const MAX_KNOWN_KEYS: usize = 100_000;
 
 args! {
     /// Arguments of `history`.
@@ -61,6 +69,16 @@ choice! {
     }
 }
 
+choice! {
+    /// Cause of a deletion.
+    pub enum DeletionCause {
+        /// A client deleted the key: it had no lease, or the lease still exists.
+        Client = "client",
+        /// Its lease has expired or was revoked. etcd does not store whether a client deleted the key before that.
+        LeaseEnded = "lease_ended",
+    }
+}
+
 record! {
     /// A change of the key.
     pub struct HistoryRow {
@@ -68,7 +86,7 @@ record! {
         revision: Revision,
         /// Changed key.
         key: KeyBytes,
-        /// Type of the change: put or delete. All following columns are null for a delete.
+        /// Type of the change: put or delete. A delete has no version, value, lease or size.
         change: KeyChangeKind,
         /// Version of the key: 1 after its creation, and one more for each change.
         version: Option<i64>,
@@ -80,6 +98,15 @@ record! {
         lease: Option<LeaseId>,
         /// Size of key and value.
         size: Option<ByteSize>,
+        /// Cause of a delete: lease_ended if the key had a lease that is gone now, else client. Null if its put was not read.
+        cause: Option<DeletionCause>,
+        /// Lease that the deleted key had.
+        #[role(Detail)]
+        previous_lease: Option<LeaseId>,
+        /// Last time before a delete at which this machine recorded the cluster's revision. etcd stores no times.
+        deleted_after: Option<UtcTimestamp>,
+        /// First such time after the delete.
+        deleted_before: Option<UtcTimestamp>,
     }
 }
 
@@ -100,20 +127,32 @@ impl Typed for HistoryValue {
 impl HistoryRow {
     fn from_put(item: KeyValue) -> Self {
         HistoryRow {
-            revision: item.mod_revision,
-            key: KeyBytes(item.key.clone()),
             change: KeyChangeKind::Put,
             version: Some(item.version),
             create_revision: Some(item.create_revision),
             size: Some(ByteSize::new(item.key.len() as u64 + item.value.len() as u64)),
             value: Some(HistoryValue::Bytes(KeyBytes(item.value))),
             lease: item.lease,
+            ..HistoryRow::from_deletion(item.key, item.mod_revision)
         }
     }
 
     fn from_deletion(key: Vec<u8>, revision: Revision) -> Self {
         let (change, key) = (KeyChangeKind::Delete, KeyBytes(key));
-        HistoryRow { revision, key, change, version: None, create_revision: None, value: None, lease: None, size: None }
+        HistoryRow {
+            revision,
+            key,
+            change,
+            version: None,
+            create_revision: None,
+            value: None,
+            lease: None,
+            size: None,
+            cause: None,
+            previous_lease: None,
+            deleted_after: None,
+            deleted_before: None,
+        }
     }
 
     fn from_file(change: mvcc::RowKey, pair: &mvcc::StoredKeyValue<'_>) -> Self {
@@ -161,8 +200,7 @@ impl Operation for HistoryOperation {
                   changes of all keys, and starts again after every 1000 that it finds. It blocks writes meanwhile. \
                   If the store has very many changes, read a snapshot or pass `--limit`. With a limit of up to 100, \
                   the versions of an existing key are read one by one, which costs the server little. For a deleted \
-                  key, servers before 3.4.25 or 3.5.8 must send the changes of all keys. The user then needs \
-                  permission to read all keys.",
+                  key, servers before 3.4.25 or 3.5.8 must send the changes of all keys, if the user may read them.",
         search: &["etcdctl", "watch", "versions", "revisions", "audit", "who changed", "undelete"],
         effect: OperationEffect::Reads,
         capability: Capability::Read,
@@ -199,7 +237,7 @@ impl Operation for HistoryOperation {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<HistoryRow>> {
         let limit = check_limit(args.limit)?;
-        let mut newest = RowBuffer::new(limit, args.object);
+        let mut newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(limit, args.object) };
         let keys = select_keys(args.key, args.prefix)?;
         let key = match keys {
             KeySelection::Key(key) if !args.deleted && args.since.is_none() => key.0,
@@ -216,7 +254,15 @@ impl Operation for HistoryOperation {
             _ if limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
             ReadSource::File(path) => {
                 offline::stream_rows(ctx, "db", path, move |image, send_page| {
-                    let mut wanted = true;
+                    let (mut wanted, mut live) = (true, None);
+                    let mut send_page = |mut page: Vec<HistoryRow>| {
+                        for row in &mut page {
+                            let Some(lease) = row.previous_lease else { continue };
+                            let live = live.get_or_insert_with(|| list_stored_leases(image));
+                            row.cause = live.as_ref().map(|live| DeletionCause::of_leased_key(live.contains(&lease)));
+                        }
+                        send_page(page)
+                    };
                     read_key_history(image, &key, |change, pair| {
                         newest.push(HistoryRow::from_file(change, &pair));
                         if newest.bytes >= PAGE_BYTES {
@@ -233,13 +279,62 @@ impl Operation for HistoryOperation {
                 .await
             }
             ReadSource::Cluster(cluster) => {
-                let cluster = Arc::clone(cluster);
+                let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
                 ctx.stream_rows(move |pages| async move {
-                    HistoryReader::open(cluster, key, newest, pages).await?.read_all().await
+                    HistoryReader::open(cluster, &dirs, key, newest, pages).await?.read_all().await
                 })
                 .await
             }
         }
+    }
+}
+
+impl DeletionCause {
+    fn of_leased_key(has_lease: bool) -> Self {
+        if has_lease { DeletionCause::Client } else { DeletionCause::LeaseEnded }
+    }
+}
+
+/// Returns the leases of a file; none if they are damaged, which does not affect the history itself.
+fn list_stored_leases(image: &BoltFile) -> Option<HashSet<LeaseId>> {
+    let mut live = HashSet::new();
+    let add = |part: Vec<LeaseKeyCount>| {
+        live.extend(part.iter().map(|counted| counted.lease.id));
+        true
+    };
+    read_leases(image, add).ok().map(|_| live)
+}
+
+/// Sends the rows of a cluster, with the causes and times of their deletions.
+struct HistorySender {
+    cluster: Arc<Cluster>,
+    times: Vec<(Revision, UtcTimestamp)>,
+    pages: PageSender<HistoryRow>,
+}
+
+impl HistorySender {
+    fn new(cluster: &Arc<Cluster>, dirs: &CallerDirs, newest: Revision, pages: PageSender<HistoryRow>) -> Self {
+        let times = cluster.cluster_id().map(|id| list_revision_times(dirs, id, newest)).unwrap_or_default();
+        HistorySender { cluster: Arc::clone(cluster), times, pages }
+    }
+
+    async fn send_page(&self, mut rows: Vec<HistoryRow>) -> Result<()> {
+        let mut causes = HashMap::new();
+        for row in &mut rows {
+            if row.change == KeyChangeKind::Delete {
+                let (earlier, later) = self.times.split_at(self.times.partition_point(|(at, _)| *at < row.revision));
+                [row.deleted_after, row.deleted_before] =
+                    [earlier.last(), later.first()].map(|known| known.map(|(_, time)| *time));
+            }
+            let Some(lease) = row.previous_lease else { continue };
+            if let Entry::Vacant(entry) = causes.entry(lease) {
+                let deadline = self.cluster.call_deadline();
+                let ask = move |node: Arc<Node>| async move { node.has_lease(lease, deadline).await };
+                entry.insert(DeletionCause::of_leased_key(self.cluster.read_any(deadline, ask).await?));
+            }
+            row.cause = causes.get(&lease).copied();
+        }
+        self.pages.send_page(rows).await
     }
 }
 
@@ -250,15 +345,31 @@ struct RowBuffer {
     bytes: usize,
     /// True if values are shown as Kubernetes objects. They are decoded last, because they take more memory.
     shows_objects: bool,
+    /// True if puts only explain the deletions, and are not shown.
+    hides_puts: bool,
+    /// Lease of the last put of each key.
+    leases: HashMap<Vec<u8>, Option<LeaseId>>,
 }
 
 impl RowBuffer {
     fn new(limit: Option<i64>, shows_objects: bool) -> Self {
         let limit = limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        RowBuffer { limit, rows: VecDeque::new(), bytes: 0, shows_objects }
+        RowBuffer { limit, rows: VecDeque::new(), bytes: 0, shows_objects, hides_puts: false, leases: HashMap::new() }
     }
 
-    fn push(&mut self, row: HistoryRow) {
+    fn push(&mut self, mut row: HistoryRow) {
+        match (row.change, self.leases.remove(&row.key.0)) {
+            (KeyChangeKind::Delete, Some(None)) => row.cause = Some(DeletionCause::Client),
+            (KeyChangeKind::Delete, lease) => row.previous_lease = lease.flatten(),
+            (KeyChangeKind::Put, _) => {
+                if self.leases.len() < MAX_KNOWN_KEYS {
+                    self.leases.insert(row.key.0.clone(), row.lease);
+                }
+                if self.hides_puts {
+                    return;
+                }
+            }
+        }
         if self.limit == Some(self.rows.len()) {
             self.rows.pop_front();
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{HistoryRow, RowBuffer};
+use super::{HistoryRow, HistorySender, RowBuffer};
 use crate::change::key_scan::{ChangeSink, KeyScan};
 use crate::change::key_selection::KeySelection;
 use crate::change::revision_at_time::resolve_time;
@@ -15,7 +15,7 @@ use crate::event::OperationEvent;
 use crate::id::Revision;
 use crate::ops::backup::known::suggest_backup_before;
 use crate::rpc::{Cluster, KeyChange, RangeQuery, ReadConsistency, find_reader};
-use crate::stream::{PageSender, RowStream};
+use crate::stream::RowStream;
 use crate::units::{UtcTimestamp, format_minutes, quote_argument};
 
 /// The changes to show.
@@ -32,19 +32,25 @@ pub(super) async fn stream_changes(
     filter: ChangeFilter,
     newest: RowBuffer,
 ) -> Result<RowStream<HistoryRow>> {
-    let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+    let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
     let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
     let from = filter.since.map_or(Ok(Revision(1)), |since| find_start(ctx, &view, since))?;
-    let compacted = node.compacted_revision(cluster.call_deadline()).await?.filter(|compacted| *compacted > from);
+    let compacted = node
+        .compacted_revision(filter.keys.first_key(), cluster.call_deadline())
+        .await?
+        .filter(|compacted| *compacted > from);
     if let Some(compacted) = compacted {
         ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted));
     }
     let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
-    let scan = if filter.deletions_only { scan.with_deletions_only() } else { scan };
+    // The puts of one key are few, and tell the causes of its deletions.
+    let skips_puts = filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_));
+    let scan = if skips_puts { scan.with_deletions_only() } else { scan };
+    let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
     ctx.stream_rows(move |pages| async move {
-        let mut rows = HistoryPages { newest, pages };
+        let mut rows = HistoryPages { newest, pages: HistorySender::new(&cluster, &dirs, now, pages) };
         scan.read_changes(&mut rows).await?;
         rows.pages.send_page(rows.newest.into_rows()).await
     })
@@ -86,7 +92,7 @@ fn describe_compacted(
     let file = backup.map_or_else(|| "FILE".to_owned(), |path| quote_argument(&path.to_string_lossy()));
     let prefix = match keys {
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
-        KeySelection::Prefix(_) => keys.clone(),
+        _ => keys.clone(),
     };
     format!(
         "the result is complete from revision {compacted} on{time}; older changes are compacted. To find keys that are gone, compare \
@@ -97,7 +103,7 @@ fn describe_compacted(
 
 struct HistoryPages {
     newest: RowBuffer,
-    pages: PageSender<HistoryRow>,
+    pages: HistorySender,
 }
 
 impl ChangeSink for HistoryPages {

@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{CompactedDuringRead, HistoryRow, RowBuffer};
+use super::{CompactedDuringRead, HistoryRow, HistorySender, RowBuffer};
+use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, Result};
 use crate::id::Revision;
 use crate::rpc::{Cluster, KeyChange, Node, RangeQuery, ReadConsistency, WatchEvent, WatchScope, find_reader};
@@ -41,12 +42,13 @@ pub(super) struct HistoryReader {
     /// Last change that was read, and whether it was a deletion. One transaction can put a key and then delete it.
     last: (Revision, bool),
     newest: RowBuffer,
-    pages: PageSender<HistoryRow>,
+    pages: HistorySender,
 }
 
 impl HistoryReader {
     pub(super) async fn open(
         cluster: Arc<Cluster>,
+        dirs: &CallerDirs,
         key: Vec<u8>,
         newest: RowBuffer,
         pages: PageSender<HistoryRow>,
@@ -56,6 +58,7 @@ impl HistoryReader {
         let (revision, last) = (now.revision, (Revision(0), false));
         let end =
             now.items.first().map_or(HistoryEnd::Progress(revision), |item| HistoryEnd::Change(item.mod_revision));
+        let pages = HistorySender::new(&cluster, dirs, revision, pages);
         let mut reading = HistoryReader { cluster, node, key, revision, end, last, newest, pages };
         reading.choose_history_end().await?;
         Ok(reading)
@@ -143,13 +146,19 @@ impl HistoryReader {
     /// Reads the changes from a revision on and advances it. Returns the compacted revision if the changes are no longer available.
     async fn read_changes(&mut self, from: &mut Revision) -> Result<Option<Revision>> {
         let idle = self.cluster.profile().timeout;
-        let of =
-            if matches!(self.end, HistoryEnd::AnyChange(_)) { WatchScope::All } else { WatchScope::Key(&self.key) };
-        let mut changes = self.node.watch_changes(of, *from, idle).await?;
+        let mut progress_end = if let HistoryEnd::Progress(last) = self.end { Some(last) } else { None };
+        let mut changes = match self.end {
+            HistoryEnd::AnyChange(last) => {
+                let changes = self.node.watch_without_progress(WatchScope::All, (&self.key, &[]), *from, idle).await?;
+                progress_end = changes.finds_progress().then_some(last);
+                changes
+            }
+            _ => self.node.watch_changes(WatchScope::Key(&self.key), *from, idle).await?,
+        };
         loop {
-            match changes.next(matches!(self.end, HistoryEnd::Progress(_)).then_some(MAX_PAUSE)).await? {
+            match changes.next(progress_end.map(|_| MAX_PAUSE)).await? {
                 WatchEvent::Compacted(compacted) => return Ok(Some(compacted)),
-                WatchEvent::Progress(reached) if matches!(self.end, HistoryEnd::Progress(last) if reached >= last) => {
+                WatchEvent::Progress(reached) if progress_end.is_some_and(|last| reached >= last) => {
                     return Ok(None);
                 }
                 WatchEvent::Progress(_) => {}

@@ -5,18 +5,22 @@ use std::collections::BTreeMap;
 use super::scope::ScopeRequest;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::key_selection::label_key;
+use crate::change::guard::suggest_for_encrypted;
+use crate::change::key_selection::{KeySelection, label_key};
 use crate::change::revision_at_time::resolve_revision;
+use crate::change::stored_keys::ValueSource;
 use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
+use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
 use crate::format::view::select_keys;
-use crate::kube::manifest::remove_server_fields;
-use crate::kube::object::{OmittedFields, read_object};
+use crate::id::Revision;
+use crate::kube::manifest::{find_claimed_volume, remove_server_fields};
+use crate::kube::object::{OmittedFields, StoredObjectError, read_object};
+use crate::kube::stored_value::find_encryption_key;
 use crate::operation::Operation;
 use crate::report::VariableRecord;
-use crate::rpc::{find_reader, name_revision_argument};
-use crate::units::{UtcTimestamp, escape_word};
+use crate::rpc::{find_reader, ignore_denial, name_revision_argument};
+use crate::units::{KeyBytes, UtcTimestamp, escape_word};
 use crate::{args, offline};
 
 args! {
@@ -46,6 +50,8 @@ args! {
 
 /// A value with the revision of its last change.
 type VersionedValue = (Vec<u8>, i64);
+/// The same with its key.
+type KeyedValue = (Vec<u8>, VersionedValue);
 
 /// See [`Operation::CARD`].
 pub struct KubeGet;
@@ -91,16 +97,34 @@ impl Operation for KubeGet {
         check_path_part("name", &name)?;
         namespace.as_deref().map_or(Ok(()), |namespace| check_path_part("namespace", namespace))?;
         let revision = resolve_revision(ctx, revision, at).await?;
-        let request = ScopeRequest::new(Some(kind), prefix, revision, serializable)?;
-        let Some((value, mod_revision)) = find_value(ctx, request, namespace, name).await? else {
+        let request = ScopeRequest::new(Some(kind), prefix.clone(), revision, serializable)?;
+        let Some((key, (value, mod_revision))) = find_value(ctx, request, namespace, name).await? else {
             return Ok(VariableRecord(None));
         };
-        let mut object = read_object(&value, mod_revision)?;
+        let source = match ctx.read_source()? {
+            ReadSource::File(path) => Some(ValueSource::Snapshot(path.to_owned())),
+            ReadSource::Cluster(_) => revision.map(|revision| ValueSource::Revision(Revision(revision))),
+        };
+        let mut object = match read_object(&value, mod_revision) {
+            Err(StoredObjectError::Encrypted { provider }) => {
+                let name = escape_word(find_encryption_key(&value).unwrap_or_default());
+                return Err(
+                    ObjectEncrypted { keys: KeySelection::Key(KeyBytes(key)), provider, name, place: source }.into()
+                );
+            }
+            object => object?,
+        };
         if let Some(omission) = &object.omission {
             ctx.send_event(&OperationEvent::Warning { message: describe_omission(omission) });
         }
         if manifest {
-            remove_server_fields(&mut object.fields);
+            let mut warnings = remove_server_fields(&mut object.fields);
+            if let Some(volume) = find_claimed_volume(&object.fields) {
+                let request = ScopeRequest::new(Some("pv".to_owned()), prefix, None, serializable)?;
+                let found = ignore_denial(find_value(ctx, request, None, volume.to_owned()).await)?;
+                warnings.push(describe_volume(volume, matches!(found, Some(None))));
+            }
+            warnings.into_iter().for_each(|message| ctx.send_event(&OperationEvent::Warning { message }));
         }
         if !managed_fields {
             object.remove_managed_fields();
@@ -115,7 +139,7 @@ async fn find_value(
     request: ScopeRequest,
     namespace: Option<String>,
     name: String,
-) -> Result<Option<VersionedValue>> {
+) -> Result<Option<KeyedValue>> {
     let cluster = match ctx.read_source()? {
         ReadSource::Cluster(cluster) => cluster,
         ReadSource::File(path) => {
@@ -131,17 +155,25 @@ async fn find_value(
     };
     let keys = request.find_in_cluster(cluster).await?.list_object_keys(namespace.as_deref(), &name);
     let node = find_reader(cluster, request.consistency).await?;
-    for key in keys {
-        let page = node.read_range(&request.build_key_query(key), cluster.call_deadline()).await;
-        if let Some(item) = page.map_err(name_revision_argument)?.items.into_iter().next() {
-            return Ok(Some((item.value, item.mod_revision.0)));
+    // Only one of the keys fits the kind, and the user need not have the others.
+    let (count, mut denied) = (keys.len(), Vec::new());
+    for query in keys.into_iter().map(|key| request.build_key_query(key)) {
+        let page = node.read_if_permitted(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
+        match page.map(|page| page.items.into_iter().next()) {
+            Some(Some(item)) => return Ok(Some((item.key, (item.value, item.mod_revision.0)))),
+            Some(None) => {}
+            None => denied.push(query),
         }
+    }
+    if let Some(query) = denied.first().filter(|_| denied.len() == count) {
+        // This read explains the denial.
+        node.read_range(query, cluster.call_deadline()).await?;
     }
     Ok(None)
 }
 
 /// Returns the only value. A file can have several Kubernetes clusters, each with a storage prefix of its own.
-fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<VersionedValue>, BadArgument> {
+fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<KeyedValue>, BadArgument> {
     let first = found.pop_first();
     if let (Some((one, _)), Some((other, _))) = (&first, found.pop_first()) {
         let [one, other] = [one, &other].map(|key| label_key(key));
@@ -152,7 +184,7 @@ fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<V
             help,
         ));
     }
-    Ok(first.map(|(_, value)| value))
+    Ok(first)
 }
 
 /// Checks that a word can be part of a key.
@@ -178,6 +210,41 @@ fn describe_omission(omission: &OmittedFields) -> String {
     }
 }
 
+/// A file or an older revision cannot tell whether the volume is still there when the claim is created.
+fn describe_volume(volume: &str, is_missing: bool) -> String {
+    let volume = escape_word(volume);
+    match is_missing {
+        true => format!(
+            "the volume {volume} is not there, and the claim would wait for it: create it from a backup first, or remove \
+             spec.volumeName to get a new, empty volume"
+        ),
+        false => format!(
+            "the claim binds only to the volume {volume}: if that is gone, create it from its manifest; if it is Released, remove its \
+             spec.claimRef.uid"
+        ),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the object is encrypted with {provider} and the key {name:?}, so only an API server can read it")]
+struct ObjectEncrypted {
+    keys: KeySelection,
+    provider: String,
+    name: String,
+    /// None for the current state of a cluster.
+    place: Option<ValueSource>,
+}
+
+impl ErrorInfo for ObjectEncrypted {
+    fn code(&self) -> &'static str {
+        "object_encrypted"
+    }
+
+    fn help(&self) -> Option<String> {
+        Some(suggest_for_encrypted(&self.keys, self.place.as_ref().map(ValueSource::to_arguments).as_deref()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,7 +260,7 @@ mod tests {
         let find =
             |keys: &[&str]| choose_value(keys.iter().map(|key| (key.as_bytes().to_vec(), (vec![], 7))).collect());
         assert_eq!(find(&[]).unwrap(), None);
-        assert_eq!(find(&["/a/pods/default/x"]).unwrap(), Some((vec![], 7)));
+        assert_eq!(find(&["/a/pods/default/x"]).unwrap(), Some((b"/a/pods/default/x".to_vec(), (vec![], 7))));
         assert!(find(&["/a/pods/default/x", "/b/pods/default/x"]).is_err());
     }
 

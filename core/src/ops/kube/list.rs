@@ -11,7 +11,9 @@ use crate::format::view;
 use crate::id::{LeaseId, Revision};
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{KubernetesKey, ObjectKey};
-use crate::kube::stored_value::{ObjectMetadata, StoredValue, UNREADABLE};
+use crate::kube::stored_value::{
+    ObjectMetadata, StoredValue, convert_rare_form, find_encryption_key, name_stored_form,
+};
 use crate::operation::Operation;
 use crate::ops::keys::check_limit;
 use crate::rpc::{Cluster, KeySink, KeyValue, name_revision_argument, read_keys};
@@ -70,9 +72,11 @@ record! {
         labels: Value,
         /// API version as stored.
         api_version: Option<String>,
-        /// Format of the value: `protobuf`, `json`, `cbor`, `encrypted:` with the provider, or `unreadable`. API servers cannot list a
-        /// kind while one of its objects is unreadable.
+        /// Format of the value: `protobuf`, `json`, `yaml`, `base64`, `cbor`, `encrypted:` with the provider, or `unreadable`.
+        /// API servers cannot list a kind while one of its objects is unreadable.
         stored: String,
+        /// Name of the key or KMS plugin that has encrypted the object.
+        encryption_key: Option<String>,
         /// Revision at which the object was last changed.
         mod_revision: Revision,
         /// ID of the attached lease, in hex. Events have one.
@@ -85,9 +89,13 @@ record! {
 impl KubernetesObjectRow {
     fn new(item: KeyValue, object: &ObjectKey<'_>) -> Self {
         let value = StoredValue::parse(&item.value);
-        let metadata = ObjectMetadata::read(&value);
-        let is_damaged = metadata.is_none() && matches!(value, StoredValue::Protobuf { .. } | StoredValue::Json(_));
-        let stored = if is_damaged { UNREADABLE.into() } else { value.format_name() }.into_owned();
+        let (metadata, stored) = match ObjectMetadata::read(&value) {
+            Some(metadata) => (Some(metadata), value.format_name().into_owned()),
+            None => match convert_rare_form(&item.value) {
+                Some((name, usual)) => (ObjectMetadata::read(&StoredValue::parse(&usual)), name.to_owned()),
+                None => (None, name_stored_form(&item.value)),
+            },
+        };
         let metadata = metadata.unwrap_or_else(|| ObjectMetadata {
             kind: name_of_resource(object.resource),
             namespace: object.namespace.unwrap_or_default().to_owned(),
@@ -112,6 +120,7 @@ impl KubernetesObjectRow {
             labels: Value::Record(labels),
             api_version: optional(metadata.api_version),
             stored,
+            encryption_key: find_encryption_key(&item.value).map(escape_word),
             mod_revision: item.mod_revision,
             lease: item.lease,
             key: KeyBytes(item.key),

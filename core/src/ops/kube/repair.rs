@@ -4,6 +4,7 @@ use super::scope::ScopeRequest;
 use crate::args;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::guard::suggest_for_encrypted;
 use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
 use crate::change::observe_keys::{observe_keys, select_keys};
 use crate::change::stored_keys::{ValueSource, read_stored_key};
@@ -13,7 +14,7 @@ use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::Revision;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
-use crate::kube::stored_value::{StoredValue, is_damaged};
+use crate::kube::stored_value::{is_damaged, name_stored_form};
 use crate::rpc::{KeyValue, ReadConsistency, find_reader};
 use crate::units::{ByteSize, KeyBytes};
 
@@ -38,8 +39,8 @@ impl ClusterChange for KubeRepair {
         details: "Such an object breaks all lists of its kind, and can keep an API server from starting. Since \
                   Kubernetes 1.32, an API server can delete it itself: try that first. This command saves a snapshot, \
                   then writes the newest readable version of the object. If etcd's history has none, it deletes the \
-                  key. It refuses values that an API server may be able to read: whole protobuf, JSON, CBOR and \
-                  encrypted data. Nothing is written if the key changed meanwhile.",
+                  key. It refuses values that an API server may be able to read: whole protobuf, JSON, YAML, \
+                  these in base64, CBOR and encrypted data. Nothing is written if the key changed meanwhile.",
         search: &["kubernetes", "k8s", "unreadable", "corrupt", "malformed", "damaged", "object"],
         effect: OperationEffect::Destroys,
         capability: Capability::Repair,
@@ -71,7 +72,7 @@ impl ClusterChange for KubeRepair {
             }
             // The interrupted run has repaired it.
             Some(current) if ctx.resume_state().is_none() => {
-                let format = StoredValue::parse(&current.value).format_name().into_owned();
+                let format = name_stored_form(&current.value);
                 return Err(ObjectReadable { keys, format }.into());
             }
             _ => view.inputs.keys = Some(ObservedKeys { count: 0, ..observed }),
@@ -148,7 +149,7 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
     let Some(lease) = item.lease else { return Ok(true) };
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    Ok(node.lease_status(lease, cluster.call_deadline()).await?.is_some())
+    node.has_lease(lease, cluster.call_deadline()).await
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -172,9 +173,10 @@ impl ErrorInfo for ObjectReadable {
     }
 
     fn help(&self) -> Option<String> {
-        let help = "change or delete it through the API server. If that cannot read it, its log has the reason, such as a missing \
-                    encryption key";
-        Some(help.to_owned())
+        if self.format.starts_with("encrypted") {
+            return Some(suggest_for_encrypted(&self.keys, None));
+        }
+        Some("change or delete it through the API server. If that cannot read it, its log has the reason".to_owned())
     }
 }
 

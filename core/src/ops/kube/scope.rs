@@ -8,18 +8,24 @@ use crate::error::{ErrorInfo, Result};
 use crate::format::bolt::BoltFile;
 use crate::format::mvcc::StoredKeyValue;
 use crate::format::view::select_keys;
-use crate::kube::kind_names::{CustomResource, DEFINITION_RESOURCE, find_built_in_resource, suggest_kind};
+use crate::kube::kind_names::{
+    CustomResource, DEFINITION_RESOURCE, find_built_in_resource, find_openshift_resource, suggest_kind,
+};
 use crate::kube::storage_key::{
     DEFAULT_PREFIX, KNOWN_PREFIXES, KUBE_SYSTEM_KEY, KubernetesKey, OPENSHIFT_PREFIX, ObjectKey, normalize_prefix,
     plural_of_kind, prefix_of_kube_system,
 };
 use crate::ops::keys::{build_prefix_query, check_revision};
 use crate::rpc::{
-    Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, find_reader, name_revision_argument, prefix_end, read_keys,
+    Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, find_reader, ignore_denial, name_revision_argument,
+    prefix_end, read_keys,
 };
 
 /// The most resources that are found by their keys. A cluster with many custom resources has some hundred.
 const MAX_RESOURCES: usize = 2_000;
+
+/// Resources that often have an etcd of their own, by the API server's `--etcd-servers-overrides`.
+const SEPARATE_RESOURCES: [&str; 2] = ["events", "leases"];
 
 /// The arguments that select objects.
 #[derive(Debug, Clone)]
@@ -76,29 +82,63 @@ impl ScopeRequest {
     /// # Errors
     /// There are no Kubernetes objects, or the kind is unknown.
     pub(super) async fn find_in_cluster(&self, cluster: &Arc<Cluster>) -> Result<ObjectScope> {
-        let mut prefixes: Vec<String> = self.prefix.iter().cloned().collect();
-        if prefixes.is_empty() {
-            let node = find_reader(cluster, self.consistency).await?;
-            for prefix in KNOWN_PREFIXES {
-                let query = self.build_key_query(format!("{prefix}{KUBE_SYSTEM_KEY}").into_bytes());
-                let page = node.read_range(&RangeQuery { keys_only: true, ..query }, cluster.call_deadline()).await;
-                if !page.map_err(name_revision_argument)?.items.is_empty() {
-                    prefixes.push(prefix.to_owned());
-                }
-            }
-        }
+        let (prefixes, denied) = match &self.prefix {
+            Some(prefix) => (vec![prefix.clone()], Vec::new()),
+            None => self.find_prefixes(cluster).await.map_err(name_revision_argument)?,
+        };
         let mut definitions = DefinitionSink(Vec::new());
         for prefix in prefixes.iter().filter(|_| self.needs_definitions()) {
             let mut query = build_prefix_query(format!("{prefix}/{DEFINITION_RESOURCE}/").as_bytes(), self.revision);
             query.consistency = self.consistency;
-            read_keys(cluster, query, None, &mut definitions).await.map_err(name_revision_argument)?;
+            let read = read_keys(cluster, query, None, &mut definitions).await.map_err(name_revision_argument);
+            // The full name of a custom resource tells its keys without a definition.
+            match self.kind.as_deref().and_then(|kind| kind.split_once('.')) {
+                Some((plural, group)) => {
+                    if ignore_denial(read)?.is_none() {
+                        definitions.0.push(CustomResource::from_key(&format!("{group}/{plural}")));
+                    }
+                }
+                None => read.map(drop)?,
+            }
         }
         if self.lacks_definition(&definitions.0) {
             for prefix in &prefixes {
                 definitions.0.extend(self.list_resources(cluster, prefix).await?);
             }
         }
-        self.choose_scope(prefixes, &definitions.0)
+        let mut scope = self.choose_scope(prefixes.clone(), &definitions.0)?;
+        scope.prefixes.retain(|prefix| prefixes.contains(prefix) || !denied.contains(&prefix.as_str()));
+        Ok(scope)
+    }
+
+    /// Returns the known storage prefixes that have objects, and those of which the user may not read everything.
+    async fn find_prefixes(&self, cluster: &Arc<Cluster>) -> Result<(Vec<String>, Vec<&'static str>)> {
+        let node = find_reader(cluster, self.consistency).await?;
+        let (mut found, mut denied) = (Vec::new(), Vec::new());
+        for resource in [None].into_iter().chain(self.list_separate_resources().into_iter().map(Some)) {
+            for prefix in KNOWN_PREFIXES {
+                let query = match resource {
+                    None => self.build_key_query(format!("{prefix}{KUBE_SYSTEM_KEY}").into_bytes()),
+                    Some(resource) => build_prefix_query(format!("{prefix}/{resource}/").as_bytes(), self.revision),
+                };
+                let query = RangeQuery { limit: 1, keys_only: true, consistency: self.consistency, ..query };
+                match node.read_if_permitted(&query, cluster.call_deadline()).await? {
+                    Some(page) => found.extend(page.items.first().map(|_| prefix.to_owned())),
+                    None => denied.push(prefix),
+                }
+            }
+            if !found.is_empty() {
+                return Ok((found, denied));
+            }
+        }
+        // The user may have the keys of one namespace only. If not, their read names the missing permission.
+        found.extend(denied.contains(&DEFAULT_PREFIX).then(|| DEFAULT_PREFIX.to_owned()));
+        Ok((found, denied))
+    }
+
+    /// Returns the resources that show the storage prefix where there are no namespaces.
+    fn list_separate_resources(&self) -> Vec<&'static str> {
+        self.kind.as_deref().and_then(find_built_in_resource).into_iter().chain(SEPARATE_RESOURCES).collect()
     }
 
     /// Lists the resources that have objects, by the first key of each.
@@ -139,6 +179,17 @@ impl ScopeRequest {
                 Landmark::Definition(definition) => definitions.push(definition),
             }
         }
+        if prefixes.is_empty() {
+            let (resources, mut found) = (self.list_separate_resources(), BTreeSet::new());
+            select_keys(image, self.file_revision(), |pair| {
+                let has_key = |prefix: &&str| {
+                    ObjectKey::parse_below(prefix, pair.key).is_some_and(|key| resources.contains(&key.resource))
+                };
+                found.extend(KNOWN_PREFIXES.into_iter().find(has_key));
+                None::<()>
+            })?;
+            prefixes.extend(found.into_iter().map(str::to_owned));
+        }
         if self.lacks_definition(&definitions) {
             let mut resources = BTreeSet::new();
             select_keys(image, self.file_revision(), |pair| {
@@ -167,9 +218,10 @@ impl ScopeRequest {
         let Some(first) = prefixes.first() else { return Err(NoKubernetesObjects.into()) };
         // OpenShift has kinds of its own below a second prefix, without namespaces.
         let is_openshift = self.prefix.is_none() && first != DEFAULT_PREFIX && KNOWN_PREFIXES.contains(&first.as_str());
-        if is_openshift {
+        if is_openshift && first != OPENSHIFT_PREFIX {
             prefixes.push(OPENSHIFT_PREFIX.to_owned());
         }
+        let is_openshift = prefixes.iter().any(|prefix| prefix == OPENSHIFT_PREFIX);
         let resource = self.kind.as_deref().map(|kind| find_resource(kind, definitions, is_openshift)).transpose()?;
         Ok(ObjectScope { prefixes, resource })
     }
@@ -194,7 +246,9 @@ fn has_definition(key: &[u8]) -> bool {
 }
 
 fn find_resource(kind: &str, definitions: &[CustomResource], is_openshift: bool) -> Result<String> {
-    if let Some(resource) = find_built_in_resource(kind) {
+    if let Some(resource) =
+        find_built_in_resource(kind).or_else(|| find_openshift_resource(kind).filter(|_| is_openshift))
+    {
         return Ok(resource.to_owned());
     }
     let mut fitting = definitions.iter().filter(|definition| definition.has_name(kind));

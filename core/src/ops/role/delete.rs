@@ -2,7 +2,7 @@
 
 use crate::args;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::observe::add_lockout_inputs;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::CallContext;
 use crate::error::Result;
@@ -40,7 +40,7 @@ impl ClusterChange for RoleDelete {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        add_access_inputs(ctx, view).await?;
+        add_lockout_inputs(ctx, view).await?;
         Ok(args)
     }
 

@@ -3,7 +3,7 @@
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
 use crate::args;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::observe::add_lockout_inputs;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::CallContext;
 use crate::error::Result;
@@ -67,7 +67,7 @@ impl ClusterChange for RoleGrant {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        add_access_inputs(ctx, view).await?;
+        add_lockout_inputs(ctx, view).await?;
         Ok(args)
     }
 
@@ -83,7 +83,7 @@ impl ClusterChange for RoleGrant {
             reason.push_str(&format!(", instead of {}", describe_permission(had)));
         }
         let action = ChangeAction::Access(AccessChange::GrantPermission { role, access, key, range_end });
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_objections(known))
     }
 }
 

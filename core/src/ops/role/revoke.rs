@@ -3,7 +3,7 @@
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
 use crate::args;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::observe::add_lockout_inputs;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result, SendState};
@@ -49,7 +49,7 @@ impl ClusterChange for RoleRevoke {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        add_access_inputs(ctx, view).await?;
+        add_lockout_inputs(ctx, view).await?;
         Ok(args)
     }
 
@@ -66,7 +66,7 @@ impl ClusterChange for RoleRevoke {
         // etcd compares the stored bytes.
         let (key, range_end) = (KeyBytes(permission.key.clone()), KeyBytes(permission.range_end.clone()));
         let action = ChangeAction::Access(AccessChange::RevokePermission { role, key, range_end });
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_objections(access))
     }
 }
 

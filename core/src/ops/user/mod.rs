@@ -39,7 +39,7 @@ pub(crate) mod tests {
             users: [("ann".to_owned(), roles(&["reader"])), ("root".to_owned(), roles(&["root"]))].into(),
             roles: [("reader".to_owned(), vec![permission])].into(),
             caller: Some(caller.to_owned()).filter(|caller| !caller.is_empty()),
-            login: None,
+            ..AccessView::default()
         };
         let mut view = build_view(build_voters(3));
         view.inputs.access = Some(access);

@@ -2,6 +2,9 @@
 
 use crate::args;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::access::ROOT;
+use crate::change::access::error::UserWithoutPassword;
+use crate::change::access::login::lacks_password;
 use crate::change::access::new_password::SecretFile;
 use crate::change::access::observe::add_access_inputs;
 use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, PasswordRequest};
@@ -49,6 +52,13 @@ impl ClusterChange for UserPassword {
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         add_access_inputs(ctx, view).await?;
+        let access = view.require_access_view()?;
+        if let Some(roles) = access.users.get(&args.name)
+            && lacks_password(ctx, view, &args.name).await?
+        {
+            let is_needed = args.name == ROOT || access.certificate.as_ref() == Some(&args.name);
+            return Err(UserWithoutPassword { user: args.name, roles: roles.clone(), is_needed }.into());
+        }
         Ok(args)
     }
 

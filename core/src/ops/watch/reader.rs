@@ -12,6 +12,7 @@ use super::WatchRow;
 use super::error::WatchError;
 use super::position::WatchPosition;
 use crate::error::{Error, Result};
+use crate::format::schema::KeyAccess;
 use crate::id::{ClusterId, Revision};
 use crate::rpc::{Cluster, KeyChangeStream, Node, RangeQuery, ReadConsistency, WatchEvent, WatchQuery};
 use crate::stream::PageSender;
@@ -152,7 +153,8 @@ impl ChangeReader {
         }
         match self.node.read_range(&query, self.cluster.call_deadline()).await {
             Err(error) if error.code() == "compacted" => {
-                let compacted = self.node.compacted_revision(self.cluster.call_deadline()).await.ok().flatten();
+                let compacted =
+                    self.node.compacted_revision(&query.key, self.cluster.call_deadline()).await.ok().flatten();
                 Err(WatchError::Compacted { next, compacted }.into())
             }
             // This member may not have reached the revision yet. Then it has not compacted it either.
@@ -208,7 +210,12 @@ async fn find_member(cluster: &Arc<Cluster>, query: &WatchQuery) -> Result<(Arc<
     let probe = build_probe(query, ReadConsistency::Linearizable);
     let ask = |node: Arc<Node>| {
         let probe = &probe;
-        async move { node.read_range(probe, deadline).await.map(|page| (node, page.revision)) }
+        async move {
+            match node.read_range(probe, deadline).await {
+                Ok(page) => Ok((node, page.revision)),
+                Err(error) => Err(node.explain_denial(error, KeyAccess::Read, &query.key, &query.end).await),
+            }
+        }
     };
     cluster.read_any(deadline, ask).await
 }

@@ -41,6 +41,12 @@ impl CertificateFacts {
         })
     }
 
+    /// Returns the common name, which etcd takes for the name of a user.
+    pub(in crate::rpc) fn common_name(&self) -> Option<String> {
+        let (_, parsed) = X509Certificate::from_der(&self.der).ok()?;
+        parsed.subject().iter_common_name().last()?.as_str().ok().map(str::to_owned)
+    }
+
     /// Returns whether the certificate is valid for a host name or address.
     pub fn is_valid_for(&self, host: &str) -> bool {
         let Some(name) = parse_server_name(host.trim_start_matches('[').trim_end_matches(']')) else { return false };
