@@ -8,6 +8,7 @@ pub mod certs;
 mod cleanup;
 mod cluster;
 mod crash;
+pub mod denying_proxy;
 pub mod dns;
 pub mod failures;
 pub mod fake_etcd;

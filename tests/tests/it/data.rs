@@ -33,7 +33,7 @@ fn fail(cluster: &TestCluster, name: &str, args: Json) -> &'static str {
 }
 
 /// Returns the ID of the run that made a report.
-fn run_id(report: &Json) -> String {
+pub(crate) fn run_id(report: &Json) -> String {
     let journal = std::path::PathBuf::from(report["journal"].as_str().unwrap());
     journal.file_stem().unwrap().to_string_lossy().into_owned()
 }
@@ -45,7 +45,7 @@ fn read_keys(cluster: &TestCluster, prefix: &str) -> BTreeMap<String, Json> {
     rows.as_array().unwrap().iter().map(pair).collect()
 }
 
-fn put_many(cluster: &TestCluster, prefix: &str, count: usize) {
+pub(crate) fn put_many(cluster: &TestCluster, prefix: &str, count: usize) {
     for first in (0..count).step_by(100) {
         let puts = (first..count.min(first + 100)).map(|number| format!("put {prefix}{number:05} v{number}\n"));
         cluster.run_etcdctl_with_input(&["txn"], &format!("\n{}\n\n", puts.collect::<String>())).unwrap();

@@ -166,14 +166,8 @@ fn users_read_the_history_of_permitted_keys() {
         for compacted in [false, true] {
             assert_eq!(change_lines(&read("/mine/k").unwrap()), ["3 put 1 1"]);
             assert_eq!(read("/other").unwrap_err().code(), "permission_denied");
-            match read("/mine/gone") {
-                Ok(rows) if setup.version != "3.4" && !compacted => {
-                    assert_eq!(change_lines(&rows), ["2 put 1 1", "5 delete"])
-                }
-                Ok(rows) if setup.version != "3.4" => assert_eq!(change_lines(&rows), [""; 0]),
-                Err(error) if setup.version == "3.4" => assert_eq!(error.code(), "permission_denied"),
-                other => panic!("{other:?}"),
-            }
+            let expected: &[&str] = if compacted { &[] } else { &["2 put 1 1", "5 delete"] };
+            assert_eq!(change_lines(&read("/mine/gone").unwrap()), expected);
             if !compacted {
                 cluster.run_etcdctl(&["put", "/other", "2"]);
                 cluster.run_etcdctl(&["compact", "6", "--physical"]);

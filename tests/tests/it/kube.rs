@@ -19,12 +19,12 @@ use crate::offline::save_snapshot;
 const SAMPLES: &str = "k8s.io/api@v0.37.3";
 
 /// Returns a protobuf field with bytes. Its length fits one byte.
-fn encode_field(number: u8, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, u8::try_from(bytes.len()).unwrap()], bytes].concat()
 }
 
 /// Returns an object as API servers store it, with more fields after its metadata.
-fn encode_object(api_version: &str, kind: &str, metadata: &[(u8, &str)], more: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_object(api_version: &str, kind: &str, metadata: &[(u8, &str)], more: &[u8]) -> Vec<u8> {
     let metadata: Vec<u8> = metadata.iter().flat_map(|(number, text)| encode_field(*number, text.as_bytes())).collect();
     let type_meta = [encode_field(1, api_version.as_bytes()), encode_field(2, kind.as_bytes())].concat();
     let object = [&encode_field(1, &metadata)[..], more].concat();
@@ -71,7 +71,7 @@ pub(crate) fn put_objects(cluster: &TestCluster) {
     put("example.com/databases/prod/main", database.to_string().as_bytes());
 }
 
-fn start_member(version: &str) -> Option<TestCluster> {
+pub(crate) fn start_member(version: &str) -> Option<TestCluster> {
     TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
 }
 

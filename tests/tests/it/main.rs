@@ -37,6 +37,7 @@ mod keys;
 #[cfg(target_os = "linux")]
 mod killed_test_cleanup;
 mod kube;
+mod kube_contracts;
 mod load;
 mod log;
 mod lost_answers;
@@ -69,6 +70,7 @@ mod restore_endpoints;
 mod restore_plan;
 mod restore_safety;
 mod rhai;
+mod rights;
 mod sandbox;
 mod scripts;
 mod server_rules;

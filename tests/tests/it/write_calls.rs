@@ -31,7 +31,10 @@ fn start_one_member(version: &str, flags: &[&str]) -> Option<TestCluster> {
 #[rstest]
 fn compact_and_defragment_free_space(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let Some(cluster) = start_one_member(version, &[]) else { return };
-    assert_eq!(call_first_member(&cluster, async |node| node.compacted_revision(make_deadline()).await).unwrap(), None);
+    assert_eq!(
+        call_first_member(&cluster, async |node| node.compacted_revision(b"a", make_deadline()).await).unwrap(),
+        None
+    );
     for number in 0..5 {
         cluster.run_etcdctl(&["put", "a", &number.to_string()]);
     }
@@ -42,7 +45,7 @@ fn compact_and_defragment_free_space(#[values("3.4", "3.5", "3.6", "3.7")] versi
     };
     compact(4).unwrap();
     assert_eq!(
-        call_first_member(&cluster, async |node| node.compacted_revision(make_deadline()).await).unwrap(),
+        call_first_member(&cluster, async |node| node.compacted_revision(b"a", make_deadline()).await).unwrap(),
         Some(Revision(4))
     );
     assert_eq!(compact(4).unwrap_err().code(), "compacted");
