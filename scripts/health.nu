@@ -19,7 +19,7 @@ def main [
             _ => $"member ($row.member_id) is unreachable: [($urls | str join ' ')] are all unreachable"
         })
     }
-    if ($health | all {|row| $row.verdict == healthy }) {
+    if ($health | all {|row| $row.verdict in [healthy not_reached] }) {
         print "cluster is healthy"
     } else {
         print "cluster is degraded"

@@ -22,7 +22,7 @@ for member in etcd.member_list() {
 let healthy = true;
 for row in etcd.health() {
     let id = row.member_id;
-    healthy = healthy && row.verdict == "healthy";
+    healthy = healthy && row.verdict in ["healthy", "not_reached"];
     print(switch row.verdict {
         "healthy" => `member ${id} is healthy: got healthy result from ${row.endpoint}`,
         "degraded" => `member ${id} is unhealthy: got unhealthy result from ${row.endpoint}: ${row.error}`,

@@ -87,6 +87,7 @@ struct ErrorDetails {
     sent: Option<SendState>,
     changes: bool,
     native: Option<NativeError>,
+    report: Option<crate::value::Value>,
 }
 
 /// An error of a front end's own language.
@@ -102,6 +103,7 @@ impl<F: ErrorInfo> From<F> for Error {
             sent: None,
             changes: false,
             native: None,
+            report: None,
         }))
     }
 }
@@ -214,7 +216,13 @@ impl Error {
 
     /// Returns the report of the work done before the error.
     pub fn partial_report(&self) -> Option<crate::value::Value> {
-        self.0.info.partial_report()
+        self.0.report.clone().or_else(|| self.0.info.partial_report())
+    }
+
+    /// Attaches the rows that are known in spite of the error.
+    pub(crate) fn with_rows(mut self, rows: Option<crate::value::Value>) -> Self {
+        self.0.report = rows;
+        self
     }
 
     /// Returns the messages of the causes, outermost first, without the error itself.

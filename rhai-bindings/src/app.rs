@@ -212,7 +212,8 @@ impl CommandRunner {
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
         let runner = PlainRunner { session: &session, output: &self.output, has_input: true };
         let running = self.interrupt.begin_evaluation();
-        let answer = runner.run(call, || session.resolve_default_subject()).map_err(PlainFailure::Operation);
+        let answer = runner.run(call, || session.resolve_default_subject());
+        let answer = answer.inspect_err(|error| runner.write_known_rows(call, error)).map_err(PlainFailure::Operation);
         let done = answer.and_then(|answer| runner.write(call, answer));
         drop(running);
         let code = match done {

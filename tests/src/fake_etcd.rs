@@ -149,7 +149,7 @@ fn members_message(port: u16) -> MemberListMessage {
     let member = MemberMessage {
         id: MEMBER_ID,
         name: "infra1".to_owned(),
-        peer_urls: vec!["http://127.0.0.1:1".to_owned()],
+        peer_urls: vec![format!("http://127.0.0.1:{port}")],
         client_urls: vec![format!("http://127.0.0.1:{port}")],
         is_learner: false,
     };

@@ -2,10 +2,10 @@
 //! `server/etcdserver/api/membership/cluster.go`. They apply with `--strict-reconfig-check`, which is on by default.
 //!
 //! A member is "started" once it has published its name. It is "connected" if the member that gets the request has had a connection to it
-//! for five seconds. Here, a member that responds to us counts as connected.
+//! for five seconds. Here, a member that responds to us, or is only out of our reach, counts as connected.
 
 use crate::change::plan::ChangeAction;
-use crate::change::view::{ClusterView, MemberView, quorum_of};
+use crate::change::view::{ClusterView, MemberView, PeerEvidence, quorum_of};
 use crate::id::MemberId;
 use crate::version::Version;
 
@@ -14,7 +14,7 @@ use crate::version::Version;
 const ADD_NEEDS_ONLY_A_QUORUM: &[Version] = &[Version::new(3, 5, 30), Version::new(3, 6, 11)];
 
 /// The number of learners that a server accepts by default; see `--max-learners`.
-const MAX_LEARNERS: usize = 1;
+pub(crate) const MAX_LEARNERS: usize = 1;
 const TOO_MANY_LEARNERS: &str = "etcdserver: too many learner members in cluster";
 /// The first version with `--max-learners`.
 const HAS_MAX_LEARNERS: Version = Version::new(3, 6, 0);
@@ -44,7 +44,7 @@ pub fn check_accepted(action: &ChangeAction, view: &ClusterView) -> Result<(), S
         _ => return Ok(()),
     }
     // An accepted change is proposed, and times out without a quorum.
-    if view.healthy_voters() < view.quorum_size() {
+    if view.working_voters() < view.quorum_size() {
         return Err("etcdserver: request timed out".to_owned());
     }
     Ok(())
@@ -56,7 +56,7 @@ pub fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
 }
 
 fn is_connected(member: &&MemberView) -> bool {
-    member.known_status().is_some()
+    member.known_status().is_some() || member.evidence != PeerEvidence::None
 }
 
 fn has_started(member: &&MemberView) -> bool {

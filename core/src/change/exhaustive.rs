@@ -10,7 +10,7 @@ use crate::change::guard::check_action;
 use crate::change::key_selection::KeySelection;
 use crate::change::plan::{ChangeAction, MemberSelector};
 use crate::change::stored_keys::ValueSource;
-use crate::change::view::{ClusterView, MemberFailure, MemberView};
+use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::id::{ClusterId, LeaseId, MemberId, Revision};
 use crate::member::Member;
 use crate::rpc::{AccessChange, StatusResponse};
@@ -84,6 +84,7 @@ pub(crate) fn build_member(
             _ => None,
         },
         latency: Some(Duration::from_millis(1)),
+        evidence: PeerEvidence::None,
     }
 }
 
@@ -188,8 +189,9 @@ fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
     every_cluster(voters, |view, states| {
         for action in every_action(view) {
             judged += 1;
-            // An action with nothing to do is approved without a quorum too.
-            if !check_action(&action, view).is_empty()
+            // A start, and an action with nothing to do, are approved without a quorum too.
+            if view.only_starts(&action)
+                || !check_action(&action, view).is_empty()
                 || (!view.has_quorum() && view.find_reason_to_skip(&action).is_some())
             {
                 continue;

@@ -216,7 +216,9 @@ async fn run_change<C: ClusterChange>(
         comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
-    let plan = plan_change::<C>(&view, args, given, &options, ctx.resume_state(), ctx.caller_dirs())?;
+    let mut plan = plan_change::<C>(&view, args, given, &options, ctx.resume_state(), ctx.caller_dirs())?;
+    let judged = judge::refusals::add_objections(ctx, &view, &mut plan, options.dry_run);
+    ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     check_hosts_ready(ctx, &view, &plan, closures).await?;
     if options.dry_run {

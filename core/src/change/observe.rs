@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 
+use crate::change::judge::evidence::add_peer_evidence;
 use crate::change::view::{
-    ClusterView, HostAccess, HostObservation, MemberAnswer, MemberFailure, MemberView, PlanInputs,
+    ClusterView, HostAccess, HostObservation, MemberAnswer, MemberFailure, MemberView, PeerEvidence, PlanInputs,
 };
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -69,6 +70,7 @@ fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: S
     view.status =
         Some(Err(MemberFailure { code: CLUSTER_MISMATCH, message, help: Some(help), sent: SendState::Answered }));
     view.endpoint = Some(endpoint);
+    view.evidence = PeerEvidence::None;
     (view.serializable, view.linearizable) = (None, None);
 }
 
@@ -109,7 +111,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     let mut views = select_answers(cluster, &list.members, &answers);
     views.sort_by(|a, b| a.member.compare_by_name(&b.member));
     let alarms = collect_alarms(&views);
-    let view = ClusterView {
+    let mut view = ClusterView {
         cluster_id: list.cluster_id,
         confirmed: is_confirmed,
         members: views,
@@ -117,6 +119,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         hosting: HostAccess::None,
         inputs: PlanInputs::default(),
     };
+    add_peer_evidence(cluster, &mut view).await;
     Ok((view, answers))
 }
 
@@ -215,7 +218,12 @@ fn select_answer(
         .or_else(|| answers.iter().find(is_from_member))
         .or_else(|| at_own().min_by_key(|answer| (answer.status.is_ok(), is_shared(&answer.endpoint))));
     let Some(answer) = selected else {
-        let unasked = || Err(MemberFailure::without_request("no_client_url", "it advertises no usable client URL"));
+        let message = if member.client_urls.is_empty() {
+            "it is still starting, or was never started: it has published no client URL yet"
+        } else {
+            "it advertises no usable client URL"
+        };
+        let unasked = || Err(MemberFailure::without_request("no_client_url", message));
         return MemberView {
             member: member.clone(),
             endpoint: None,
@@ -223,6 +231,7 @@ fn select_answer(
             serializable: None,
             linearizable: None,
             latency: None,
+            evidence: PeerEvidence::None,
         };
     };
     let mut view = answer.to_member_view(member.clone());
@@ -253,6 +262,7 @@ impl EndpointAnswer {
             // A learner serves no linearizable reads, so their failure means nothing.
             linearizable: self.linearizable.clone().filter(|_| !member.is_learner),
             latency: self.latency,
+            evidence: PeerEvidence::None,
             member,
         }
     }
@@ -353,6 +363,13 @@ pub(crate) fn parse_alarm(text: &str) -> Option<Alarm> {
 mod tests {
     use super::*;
     use rstest::rstest;
+
+    #[test]
+    fn member_without_a_client_url_is_starting() {
+        let member =
+            Member { id: MemberId(1), name: "a".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
+        assert!(select_answer(&member, &[], &[], &[]).first_failure().unwrap().message.contains("still starting"));
+    }
 
     #[rstest]
     #[case("memberID:10501334649042878790 alarm:NOSPACE ", Some((10_501_334_649_042_878_790, AlarmKind::NoSpace)))]

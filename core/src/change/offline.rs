@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 
-use super::view::{HostAccess, HostObservation, MemberFailure, MemberView, PlanInputs};
+use super::view::{HostAccess, HostObservation, MemberFailure, MemberView, PeerEvidence, PlanInputs};
 use super::{ClusterView, ObserveDepth, observe_cluster, observe_hosts};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -11,9 +11,11 @@ use crate::event::OperationEvent;
 use crate::host::{DataOwner, HostProcessState, MemberDriver, StoredState};
 use crate::id::ClusterId;
 use crate::member::Member;
+use crate::rpc::Cluster;
+use crate::value::to_value;
 
 /// The error codes that mean that no member responded.
-const NO_ANSWER_CODES: [&str; 6] =
+pub(crate) const NO_ANSWER_CODES: [&str; 6] =
     ["unreachable", "dns", "timeout", "handshake_timeout", "connect_timeout", "connection_lost"];
 
 /// Returns whether an error means that no member responded.
@@ -78,6 +80,27 @@ pub(crate) async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDept
         Err(error) if is_no_answer(&error) => view_of_hosts(ctx).await?.ok_or(error),
         observed => observed,
     }
+}
+
+/// Adds a row for each member of the last visit to the error that nobody answers.
+pub(crate) fn add_known_rows<R: serde::Serialize>(
+    cluster: &Cluster,
+    error: Error,
+    build_row: impl Fn(&ClusterView, &MemberView) -> R,
+) -> Error {
+    let Some(list) = cluster.remembered_members().filter(|_| is_no_answer(&error)) else { return error };
+    let failure =
+        MemberFailure::without_request(error.code(), "no member answers; this one is known from the last visit");
+    let silent = |member: Member| MemberView {
+        status: member.has_started().then(|| Err(failure.clone())),
+        ..build_member_view(member, &[], cluster.profile().tls.is_set())
+    };
+    let mut members: Vec<_> = list.members.into_iter().map(silent).collect();
+    members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+    let (hosting, inputs) = (HostAccess::None, PlanInputs::default());
+    let view =
+        ClusterView { cluster_id: list.cluster_id, confirmed: false, members, alarms: Vec::new(), hosting, inputs };
+    error.with_rows(to_value(&view.members.iter().map(|member| build_row(&view, member)).collect::<Vec<_>>()).ok())
 }
 
 /// Builds a view from the members' hosts: the newest member list on their disks, and the state of their processes.
@@ -163,7 +186,15 @@ fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) ->
     };
     let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
     let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));
-    MemberView { member, endpoint, status, serializable: None, linearizable: None, latency: None }
+    MemberView {
+        member,
+        endpoint,
+        status,
+        serializable: None,
+        linearizable: None,
+        latency: None,
+        evidence: PeerEvidence::None,
+    }
 }
 
 #[cfg(test)]

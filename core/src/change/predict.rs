@@ -4,7 +4,7 @@
 use crate::change::access::lease::LeaseView;
 use crate::change::plan::ChangeAction;
 use crate::change::space::find_skip_reason;
-use crate::change::view::{ClusterView, HostAccess, MemberFailure, MemberView, same_urls};
+use crate::change::view::{ClusterView, HostAccess, MemberFailure, MemberVerdict, MemberView, PeerEvidence, same_urls};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::MemberId;
 use crate::member::Member;
@@ -87,8 +87,13 @@ impl ClusterView {
         match action {
             ChangeAction::StartMember { .. } => true,
             ChangeAction::RestartMember { id, name, .. } => {
-                self.process_state(name) == Some(HostProcessState::Stopped)
-                    && self.get(*id).is_some_and(|m| !m.is_serving())
+                self.get(*id).is_some_and(|m| match self.process_state(name) {
+                    Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
+                    // Without a driver, a closed port has to do. While nobody serves, a restart by mistake costs nothing.
+                    None => {
+                        !self.confirmed && self.healthy_voters() == 0 && self.judge_member(m) == MemberVerdict::Down
+                    }
+                })
             }
             _ => false,
         }
@@ -143,6 +148,7 @@ impl ClusterView {
                 serializable: None,
                 linearizable: None,
                 latency: None,
+                evidence: PeerEvidence::None,
             }),
             ChangeAction::RemoveMember { id } => {
                 next.members.retain(|m| m.member.id != *id);
@@ -204,6 +210,7 @@ impl ClusterView {
             m.status = Some(Err(gone.clone()));
             m.serializable = Some(Err(gone.clone()));
             m.linearizable = Some(Err(gone));
+            m.evidence = PeerEvidence::None;
         });
         next.replace_leader(id);
         next

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::plan::{ChangePlan, PlanStep};
-use crate::change::view::ClusterView;
+use crate::change::view::{ClusterView, MemberVerdict, MemberView};
 use crate::event::StepOutcome;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::record;
+use crate::releases::ReleaseSeverity;
+use crate::rpc::CLUSTER_MISMATCH;
 use crate::units::ElapsedTime;
 use crate::value::Value;
 
@@ -28,15 +30,17 @@ record! {
     /// The quorum of a cluster, in numbers.
     pub struct QuorumReport {
         /// State of the cluster: healthy, degraded or no_quorum.
-        #[role(Verdict)]
         verdict: QuorumVerdict,
+        /// Severity, which decides the exit code: warning if only learners are not healthy, or error; null if all is well.
+        #[role(Verdict)]
+        severity: Option<ReleaseSeverity>,
         /// Number of voters.
         voters: i64,
-        /// Number of voters that serve linearizable reads.
+        /// Number of voters that serve linearizable reads, or work in the quorum without being reached from here.
         healthy_voters: i64,
         /// Number of voters needed for a quorum.
         quorum: i64,
-        /// Number of further voters that may fail. Negative if too many have failed already or cannot be reached from here.
+        /// Number of further voters that may fail. Negative if too many have failed already.
         tolerance: i64,
         /// Number of learners.
         learners: i64,
@@ -44,8 +48,12 @@ record! {
         leader: Option<String>,
         /// The newest revision of the store.
         revision: Option<Revision>,
-        /// The members that are not healthy, by name, or by ID if they have no name yet.
+        /// The members that have failed, by name, or by ID if they have no name yet.
         down: Vec<String>,
+        /// The members that run with their data, and wait for the others to form a quorum.
+        waiting: Vec<String>,
+        /// The members that this machine does not reach, although nothing shows that they have failed.
+        not_reached: Vec<String>,
         /// The cluster's ID, in hex.
         cluster_id: ClusterId,
         /// True if every member is healthy and no alarm is active.
@@ -57,20 +65,31 @@ record! {
 impl QuorumReport {
     /// Calculates the quorum of an observed cluster.
     pub fn from_view(view: &ClusterView) -> Self {
-        use crate::change::view::MemberVerdict;
-        let down: Vec<String> = view
-            .members
-            .iter()
-            .filter(|m| view.judge_member(m) != MemberVerdict::Healthy || view.has_different_data(m.member.id))
-            .map(|m| m.member.display_name())
-            .collect();
-        let (healthy_voters, quorum) = (to_i64(view.healthy_voters()), to_i64(view.quorum_size()));
+        let has_failed = |m: &&MemberView| {
+            !matches!(view.judge_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
+                || view.has_different_data(m.member.id)
+                || !view.list_member_alarms(m).is_empty()
+        };
+        let (waiting, down): (Vec<_>, Vec<_>) =
+            view.members.iter().filter(has_failed).partition(|m| view.is_waiting_for_quorum(m));
+        let list_names = |members: &[&MemberView]| members.iter().map(|m| m.member.display_name()).collect();
+        let (healthy_voters, quorum) = (to_i64(view.working_voters()), to_i64(view.quorum_size()));
         let verdict = if healthy_voters < quorum {
             QuorumVerdict::NoQuorum
         } else if down.is_empty() && view.orphaned_alarms().next().is_none() {
             QuorumVerdict::Healthy
         } else {
             QuorumVerdict::Degraded
+        };
+        let is_harmless = |m: &&MemberView| {
+            m.member.is_learner && !m.has_failed_with(&[CLUSTER_MISMATCH]) && !view.has_different_data(m.member.id)
+        };
+        let severity = match verdict {
+            QuorumVerdict::Healthy => None,
+            QuorumVerdict::Degraded if view.alarms.is_empty() && down.iter().all(is_harmless) => {
+                Some(ReleaseSeverity::Warning)
+            }
+            _ => Some(ReleaseSeverity::Error),
         };
         QuorumReport {
             cluster_id: view.cluster_id,
@@ -79,11 +98,14 @@ impl QuorumReport {
             voters: to_i64(view.voters().count()),
             healthy_voters,
             quorum,
-            tolerance: healthy_voters - quorum,
+            severity,
+            tolerance: healthy_voters + to_i64(waiting.iter().filter(|m| !m.member.is_learner).count()) - quorum,
             learners: to_i64(view.learners().count()),
             leader: view.find_leader().map(|m| m.member.display_name()),
             revision: view.newest_revision(),
-            down,
+            down: list_names(&down),
+            waiting: list_names(&waiting),
+            not_reached: view.list_not_reached(),
         }
     }
 }
@@ -203,7 +225,10 @@ impl ChangeReport {
         let (operation, planned) = (&self.operation, self.plan.len());
         match (self.executed, self.ok) {
             _ if planned == 0 => format!("{operation}: there is nothing to do"),
-            (false, true) => format!("dry run of {operation}: no check refuses it, and nothing was changed"),
+            (false, true) => format!(
+                "dry run of {operation}: no check refuses it, and nothing was changed{}",
+                self.describe_new_quorum()
+            ),
             (false, false) => {
                 format!(
                     "dry run of {operation}: {} would refuse it, and nothing was changed",
@@ -224,6 +249,18 @@ impl ChangeReport {
                 let result = format!("{operation} finished in {took}: {healthy_voters} of {voters} voters are healthy");
                 self.describe_start().map_or_else(|| result.clone(), |start| format!("{result}\n{start}"))
             }
+        }
+    }
+
+    /// Describes the predicted quorum, if the number of voters changes.
+    fn describe_new_quorum(&self) -> String {
+        let voters =
+            if self.after.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", self.after.voters) };
+        match self.after.tolerance {
+            _ if self.after.voters == self.before.voters => String::new(),
+            ..0 => format!("; afterwards: {voters}, and no quorum"),
+            0 => format!("; afterwards: {voters}, none may fail"),
+            tolerance => format!("; afterwards: {voters}, {tolerance} may fail"),
         }
     }
 

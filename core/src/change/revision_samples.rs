@@ -145,6 +145,11 @@ pub(crate) fn find_revision_older_than(dirs: &CallerDirs, view: &ClusterView, ag
     known.into_iter().rev().find(|sample| sample.time <= until).map(|sample| Revision(sample.revision))
 }
 
+/// Returns the last recorded revision of a cluster, with its time.
+pub(crate) fn find_last_sample(dirs: &CallerDirs, cluster: ClusterId) -> Option<(UtcTimestamp, Revision)> {
+    read_samples(&samples_path(dirs, cluster)).last().map(|last| (UtcTimestamp(last.time), Revision(last.revision)))
+}
+
 /// Returns the raft terms of the recorded samples with their times, the oldest first.
 pub(crate) fn list_terms(dirs: &CallerDirs, view: &ClusterView) -> Vec<(i64, i64)> {
     let Some(now) = RevisionSample::take_sample(view) else { return Vec::new() };

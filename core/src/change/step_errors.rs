@@ -280,6 +280,7 @@ impl ErrorInfo for DataMayDiffer {
 #[derive(Debug, thiserror::Error)]
 #[error("the server accepts no more learners")]
 pub(crate) struct TooManyLearners {
+    pub(crate) remedy: String,
     pub(crate) source: Error,
 }
 
@@ -289,7 +290,7 @@ impl ErrorInfo for TooManyLearners {
     }
 
     fn help(&self) -> Option<String> {
-        self.source.help()
+        Some(self.remedy.clone())
     }
 
     fn send_state(&self) -> Option<SendState> {

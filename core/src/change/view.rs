@@ -32,6 +32,19 @@ pub struct MemberView {
     pub linearizable: Option<MemberAnswer<()>>,
     /// The duration of the slowest response.
     pub latency: Option<Duration>,
+    /// What the other members show of it, if it does not answer.
+    pub evidence: PeerEvidence,
+}
+
+/// What the members that answer show of one that does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerEvidence {
+    /// Nothing shows that it runs.
+    None,
+    /// It may run: the cluster has a quorum, and its links cannot be read.
+    Possible,
+    /// A member of the quorum has a link to it.
+    Linked,
 }
 
 crate::choice! {
@@ -63,6 +76,8 @@ crate::choice! {
         Down = "down",
         /// It is in the member list, but has never started.
         Unstarted = "unstarted",
+        /// This machine does not reach it, and nothing shows that it has failed.
+        NotReached = "not_reached",
     }
 }
 
@@ -301,7 +316,7 @@ impl ClusterView {
 
     /// Returns the health of a member.
     pub fn judge_member(&self, view: &MemberView) -> MemberVerdict {
-        view.judge_with_alarms(&self.alarms)
+        if self.is_not_reached(view) { MemberVerdict::NotReached } else { view.judge_with_alarms(&self.alarms) }
     }
 
     /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole cluster.

@@ -4,6 +4,7 @@ use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::etcd_rules;
 use crate::change::guard::{StepRefusal, approve_plan};
+use crate::change::judge::refusals::add_objections;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::change::{
     ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, ObserveDepth, check_hosts_ready,
@@ -111,18 +112,15 @@ impl Operation for CanOperation {
         if args.action == CheckedChange::Replace {
             replace::MemberReplace::prepare_args(ctx, &mut view, to_replace_args(&args.member)).await?;
         }
+        let mut plan = plan_change(&view, args.action, &args.member)?;
+        add_objections(ctx, &view, &mut plan, true).await?;
         // The change itself also checks first what the hosts support.
-        check_hosts_ready(ctx, &view, &plan_change(&view, args.action, &args.member)?, HostClosures::default()).await?;
-        check_change(&view, args)
+        check_hosts_ready(ctx, &view, &plan, HostClosures::default()).await?;
+        Ok(check_plan(&view, args.action, plan))
     }
 }
 
-/// Checks a change against a view of the cluster, without side effects.
-///
-/// # Errors
-/// The member is unknown or ambiguous, or its URL is invalid.
-pub fn check_change(view: &ClusterView, Args { action, member }: Args) -> Result<ChangeCheck> {
-    let plan = plan_change(view, action, &member)?;
+fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan) -> ChangeCheck {
     let table = build_plan_table(&plan, view);
     let mut server_accepts = true;
     let mut after = view.clone();
@@ -132,17 +130,17 @@ pub fn check_change(view: &ClusterView, Args { action, member }: Args) -> Result
     }
     let label = table.last().map_or_else(String::new, |step| step.target.clone());
     let refusals = approve_plan(plan, view, &[]).err().map(|refused| refused.refusals).unwrap_or_default();
-    Ok(ChangeCheck {
+    ChangeCheck {
         allowed: refusals.is_empty(),
         server_accepts,
         action,
         member: label,
         quorum_before: to_i64(view.quorum_size()),
         quorum_after: to_i64(after.quorum_size()),
-        tolerance_after: to_i64(after.healthy_voters()) - to_i64(after.quorum_size()),
+        tolerance_after: to_i64(after.working_voters()) - to_i64(after.quorum_size()),
         refusals,
         plan: table,
-    })
+    }
 }
 
 fn to_replace_args(member: &MemberRef) -> replace::Args {

@@ -4,22 +4,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use crate::args;
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::ClusterView;
-use crate::change::judge::facts::BackupFacts;
+use crate::change::judge::facts::{BackupFacts, ClusterFacts};
 use crate::change::judge::finding::{ClusterFinding, build_rows};
 use crate::change::judge::{DoctorRow, FindingCode, checks, gather, visit};
 use crate::change::offline::is_no_answer;
 use crate::change::revision_samples::record_revision;
 use crate::change::view::MemberView;
 use crate::context::CallContext;
+use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::event::OperationEvent;
 use crate::operation::Operation;
-use crate::ops::backup::lookup::find_newest_backup;
+use crate::ops::backup::lookup::list_sound_backups;
 use crate::ops::cluster::upgrade_check::{ClusterInspection, check_upgrade};
+use crate::ops::space::space_breakdown::analyze_space;
 use crate::profile::{Profile, discover_endpoints};
 use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
 use crate::rpc::Cluster;
@@ -46,6 +50,8 @@ pub struct DoctorOperation;
 /// Time limits of the first look. A member that hangs then costs less than the time between the looks.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for reading the current keys of a database near its quota, to tell them from old revisions.
+const KEY_SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Shortest and longest time between the looks.
 const SAMPLE_LIMITS: [i64; 2] = [500_000_000, 3_600_000_000_000];
 
@@ -86,16 +92,14 @@ impl Operation for DoctorOperation {
         };
         let ctx = &ctx.with_cluster(cluster);
         crate::change::offline::find_other_members(ctx).await?;
-        let (findings, members) = match gather::gather_facts(ctx, sample.to_duration()).await {
-            Ok(mut facts) => {
-                facts.backups = read_backups(ctx.require_cluster()?.profile().backups.as_deref(), &facts.view);
-                facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
-                record_revision(ctx.caller_dirs(), facts.newest_view());
-                visit::record_visit(ctx.caller_dirs(), &facts);
-                (checks::run_checks(&facts), facts.members.len())
+        let cluster = ctx.require_cluster()?;
+        let backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
+        let (findings, members) = match gather::gather_facts(ctx, sample.to_duration(), backups).await {
+            Ok(facts) => judge_and_record(ctx, facts).await?,
+            Err(error) if is_no_answer(&error) => {
+                (vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))], 0)
             }
-            Err(error) if is_no_answer(&error) => (vec![describe_silence(&error)], 0),
-            Err(error) => match checks::check_endpoints(&gather::read_endpoints(ctx.require_cluster()?).await) {
+            Err(error) => match checks::check_endpoints(&gather::read_endpoints(cluster).await) {
                 refused if refused.is_empty() => return Err(error),
                 refused => (refused, 0),
             },
@@ -113,10 +117,27 @@ impl Operation for DoctorOperation {
     }
 }
 
+/// Completes the facts and notes the visit. Returns the findings, and the number of members.
+async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Result<(Vec<ClusterFinding>, usize)> {
+    facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
+    let has = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
+    if has(&facts, FindingCode::DbNearQuota)
+        && let Ok(space) = timeout(KEY_SCAN_TIMEOUT, analyze_space(ctx, &facts.view)).await
+    {
+        facts.view.inputs.live = space?.and_then(|space| space.current_size);
+    }
+    // A lower revision would replace the note that shows the loss.
+    if !has(&facts, FindingCode::RevisionLost) {
+        record_revision(ctx.caller_dirs(), facts.newest_view());
+    }
+    visit::record_visit(ctx.caller_dirs(), &facts);
+    Ok((checks::run_checks(&facts), facts.members.len()))
+}
+
 fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
     let Some(folder) = folder else { return BackupFacts::NoFolder };
-    match find_newest_backup(folder, view.cluster_id) {
-        Ok(newest) => BackupFacts::Newest { folder: folder.to_string_lossy().into_owned(), newest },
+    match list_sound_backups(folder, view.cluster_id) {
+        Ok(sound) => BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound },
         Err(error) => BackupFacts::Unreadable(error.to_single_line()),
     }
 }
@@ -128,7 +149,11 @@ pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
     if next > NEWEST_KNOWN_VERSION || view.members.iter().filter_map(MemberView::etcd_version).any(|v| v >= next) {
         return Vec::new();
     }
-    let report = check_upgrade(view, VersionSpec { version: next, exact: false }, &ClusterInspection::default());
+    let report = check_upgrade(
+        &ClusterFacts::from_view(view),
+        VersionSpec { version: next, exact: false },
+        &ClusterInspection::default(),
+    );
     report.findings.into_iter().filter(|found| found.code == "patch_too_old").map(|found| found.message).collect()
 }
 
@@ -153,8 +178,9 @@ fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
     Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::ClientCertExpiring, message, remedy))
 }
 
-fn describe_silence(error: &Error) -> ClusterFinding {
-    let message = format!("no member answers: {}", error.to_single_line());
-    let remedy = "start the members; `profile show` names the endpoints that were asked";
-    ClusterFinding::new(ReleaseSeverity::Error, FindingCode::NoQuorum, message, remedy)
+/// Returns whether the endpoints are those of the members, and not one address in front of them.
+fn has_asked_all(cluster: &Cluster) -> bool {
+    let is_seed = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| cluster.seed_endpoints().contains(&url));
+    let members = cluster.remembered_members().map(|list| list.members).unwrap_or_default();
+    cluster.seed_endpoints().len() > 1 || members.iter().flat_map(|member| &member.client_urls).any(is_seed)
 }

@@ -7,7 +7,12 @@ use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::ObserveDepth;
 use crate::change::differing_data::compare_statuses;
-use crate::change::offline::observe_with_hosts;
+use crate::change::judge::checks::run_checks;
+use crate::change::judge::facts::ClusterFacts;
+use crate::change::judge::finding::ClusterFinding;
+use crate::change::judge::gather::{add_quotas, ask_hosts_of_unreached, gather_ports};
+use crate::change::judge::verdicts::{describe_problem, judge_in_cluster};
+use crate::change::offline::{add_known_rows, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberRole, MemberVerdict, MemberView};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -26,7 +31,7 @@ record! {
         name: Option<String>,
         /// Role: leader, follower, learner, unstarted or unknown.
         role: MemberRole,
-        /// Verdict: healthy, degraded, unresponsive, down or unstarted.
+        /// Verdict: healthy, degraded, unresponsive, down, unstarted or not_reached.
         #[role(Verdict)]
         verdict: MemberVerdict,
         /// Problem that was found; null if there is none.
@@ -63,6 +68,7 @@ impl Operation for HealthOperation {
                   healthy if it serves serializable reads. While an alarm of a removed member is active, no member \
                   is healthy. Degraded members answer, but are not healthy. Unresponsive members do not answer in \
                   time. Members that are down have no listening process. Unstarted members were added but never ran. \
+                  A member is not_reached if only this machine cannot connect to it, as behind a forwarded port. \
                   Members that are not healthy are listed first. All members are queried in parallel, so members that \
                   hang cost one timeout in total. If the \
                   profile configures `hosts`, the logs of members that are down are read for the reason. `quorum` \
@@ -77,14 +83,29 @@ impl Operation for HealthOperation {
     type Report = Vec<HealthRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<HealthRow>> {
-        let mut view = observe_with_hosts(ctx, ObserveDepth::Reads).await?;
-        if let Ok(cluster) = ctx.require_cluster() {
-            view.inputs.comparison = compare_statuses(cluster, &view).await;
+        let cluster = ctx.require_cluster()?;
+        let observed = observe_with_hosts(ctx, ObserveDepth::Reads).await;
+        let mut view = observed.map_err(|error| {
+            add_known_rows(cluster, error, |view, member| {
+                build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
+            })
+        })?;
+        ask_hosts_of_unreached(ctx, &mut view).await?;
+        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        // Causes are only looked for if something is wrong. A member that hangs would cost its time again.
+        let has = |verdict| view.members.iter().any(|m| !m.is_serving() && view.judge_member(m) == verdict);
+        let mut facts = if has(MemberVerdict::Degraded) && !has(MemberVerdict::Unresponsive) {
+            gather_ports(cluster, &view).await
+        } else {
+            ClusterFacts::from_view(&view)
+        };
+        if !view.alarms.is_empty() {
+            add_quotas(cluster, &mut facts).await;
         }
-        let rows = view
-            .members
-            .iter()
-            .map(async |member| build_health_row(&view, member, find_reason_in_log(ctx, &view, member).await));
+        let findings = run_checks(&facts);
+        let rows = view.members.iter().map(async |member| {
+            build_health_row(&view, member, &findings, find_reason_in_log(ctx, &view, member).await)
+        });
         let mut rows = join_all(rows).await;
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
         Ok(rows)
@@ -96,7 +117,10 @@ impl Operation for HealthOperation {
 async fn find_reason_in_log(ctx: &CallContext<'_>, view: &ClusterView, member: &MemberView) -> Option<String> {
     let name = member.member.name.as_str();
     let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
-    if has_leader || name.is_empty() || view.judge_member(member) == MemberVerdict::Unstarted {
+    if has_leader
+        || name.is_empty()
+        || matches!(view.judge_member(member), MemberVerdict::Unstarted | MemberVerdict::NotReached)
+    {
         return None;
     }
     let cluster = ctx.require_cluster().ok()?;
@@ -109,55 +133,27 @@ async fn find_reason_in_log(ctx: &CallContext<'_>, view: &ClusterView, member: &
     read.unwrap_or_else(|error| Some(format!("its log cannot be read: {}", error.to_single_line())))
 }
 
-fn build_health_row(view: &ClusterView, member: &MemberView, why: Option<String>) -> HealthRow {
+fn build_health_row(
+    view: &ClusterView,
+    member: &MemberView,
+    findings: &[ClusterFinding],
+    why: Option<String>,
+) -> HealthRow {
     HealthRow {
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
         endpoint: member.endpoint.clone(),
-        verdict: match view.judge_member(member) {
-            // An alarm of a removed member blocks the whole cluster.
-            MemberVerdict::Healthy if view.orphaned_alarms().next().is_some() => MemberVerdict::Degraded,
-            MemberVerdict::Healthy if view.has_different_data(member.member.id) => MemberVerdict::Degraded,
-            verdict => verdict,
-        },
+        verdict: judge_in_cluster(view, member),
         reachable: member.known_status().is_some(),
         serializable: matches!(member.serializable, Some(Ok(()))),
         linearizable: matches!(member.linearizable, Some(Ok(()))),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: match (describe_problem(view, member), why) {
+        error: match (describe_problem(view, member, findings), why) {
             (Some(problem), Some(why)) => Some(format!("{problem}; {why}")),
             (problem, why) => problem.or(why),
         },
-    }
-}
-
-/// Describes why the verdict is not healthy.
-fn describe_problem(view: &ClusterView, member: &MemberView) -> Option<String> {
-    if let Some(failure) = member.first_failure() {
-        return Some(failure.message.clone());
-    }
-    match view.judge_member(member) {
-        MemberVerdict::Healthy if view.has_different_data(member.member.id) => {
-            view.inputs.comparison.as_ref().map(|comparison| comparison.reason.clone())
-        }
-        MemberVerdict::Healthy => {
-            let orphan = view.orphaned_alarms().next()?;
-            let kind = orphan.kind.word().to_uppercase();
-            Some(format!(
-                "the cluster has the alarm {kind} of {0}, which is not a member; disarm it with `alarm disarm {0} --kind {1}`",
-                orphan.member_id,
-                orphan.kind.word()
-            ))
-        }
-        MemberVerdict::Unstarted => Some("it was added but has never started".to_owned()),
-        _ if member.known_status().is_some_and(|status| status.leader.is_none()) => Some("it has no leader".to_owned()),
-        _ => {
-            let alarms: Vec<_> =
-                view.list_member_alarms(member).iter().map(|kind| kind.word().to_uppercase()).collect();
-            Some(format!("it has the alarm {}", alarms.join(", ")))
-        }
     }
 }
 
@@ -177,9 +173,12 @@ mod tests {
             ..build_view(build_voters(3))
         };
         let verdicts = |view: &ClusterView| {
-            let rows = view.members.iter().map(|m| build_health_row(view, m, None));
+            let rows = view
+                .members
+                .iter()
+                .map(|m| build_health_row(view, m, &run_checks(&ClusterFacts::from_view(view)), None));
             // Only the alarm of a removed member needs a command of its own.
-            let causes = ["NOSPACE", "`alarm disarm d --kind nospace`"];
+            let causes = ["NOSPACE", "`alarm disarm d --kind nospace --quota SIZE`"];
             let members: Vec<_> = rows
                 .map(|row| (row.verdict, row.error.map(|error| causes.map(|cause| error.contains(cause)))))
                 .collect();

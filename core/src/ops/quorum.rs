@@ -3,6 +3,7 @@
 use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
+use crate::change::judge::gather::ask_hosts_of_unreached;
 use crate::change::offline::{has_running_quorum, is_no_answer, view_of_hosts};
 use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::{ObserveDepth, observe_cluster};
@@ -19,7 +20,7 @@ impl Operation for QuorumOperation {
         summary: "Show whether the cluster has quorum and how many failures it tolerates.",
         details: "The verdict is healthy if all members are healthy, and degraded if some are not. It is no_quorum \
                   if no voter serves a linearizable read. A voter that serves one proves that there is a quorum, \
-                  even if too few voters are reachable from this machine. The tolerance is negative then. A member \
+                  even if this machine reaches no other. Members with a link to it count as healthy then. A member \
                   that was added but has not started counts as a missing voter, unless it is a learner.",
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         effect: OperationEffect::Reads,
@@ -38,6 +39,7 @@ impl Operation for QuorumOperation {
             }
             observed => observed?,
         };
+        ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(cluster, &view).await;
         Ok(correct_verdict(QuorumReport::from_view(&view.require_access()?)))
     }

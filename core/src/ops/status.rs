@@ -2,6 +2,10 @@
 
 use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::judge::facts::ClusterFacts;
+use crate::change::judge::gather::add_quotas;
+use crate::change::judge::verdicts::describe_failure;
+use crate::change::offline::add_known_rows;
 use crate::change::view::{ClusterView, MemberRole, MemberView};
 use crate::change::{ObserveDepth, observe_servers};
 use crate::context::CallContext;
@@ -10,7 +14,7 @@ use crate::error::Result;
 use crate::id::MemberId;
 use crate::operation::Operation;
 use crate::record;
-use crate::rpc::{AlarmKind, NO_QUOTA};
+use crate::rpc::AlarmKind;
 use crate::units::{ByteSize, ElapsedTime, ShareOfWhole};
 
 record! {
@@ -39,7 +43,7 @@ record! {
         latency: Option<ElapsedTime>,
         /// Part of the database file in use.
         db_in_use: Option<ByteSize>,
-        /// Database quota, beyond which writes are refused; null if there is none, and before etcd 3.6.
+        /// Database quota, beyond which writes are refused; null if there is none, or if it is unknown.
         db_quota: Option<ByteSize>,
         /// Storage version; reported by etcd 3.6 and later.
         storage_version: Option<String>,
@@ -75,16 +79,21 @@ impl Operation for StatusOperation {
     type Report = Vec<StatusRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<StatusRow>> {
-        let view = observe_servers(ctx.require_cluster()?, ObserveDepth::Status).await?;
-        let mut rows: Vec<_> = view.members.iter().map(|member| build_status_row(&view, member)).collect();
+        let cluster = ctx.require_cluster()?;
+        let observed = observe_servers(cluster, ObserveDepth::Status).await;
+        let view =
+            observed.map_err(|error| add_known_rows(cluster, error, |view, m| build_status_row(view, m, None)))?;
+        let mut facts = ClusterFacts::from_view(&view);
+        add_quotas(cluster, &mut facts).await;
+        let build_row = |(m, known)| build_status_row(&view, m, facts.size_and_quota(m, known).map(|(_, quota)| quota));
+        let mut rows: Vec<_> = facts.each_member().map(build_row).collect();
         rows.sort_by_key(|row| row.error.is_none());
         Ok(rows)
     }
 }
 
-fn build_status_row(view: &ClusterView, member: &MemberView) -> StatusRow {
+fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>) -> StatusRow {
     let status = member.known_status();
-    let quota = status.and_then(|s| s.db_quota).filter(|quota| *quota != NO_QUOTA);
     let complaint =
         status.and_then(|status| status.errors.iter().find(|e| crate::change::observe::parse_alarm(e).is_none()));
     StatusRow {
@@ -105,9 +114,6 @@ fn build_status_row(view: &ClusterView, member: &MemberView) -> StatusRow {
         lag: view.member_lag(member),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: member
-            .first_failure()
-            .map(|f| f.message.clone())
-            .or_else(|| complaint.map(|text| crate::units::escape_word(text))),
+        error: describe_failure(view, member).or_else(|| complaint.map(|text| crate::units::escape_word(text))),
     }
 }

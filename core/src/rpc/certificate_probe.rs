@@ -11,6 +11,7 @@ use tokio::time::{timeout, timeout_at};
 use super::cluster::Cluster;
 use super::dial::SocketStream;
 use super::error::{RpcError, RpcFailure};
+use super::probe::find_tls_error;
 use super::tls::{CertificateFacts, CertificateRecorder, parse_server_name};
 use crate::endpoint::Endpoint;
 use crate::error::Result;
@@ -36,8 +37,9 @@ impl Cluster {
         let bound = dialer.bound();
         let timed_out = |_| failed(RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", bound });
         let read = timeout_at(until, read_chain(endpoint, stream)).await.map_err(timed_out)?;
-        let lost = |source: io::Error| {
-            failed(RpcFailure::ConnectionLost { during: "during the TLS handshake", source: source.into() })
+        let lost = |source: io::Error| match find_tls_error(&source) {
+            Some(rustls::Error::InvalidMessage(_)) => failed(RpcFailure::TlsToPlainPort),
+            _ => failed(RpcFailure::ConnectionLost { during: "during the TLS handshake", source: source.into() }),
         };
         Ok(read.map_err(lost)?)
     }

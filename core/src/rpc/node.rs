@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// Returns the local member list of a server of any cluster, without selecting that cluster.
-    pub(super) async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
+    pub(crate) async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
         let answer = self.request_members(false, deadline).await?;
         let Some(header) = answer.header.filter(|_| answer.members.len() <= MAX_MEMBERS) else {
             return Err(self.invalid_response("the member list is not that of a member").into());

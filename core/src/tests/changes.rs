@@ -93,7 +93,7 @@ fn guards_refuse_dangerous_actions() {
     insta::assert_snapshot!(text, @r#"
     remove_member infra2 (2)
       no_quorum: 1 of 3 voters are healthy; a change needs a quorum of 2
-        remedy: if infra2, infra3 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2,infra3` starts them with their existing data
+        remedy: if infra2, infra3 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2,infra3` starts them with their existing data, by the profile's hosts or by your own command
       server_would_refuse: etcd would reject it: etcdserver: request timed out
         remedy: check `health` and `member list`
     remove_member infra1 (1)
@@ -134,7 +134,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: check `health` and `member list`
     add_member infra7
       peer_scheme_differs: all other peer URLs use http, but https://10.0.0.7:2380 does not
-        remedy: use an http URL
+        remedy: use an http URL; to change the scheme of all members, see From http to https in docs/changes.md
     remove_member infra3 (3)
       corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the quorum would depend on it
         remedy: replace infra2 (2) first

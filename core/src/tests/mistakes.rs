@@ -136,7 +136,7 @@ fn missing_quorum_is_explained() {
     no_quorum: member remove is refused: 3 of 3 voters are healthy, but no quorum confirmed the member list in time
       help: run it again; if it is refused again, check `quorum`. To override, pass `--allow no_quorum`
     no_quorum: member remove is refused: 1 of 2 voters are healthy; a change needs a quorum of 2
-      help: if infra2 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2` starts them with their existing data. To override, pass `--allow no_quorum`
+      help: if infra2 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2` starts them with their existing data, by the profile's hosts or by your own command. To override, pass `--allow no_quorum`
     no_quorum: member remove is refused: 0 of 3 voters are healthy; a change needs a quorum of 2
       help: make voters healthy first; `health` shows the cause. To override, pass `--allow no_quorum`
     ");
@@ -156,7 +156,7 @@ fn replace_without_quorum_suggests_restore() {
     let refused = replace_error(&lost, args("infra2")).unwrap_err();
     insta::assert_snapshot!(format_errors([refused]), @"
     no_quorum: member replace is refused: 0 of 3 voters are healthy; a change needs a quorum of 2
-      help: restart voters first: `rolling-restart --members infra2` starts them with their existing data; if they are lost, save the remaining data with `snapshot save FILE --member infra1`, and recreate the cluster with `snapshot restore plan FILE --hosts`. To override, pass `--allow no_quorum`
+      help: restart voters first: `rolling-restart --members infra3 --allow no_quorum` starts them with their existing data, by the profile's hosts or by your own command; if they are lost, save the remaining data with `snapshot save FILE --member infra1`, and recreate the cluster with `snapshot restore plan FILE --hosts`. To override, pass `--allow no_quorum`
     ");
 }
 

@@ -7,6 +7,7 @@ mod hosts;
 mod mistakes;
 mod objections;
 mod procedures;
+mod remedies;
 mod sandboxes;
 mod views;
 

@@ -333,6 +333,6 @@ fn second_learner_is_refused() {
     let add = ChangeAction::AddMember { name: "infra5".to_owned(), peer_urls: vec![url(5)], learner: true };
     insta::assert_snapshot!(format_refusals(&check_action(&add, &view(members, vec![]))), @"
     server_would_refuse: etcd would reject it: etcdserver: too many learner members in cluster
-      remedy: promote the existing learner with `member promote`, or remove it with `member remove`; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`
+      remedy: promote the existing learner with `member promote infra4`, or remove it with `member remove infra4`; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`
     ");
 }

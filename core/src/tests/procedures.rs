@@ -319,9 +319,9 @@ fn guards_refuse_to_take_members_down() {
     insta::assert_snapshot!(text, @"
     restart_member infra2 (2)
       others_unhealthy: another voter does not serve: infra3
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+        remedy: make the other voters healthy first; `doctor` shows the cause
       quorum_at_risk: restarting it would leave 1 of 3 voters healthy; quorum needs 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+        remedy: make the other voters healthy first; `doctor` shows the cause
     restart_member infra2 (2)
       others_lagging: infra3 is 1001 log entries behind; at most 1000 are safe while a member is down
         remedy: wait until it has caught up; `status` shows its lag

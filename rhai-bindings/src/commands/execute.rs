@@ -111,6 +111,14 @@ impl PlainRunner<'_> {
         }
     }
 
+    /// Writes the rows of a table that are known although its operation failed.
+    pub fn write_known_rows(&self, call: &PlainCall, error: &Error) {
+        if let (ReportShape::Table(_), Some(rows @ Value::List(_))) = (call.entry.shape, error.partial_report()) {
+            // The operation's error matters more than one of the output.
+            let _ = self.write(call, OperationOutput::Value(rows));
+        }
+    }
+
     /// Reports that a result has no rows, unless the operation has already told it in a sentence.
     fn report_nothing(&self) {
         if !self.output.take_summary() {

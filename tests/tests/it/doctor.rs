@@ -93,7 +93,7 @@ fn members_with_different_data_are_found(#[case] version: &str) {
 }
 
 /// Replaces a member's certificate while it runs. etcd reads the file at the next connection.
-fn replace_certificate(folder: &Path, member: &str, days: i64, name: &str) {
+pub(crate) fn replace_certificate(folder: &Path, member: &str, days: i64, name: &str) {
     let key = KeyPair::from_pem(&std::fs::read_to_string(folder.join("ca/ca.key")).unwrap()).unwrap();
     let mut ca = CertificateParams::default();
     ca.distinguished_name = rcgen::DistinguishedName::new();

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use etcd_client::AlarmType;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_etcd, find_program, run_command, wait_until};
+use etcdsh_tests::{TestCluster, find_etcd, run_command, wait_until};
 use serde_json::{Value as Json, json};
 
 use crate::doctor::{examine, examine_quickly, find};
 use crate::procedure_faults::{list_member_ids, list_process_ids, start_cluster};
+use crate::remedies::prove_remedy;
 
 /// Options of a cluster in which infra2 is different.
 fn only_second(only: MemberOptions) -> SandboxOptions {
@@ -44,14 +45,6 @@ fn severity_of<'r>(rows: &'r [Json], code: &str) -> &'r str {
     find(rows, code)["severity"].as_str().unwrap()
 }
 
-/// Runs the command in the remedy of a finding, as a user would type it.
-fn run_remedy(cluster: &TestCluster, finding: &Json) {
-    let command = finding["remedy"].as_str().unwrap().split('`').nth(1).unwrap_or_else(|| panic!("{finding:#}"));
-    let mut etcdsh = cluster.command(find_program("etcdsh"));
-    etcdsh.env("ETCDSH_PROFILE", "sandbox").args(command.split(' '));
-    wait_until(&format!("{command} works"), || run_command(&mut etcdsh, ""));
-}
-
 fn has(rows: &[Json], code: &str) -> bool {
     rows.iter().any(|row| row["code"] == code)
 }
@@ -77,12 +70,7 @@ fn faults_of_settings_and_clients_are_found() {
     }
     assert_eq!(find(&rows, "values_large")["member"], "infra1");
     assert_eq!(find(&rows, "settings_unfit")["member"], "infra2");
-    cluster.call("downgrade cancel", json!({})).unwrap();
-    wait_until("the downgrade is no finding any more", || {
-        let rows = examine_quickly(&cluster);
-        let is_left = rows.iter().any(|row| row["code"] == "downgrade_in_progress" && row["severity"] == "warning");
-        if is_left { Err(format!("{rows:#?}")) } else { Ok(()) }
-    });
+    prove_remedy(&cluster, "downgrade_in_progress", 0);
 }
 
 #[test]
@@ -94,7 +82,9 @@ fn faults_of_the_member_list_are_found() {
     wait_until("the member is removed", || cluster.run_etcdctl_with_input(&["member", "remove", &old], ""));
     let rows = examine_quickly(&cluster);
     assert_eq!((severity_of(&rows, "orphan_alarm"), severity_of(&rows, "no_tolerance")), ("error", "warning"));
-    run_remedy(&cluster, find(&rows, "orphan_alarm"));
+    let health = cluster.call("health", json!({})).unwrap();
+    assert!(health[0]["error"].as_str().unwrap().contains("--kind nospace --quota 2147483648B`"), "{health}");
+    prove_remedy(&cluster, "orphan_alarm", 0);
     let url = cluster.find_free_peer_url();
     wait_until("a member is added", || {
         cluster.run_etcdctl_with_input(&["member", "add", "infra9", "--peer-urls", &url], "")
@@ -102,8 +92,7 @@ fn faults_of_the_member_list_are_found() {
     let rows = examine_quickly(&cluster);
     assert!(!has(&rows, "orphan_alarm"), "{rows:#?}");
     assert_eq!(severity_of(&rows, "member_unstarted"), "error");
-    run_remedy(&cluster, find(&rows, "member_unstarted"));
-    assert!(!has(&examine_quickly(&cluster), "member_unstarted"));
+    prove_remedy(&cluster, "member_unstarted", 0);
 }
 
 #[test]
@@ -124,14 +113,13 @@ fn free_space_in_a_database_is_found_and_released() {
     cluster.run_etcdctl(&["del", "--prefix", "big/"]);
     let revision = cluster.observe().unwrap().newest_revision().unwrap().to_string();
     cluster.run_etcdctl(&["compact", "--physical", &revision]);
-    let finding = wait_until("the free space is found", || {
+    wait_until("the free space is found", || {
         // The reported sizes follow with the next writes.
         cluster.run_etcdctl(&["put", "small", "x"]);
         let rows = examine_quickly(&cluster);
         rows.iter().find(|row| row["code"] == "db_fragmented").cloned().ok_or_else(|| format!("{rows:#?}"))
     });
-    run_remedy(&cluster, &finding);
-    assert!(!has(&examine_quickly(&cluster), "db_fragmented"));
+    prove_remedy(&cluster, "db_fragmented", 0);
 }
 
 /// Without a quorum, each write fails when its time is over.

@@ -39,7 +39,7 @@ fn unreachable_default_endpoint_suggests_a_profile() {
 fn change_succeeds_when_the_server_stops_afterwards() {
     let caller = TestCaller::new();
     let server = FakeEtcd::new();
-    let url = "http://127.0.0.1:9";
+    let url = &format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port());
     let before = server.correct_members();
     // The member has another name after the update, so the report shows which list it used.
     let (name, peer_urls) = ("renamed".to_owned(), vec![url.to_owned()]);

@@ -61,6 +61,7 @@ mod proxied_cluster;
 mod read_only_inputs;
 mod read_operations;
 mod releases;
+mod remedies;
 mod remembered_members;
 mod repl;
 mod repl_words;

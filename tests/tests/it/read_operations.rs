@@ -93,7 +93,7 @@ fn healthy_cluster_matches_etcdctl(
             ours["storage_version"],
             if has_version_fields { json!(format!("{version}.0")) } else { Json::Null }
         );
-        assert_eq!(ours["db_quota"], if has_version_fields { json!(2_i64 << 30) } else { Json::Null });
+        assert_eq!(ours["db_quota"], json!(2_i64 << 30));
     }
 
     let health = call_operation(&cluster, "health");
@@ -107,6 +107,7 @@ fn healthy_cluster_matches_etcdctl(
     let expected = json!({
         "cluster_id": format_hex(&theirs["header"]["cluster_id"]), "healthy": true, "verdict": "healthy", "voters": 3,
         "healthy_voters": 3, "quorum": 2, "tolerance": 1, "learners": 0, "leader": leader, "revision": revision, "down": [],
+        "severity": null, "waiting": [], "not_reached": [],
     });
     assert_eq!(quorum, expected);
     assert_eq!(call_operation(&cluster, "alarm list"), json!([]));
@@ -279,7 +280,13 @@ fn unreachable_client_url_is_reported(#[values("3.4", "3.5", "3.6", "3.7")] vers
     assert_eq!((verdict.as_str(), endpoint.as_str()), (Some("healthy"), Some(cluster.member("infra2").client_url())));
     let health = call_and_check_columns(&cluster, &cluster.profile_of_members(&["infra1"]), "health");
     let lost = get_row(&health, "infra2");
-    assert_eq!(json!([lost["verdict"], lost["endpoint"], lost["reachable"]]), json!(["down", dead, false]));
+    assert_eq!(json!([lost["verdict"], lost["endpoint"], lost["reachable"]]), json!(["not_reached", dead, false]));
+    let removal = cluster.call_with_profile(
+        &cluster.profile_of_members(&["infra1"]),
+        "member remove",
+        json!({ "member": "infra2" }),
+    );
+    assert_eq!(removal.unwrap_err().code(), "member_not_reached");
     assert_eq!(
         json!([get_row(&health, "infra1")["verdict"], get_row(&health, "infra3")["verdict"]]),
         json!(["healthy", "healthy"])

@@ -28,7 +28,9 @@ fn restore_alone(cluster: &TestCluster, name: &str) {
     cluster.call("snapshot restore", args).unwrap();
     shared_runner().block_on(member.restart(Duration::ZERO)).unwrap();
     wait_until("the member serves as a separate cluster", || {
-        let list = cluster.call_with_profile(&cluster.profile_of_members(&[name]), "quorum", json!({}));
+        // While it starts, the hosts would lead to the other members.
+        let alone = Profile { hosts: None, ..cluster.profile_of_members(&[name]) };
+        let list = cluster.call_with_profile(&alone, "quorum", json!({}));
         let list = list.map_err(|error| error_text(&error))?;
         if list["voters"] == 1 && list["healthy"] == true { Ok(()) } else { Err(list.to_string()) }
     });
@@ -46,6 +48,9 @@ fn member_restored_alone_is_degraded_and_can_be_replaced() {
         wait_until("the others take writes", || {
             run_command(cluster.etcdctl_for_profile(&others).args(["put", "color", "new"]), "")
         });
+        let rows = crate::doctor::examine_quickly(&cluster);
+        let foreign = crate::doctor::find(&rows, "member_unhealthy");
+        assert!(foreign["severity"] == "error" && foreign["remedy"].to_string().contains("data_in_use"), "{foreign}");
         // The result does not depend on the endpoints or their order.
         for seeds in [&["infra1", "infra2", "infra3"] as &[&str], &["infra3", "infra2", "infra1"], &["infra2"]] {
             let profile = cluster.profile_of_members(seeds);

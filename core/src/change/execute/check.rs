@@ -164,7 +164,7 @@ impl Executor<'_, '_> {
 }
 
 pub(super) fn describe_health(view: &ClusterView) -> String {
-    format!("{} of {} voters healthy", view.healthy_voters(), view.voters().count())
+    format!("{} of {} voters healthy", view.working_voters(), view.voters().count())
 }
 
 /// The longest time that members need to report their new sizes after a defragmentation.

@@ -219,7 +219,7 @@ fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
     let has = match view.alarms.first() {
         // A member that rejects writes for lack of space raises its own alarm.
         Some(alarm) => format!("a {} alarm", alarm.kind.word().to_uppercase()),
-        None if !view.has_quorum() => "no quorum".to_owned(),
+        None if !view.accepts_writes() => "no quorum".to_owned(),
         None => return None,
     };
     Some(format!("other changes are not locked out: the cluster has {has}, so the lock cannot be written"))

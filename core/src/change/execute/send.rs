@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use super::keys::{KeysChanged, report_write};
 use super::run::{CONNECTION_SETTLE_TIME, Executor, StepEffect};
+use crate::change::guard::suggest_fewer_learners;
 use crate::change::key_selection::KeySelection;
 use crate::change::plan::{ChangeAction, member_label};
 use crate::change::step_errors::{NoHealthyVoter, TooManyLearners};
@@ -78,7 +79,7 @@ impl Executor<'_, '_> {
             ChangeAction::AddMember { peer_urls, learner, .. } => {
                 let added = writer.add_member(peer_urls, *learner, deadline).await;
                 let (member, _) = added.map_err(|source| match source.code() {
-                    "too_many_learners" => TooManyLearners { source }.into(),
+                    "too_many_learners" => TooManyLearners { source, remedy: suggest_fewer_learners(view) }.into(),
                     _ => source,
                 })?;
                 self.added = Some(member.id);

@@ -3,8 +3,9 @@
 use super::membership::check_quorum_not_corrupt;
 use super::{RefusalCode, StepRefusal, refusal};
 use crate::change::downgrade::{DowngradeStage, derive_progress, refuse_unsupported_downgrade};
+use crate::change::judge::checks::REACH_ALL;
 use crate::change::plan::member_label;
-use crate::change::view::{ClusterView, MemberView};
+use crate::change::view::{ClusterView, MemberVerdict, MemberView};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::MemberId;
 use crate::rpc::AlarmKind;
@@ -44,6 +45,12 @@ fn check_others_available(view: &ClusterView, id: MemberId, refusals: &mut Vec<S
 }
 
 pub(super) fn check_stop(view: &ClusterView, id: MemberId, name: &str, refusals: &mut Vec<StepRefusal>) {
+    if let Some(last) = view.get(id).filter(|m| view.is_waiting_for_quorum(m))
+        && view.voters().all(|m| m.member.id == id || m.known_status().is_none())
+    {
+        let message = format!("{} is the last member that runs with the data", last.member.display_name());
+        refusals.push(refusal(RefusalCode::LastVoter, message, "leave it running, and start the others"));
+    }
     check_quorum_not_corrupt(view, id, refusals);
     check_host_identity(view, id, name, refusals);
 }
@@ -154,17 +161,26 @@ fn check_others_serve(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepR
 /// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
 /// error has it once.
 pub(super) fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
-    let sick = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving());
-    // A member that has never started cannot be restarted.
-    let names = sick.filter(|m| m.member.has_started()).map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
-    let mut remedy = format!(
-        "make the other voters healthy first: `health` shows the cause, `rolling-restart --members {names}` restarts them, and \
-         `member remove` removes lost ones"
-    );
-    if names.is_empty() {
-        remedy = "start the other voters first, or remove them with `member remove`; `health` shows them".to_owned();
+    let sick: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
+    // A restart does not help against a certificate or a network.
+    let stopped = sick.iter().filter(|m| view.judge_member(m) == MemberVerdict::Down);
+    let (empty, stopped): (Vec<&MemberView>, Vec<_>) =
+        stopped.partition(|m| view.host_data(&m.member.name) == Some(&DataOwner::None));
+    let names = stopped.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
+    if !names.is_empty() {
+        format!(
+            "make the other voters healthy first: `health` shows the cause, `rolling-restart --members {names}` restarts them, and \
+             `member remove` removes lost ones"
+        )
+    } else if let Some(empty) = empty.first() {
+        format!("replace the voter without data first, with `member replace {}`", empty.member.command_name())
+    } else if sick.iter().any(|m| view.is_not_reached(m)) {
+        REACH_ALL.to_owned()
+    } else if sick.iter().any(|m| m.member.has_started()) {
+        "make the other voters healthy first; `doctor` shows the cause".to_owned()
+    } else {
+        "start the other voters first, or remove them with `member remove`; `health` shows them".to_owned()
     }
-    remedy
 }
 
 fn check_others_lag(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {

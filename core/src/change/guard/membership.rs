@@ -52,7 +52,13 @@ fn check_peer_url_scheme<'a>(
     let [only] = used.as_slice() else { return };
     if let Some(url) = urls.iter().find(|url| scheme(url).as_ref() != Some(only)) {
         let message = format!("all other peer URLs use {only}, but {url} does not");
-        refusals.push(refusal(RefusalCode::PeerSchemeDiffers, message, format!("use an {only} URL")));
+        refusals.push(refusal(
+            RefusalCode::PeerSchemeDiffers,
+            message,
+            format!(
+                "use an {only} URL; to change the scheme of all members, see From http to https in docs/changes.md"
+            ),
+        ));
     }
 }
 

@@ -15,9 +15,12 @@ pub(crate) use kubernetes_key::{find_kubernetes_use, find_use_below};
 pub use plan_refused::PlanRefused;
 
 use crate::change::etcd_rules;
+use crate::change::judge::checks::REACH_ALL;
+use crate::change::judge::remedy::add_conditions;
 use crate::change::plan::{ChangeAction, ChangePlan, PlanStep};
-use crate::change::view::{ClusterView, MemberView};
-use crate::host::HostProcessState;
+use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use crate::host::{DataOwner, HostProcessState};
+use crate::id::MemberId;
 
 /// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine tenths of the leader's
 /// log, so on an old cluster it could lack millions of entries.
@@ -48,6 +51,16 @@ crate::choice! {
         PeerSchemeDiffers = "peer_scheme_differs",
         /// Only the member's own machine can reach the peer URL, but other members run elsewhere.
         PeerUrlLocal = "peer_url_local",
+        /// Nobody answers at the peer URL of a member that runs.
+        PeerUrlUnreachable = "peer_url_unreachable",
+        /// The certificate of a peer port is not valid now.
+        PeerCertExpired = "peer_cert_expired",
+        /// The certificate of a peer port is for another name.
+        CertNameMismatch = "cert_name_mismatch",
+        /// The member runs with --force-new-cluster.
+        ForceNewCluster = "force_new_cluster",
+        /// The change needs members that this machine does not reach.
+        MemberNotReached = "member_not_reached",
         /// A bug in this etcd version turns the learner into a voter.
         UpdatePromotesLearner = "update_promotes_learner",
         /// The membership changed since the plan was made.
@@ -100,12 +113,18 @@ crate::choice! {
 }
 
 impl RefusalCode {
+    /// Returns whether too few voters answer, so that other refusals would only follow from this one.
+    fn hides_others(self) -> bool {
+        matches!(self, RefusalCode::NoQuorum | RefusalCode::MemberNotReached)
+    }
+
     /// Returns whether a refusal with this code can pass within seconds after a step, while connections settle, a leader is elected or a
     /// member returns.
     pub(crate) fn is_temporary(self) -> bool {
         matches!(
             self,
             RefusalCode::NoQuorum
+                | RefusalCode::MemberNotReached
                 | RefusalCode::QuorumAtRisk
                 | RefusalCode::ServerWouldRefuse
                 | RefusalCode::LearnerLagging
@@ -157,8 +176,10 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
     }
     // Starting a member never costs a quorum, and may restore one.
     let starts = view.only_starts(action);
-    if !starts && !view.has_quorum() {
+    if !starts && !view.accepts_writes() {
         refusals.push(refuse_without_quorum(view));
+    } else if !starts && !view.has_quorum() && affects_members(action, view) {
+        refusals.push(refuse_not_reached(view));
     }
     // The member was removed after the plan was made, so the action is useless.
     if let ChangeAction::RestartMember { id, .. } | ChangeAction::Defragment { id, .. } = action
@@ -194,26 +215,62 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
         ChangeAction::StartMember { name, peer_urls } => downtime::check_start(view, name, peer_urls, &mut refusals),
         _ => {}
     }
-    if !starts && !refusals.iter().any(|r| matches!(r.code, RefusalCode::NoQuorum | RefusalCode::LastVoter)) {
+    if !starts && view.has_quorum() && refusals.iter().all(|r| r.code != RefusalCode::LastVoter) {
         check_quorum_kept(action, view, &mut refusals);
     }
     // Our own refusals explain more than the server's response, so they come first.
     if let Err(answer) = etcd_rules::check_accepted(action, view)
         && !(is_alone && etcd_rules::depends_on_settings(&answer, view))
     {
-        let remedy = match answer.as_str() {
-            text if text.contains("unhealthy cluster") => suggest_healthy_voters(view, action.target_member()),
-            text if text.contains("not supported for learner") => "promote it first, or omit it".to_owned(),
-            text if text.contains("too many learner") => {
-                "promote the existing learner with `member promote`, or remove it with `member remove`; if every member runs \
-                 with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`"
-                    .to_owned()
-            }
-            _ => "check `health` and `member list`".to_owned(),
-        };
-        refusals.push(refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject it: {answer}"), remedy));
+        refusals.push(refuse_as_server(action, view, &answer));
     }
     refusals
+}
+
+/// Returns whether an action is only safe if the state of the members is known.
+fn affects_members(action: &ChangeAction, view: &ClusterView) -> bool {
+    match action {
+        ChangeAction::AddMember { learner, .. } => !learner,
+        ChangeAction::RemoveMember { id } => view.get(*id).is_some_and(|m| m.member.has_started()),
+        ChangeAction::MoveLeader { .. } | ChangeAction::EnableDowngrade { .. } => true,
+        _ => action.needs_lock(),
+    }
+}
+
+/// Builds the refusal for members that may be well, but do not answer this machine.
+pub(crate) fn refuse_not_reached(view: &ClusterView) -> StepRefusal {
+    let silent = view.members.iter().filter(|m| m.evidence != PeerEvidence::None).map(|m| m.member.display_name());
+    let names = silent.collect::<Vec<_>>().join(", ");
+    refusal(
+        RefusalCode::MemberNotReached,
+        format!("the cluster has a quorum, but this machine does not reach {names}"),
+        REACH_ALL,
+    )
+}
+
+/// Builds the refusal for the predicted answer of a server.
+pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: &str) -> StepRefusal {
+    let remedy = match answer {
+        text if text.contains("unhealthy cluster") => suggest_healthy_voters(view, action.target_member()),
+        text if text.contains("not supported for learner") => "promote it first, or omit it".to_owned(),
+        text if text.contains("too many learner") => format!(
+            "{}; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`",
+            suggest_fewer_learners(view)
+        ),
+        _ => "check `health` and `member list`".to_owned(),
+    };
+    refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject it: {answer}"), remedy)
+}
+
+/// Suggests how to make room for another learner.
+pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
+    let learner = view.learners().min_by_key(|m| m.is_serving());
+    let name = learner.map_or_else(|| "MEMBER".to_owned(), |m| m.member.command_name());
+    if learner.is_some_and(MemberView::is_serving) {
+        format!("promote the existing learner with `member promote {name}`, or remove it with `member remove {name}`")
+    } else {
+        format!("remove the learner that does not serve with `member remove {name}`")
+    }
 }
 
 /// Builds the refusal for a missing quorum. Healthy members may still have failed to confirm the member list in time.
@@ -240,11 +297,18 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
         return refusal(RefusalCode::NoQuorum, message, "make voters healthy first; `health` shows the cause");
     };
     // A process that runs would be stopped, which needs the user's consent.
-    let runs = |m: &&&MemberView| view.process_state(&m.member.name) == Some(HostProcessState::Running);
-    let (running, stopped): (Vec<&&MemberView>, Vec<&&MemberView>) = down.iter().partition(runs);
+    let runs = |m: &&&MemberView| {
+        view.process_state(&m.member.name)
+            .map_or(view.judge_member(m) != MemberVerdict::Down, |process| process == HostProcessState::Running)
+    };
+    let (running, stopped): (Vec<&&MemberView>, Vec<&&MemberView>) =
+        down.iter().filter(|m| view.host_data(&m.member.name) != Some(&DataOwner::None)).partition(runs);
     let (first, consent) = if stopped.is_empty() { (running, " --allow no_quorum") } else { (stopped, "") };
     let members = first.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
-    let restart = format!("`rolling-restart --members {members}{consent}` starts them with their existing data");
+    let restart = format!(
+        "`rolling-restart --members {members}{consent}` starts them with their existing data, by the profile's hosts or by your own command"
+    );
+    let restart = if first.is_empty() { "bring back their data dirs".to_owned() } else { restart };
     let down = down.into_iter().map(|m| m.member.display_name()).collect::<Vec<_>>();
     let remedy = if healthy > 0 {
         // A linearizable read needs a quorum, so a healthy voter proves that the cluster is not lost.
@@ -290,12 +354,17 @@ fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refusals: &mut V
         ChangeAction::AddMember { .. } => {
             "add it as a learner, start it, and promote it when it has caught up".to_owned()
         }
-        _ if view.healthy_voters() == view.voters().count() => {
-            "the cluster tolerates no failure; add a voter first, with `member add` and `member promote`".to_owned()
-        }
-        _ => suggest_healthy_voters(view, action.target_member()),
+        _ => suggest_tolerance(view, action.target_member()),
     };
     refusals.push(refusal(RefusalCode::QuorumAtRisk, message, remedy));
+}
+
+/// Suggests how the cluster comes to bear the loss of a voter.
+fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
+    if view.healthy_voters() < view.voters().count() {
+        return suggest_healthy_voters(view, except);
+    }
+    "the cluster tolerates no failure; add a voter first, with `member add` and `member promote`".to_owned()
 }
 
 /// A plan that may be executed. Only [`approve_plan`] creates it.
@@ -335,11 +404,18 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
     let mut predicted = view.clone();
     for step in &plan.steps {
         // Later steps are not reached without a quorum, and their refusals would only follow from this one.
-        if refusals.iter().any(|refusal| refusal.code == RefusalCode::NoQuorum) {
+        if refusals.iter().any(|refusal| refusal.code.hides_others()) {
             break;
         }
         refusals.extend(remove_allowed(check_step(&step.action, &predicted, plan.steps.len() == 1), allow));
         predicted = predicted.predict_after(&step.action);
+    }
+    for refusal in &mut refusals {
+        // The plan itself would end the quorum, so the advice is about the cluster before it.
+        if refusal.code == RefusalCode::NoQuorum && view.has_quorum() {
+            refusal.remedy = suggest_tolerance(view, None);
+        }
+        refusal.remedy = add_conditions(view, &refusal.remedy);
     }
     let refusals = remove_duplicates(refusals, |a, b| a.code == b.code && a.message == b.message);
     if refusals.is_empty() {
@@ -376,7 +452,9 @@ fn remove_duplicates<T>(all: impl IntoIterator<Item = T>, same: impl Fn(&T, &T) 
 /// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is allowed.
 fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
     refusals.retain(|refusal| !allow.contains(&refusal.code));
-    if refusals.iter().any(|refusal| refusal.code == RefusalCode::NoQuorum) {
+    // Whoever goes on without a quorum also accepts one that is out of reach.
+    refusals.retain(|refusal| !(refusal.code.hides_others() && allow.contains(&RefusalCode::NoQuorum)));
+    if refusals.iter().any(|refusal| refusal.code.hides_others()) {
         refusals
             .retain(|refusal| !matches!(refusal.code, RefusalCode::ServerWouldRefuse | RefusalCode::OthersUnhealthy));
     }

@@ -5,6 +5,10 @@ crate::choice! {
     pub enum FindingCode {
         /// Too few voters serve for writes.
         NoQuorum = "no_quorum",
+        /// The cluster has lost data.
+        RevisionLost = "revision_lost",
+        /// Another cluster answers at an endpoint.
+        ForeignCluster = "foreign_cluster",
         /// Members have different data.
         DataDiffers = "data_differs",
         /// An alarm stops writes.
@@ -13,6 +17,16 @@ crate::choice! {
         OrphanAlarm = "orphan_alarm",
         /// A member does not serve.
         MemberUnhealthy = "member_unhealthy",
+        /// An endpoint does not answer.
+        EndpointUnreachable = "endpoint_unreachable",
+        /// A peer port has another scheme than its URL.
+        PeerSchemeDiffers = "peer_scheme_differs",
+        /// Nobody answers at a peer URL.
+        PeerUrlUnreachable = "peer_url_unreachable",
+        /// A member has the data, and waits for a quorum.
+        MemberWaiting = "member_waiting",
+        /// This machine does not reach members of a cluster that works.
+        MemberNotReached = "member_not_reached",
         /// The next restart makes a cluster of one member.
         ForceNewCluster = "force_new_cluster",
         /// The next power cut loses data.
@@ -69,6 +83,12 @@ crate::choice! {
         ClockOff = "clock_off",
         /// There is no recent backup.
         BackupOld = "backup_old",
+        /// The folder of the backups cannot be read.
+        BackupFolderMissing = "backup_folder_missing",
+        /// A configured address of metrics cannot be read.
+        MetricsUnreadable = "metrics_unreadable",
+        /// A configured host cannot be read.
+        HostUnreadable = "host_unreadable",
         /// A release has a known fault.
         VersionFaulty = "version_faulty",
         /// A release gets no more repairs.
@@ -77,6 +97,8 @@ crate::choice! {
         VersionsDiffer = "versions_differ",
         /// A downgrade is not finished.
         DowngradeInProgress = "downgrade_in_progress",
+        /// The data still has the format of the previous version.
+        UpgradeUnfinished = "upgrade_unfinished",
         /// Something prevents the next upgrade.
         UpgradeBlocked = "upgrade_blocked",
         /// The history is not compacted.

@@ -1,11 +1,12 @@
-//! Facts about a cluster: two looks at all members, some seconds apart, and what their machines and this one tell. All checks are pure
-//! functions over them.
+//! Facts about a cluster: one or two looks at all members, and what their machines and this one tell. A check finds nothing in a fact
+//! that was not gathered.
 
 use std::time::Duration;
 
 use super::metrics::MemberMetrics;
 use super::visit::VisitRecord;
-use crate::change::view::{ClusterView, MemberView};
+use crate::change::view::{ClusterView, MemberFailure, MemberView};
+use crate::endpoint::Endpoint;
 use crate::host::{MachineFacts, StartSetting};
 use crate::id::{MemberId, Revision};
 use crate::rpc::{CertificateFacts, NO_QUOTA, PresentedCertificates};
@@ -21,7 +22,7 @@ pub(crate) struct ClusterFacts {
     pub(crate) view: ClusterView,
     /// The second look; none if it took too long.
     pub(crate) later: Option<ClusterView>,
-    /// The time between them.
+    /// The time between them; zero if only one look was wanted.
     pub(crate) window: Duration,
     /// The members of the first look, in its order.
     pub(crate) members: Vec<MemberFacts>,
@@ -45,6 +46,10 @@ pub(crate) struct ClusterFacts {
     pub(crate) backups: BackupFacts,
     /// What prevents the upgrade to the next minor version.
     pub(crate) upgrade_obstacles: Vec<String>,
+    /// The endpoints in the settings, each with its failure.
+    pub(crate) endpoints: Vec<(Endpoint, Option<MemberFailure>)>,
+    /// The last revision that this machine has noted, with its time.
+    pub(crate) noted_revision: Option<(UtcTimestamp, Revision)>,
 }
 
 /// Facts about the backups of a cluster.
@@ -54,8 +59,31 @@ pub(crate) enum BackupFacts {
     NoFolder,
     /// The folder cannot be read.
     Unreadable(String),
-    /// The newest sound backup in the folder, if there is one.
-    Newest { folder: String, newest: Option<(UtcTimestamp, Revision)> },
+    /// The sound backups of this cluster in the folder, the newest first.
+    Listed { folder: String, sound: Vec<SoundBackup> },
+}
+
+/// A backup that was verified when it was saved.
+#[derive(Debug, Clone)]
+pub(crate) struct SoundBackup {
+    pub(crate) path: String,
+    pub(crate) time: UtcTimestamp,
+    pub(crate) revision: Revision,
+}
+
+/// What answers at a peer URL.
+#[derive(Debug, Clone)]
+pub(crate) enum PeerPort {
+    /// A server with TLS, as the URL says.
+    Tls(PresentedCertificates),
+    /// A server without TLS, as the URL says.
+    Plain,
+    /// A server with the other scheme, so this is its URL.
+    OtherScheme(Endpoint),
+    /// Nobody, but a server answers at this other address of the member.
+    Moved(Endpoint),
+    /// Nobody.
+    Failed(MemberFailure),
 }
 
 /// Facts about a member.
@@ -68,10 +96,12 @@ pub(crate) struct MemberFacts {
     pub(crate) settings: Fact<Vec<StartSetting>>,
     /// True if these are all settings. Otherwise a missing one may come from a variable or a file.
     pub(crate) knows_all_settings: bool,
-    /// The certificates of its client port; none without TLS.
+    /// The certificates of its client port; none without TLS, or if it was not tried.
     pub(crate) client_port: Option<Fact<PresentedCertificates>>,
-    /// The certificates of its peer port; none without TLS.
-    pub(crate) peer_port: Option<Fact<PresentedCertificates>>,
+    /// Its peer port; none if it was not tried.
+    pub(crate) peer_port: Option<PeerPort>,
+    /// True if the profile names the address of its metrics.
+    pub(crate) has_metrics_address: bool,
     /// The range of its clock's offset from this machine's, in seconds.
     pub(crate) clock_offset: Option<(f64, f64)>,
     /// Its member list in both looks.
@@ -90,10 +120,18 @@ impl MemberFacts {
             knows_all_settings: false,
             client_port: None,
             peer_port: None,
+            has_metrics_address: false,
             clock_offset: None,
             lists: [None, None],
             machine: None,
         }
+    }
+
+    /// Returns the certificates of its peer port, if other members check them. They do not check one that etcd made for --peer-auto-tls.
+    pub(crate) fn peer_certificates(&self) -> Option<&PresentedCertificates> {
+        let Some(PeerPort::Tls(presented)) = &self.peer_port else { return None };
+        let leaf = presented.chain.first()?;
+        (leaf.subject != "O=etcd" || leaf.issuer != leaf.subject).then_some(presented)
     }
 
     /// Returns the newest metrics.
@@ -125,6 +163,29 @@ impl MemberFacts {
 }
 
 impl ClusterFacts {
+    /// Returns the facts that one view has.
+    pub(crate) fn from_view(view: &ClusterView) -> Self {
+        ClusterFacts {
+            view: view.clone(),
+            later: None,
+            window: Duration::ZERO,
+            members: view.members.iter().map(|m| MemberFacts::unknown(m.member.id, "it was not asked")).collect(),
+            now: UtcTimestamp::now(),
+            own_certificates: Vec::new(),
+            authorities: Vec::new(),
+            has_server_name: false,
+            has_hosts: false,
+            is_auth_enabled: None,
+            visits: Vec::new(),
+            own_elections: Vec::new(),
+            terms: Vec::new(),
+            backups: BackupFacts::NoFolder,
+            upgrade_obstacles: Vec::new(),
+            endpoints: Vec::new(),
+            noted_revision: None,
+        }
+    }
+
     /// Returns all members with their facts.
     pub(crate) fn each_member(&self) -> impl Iterator<Item = (&MemberView, &MemberFacts)> {
         self.view.members.iter().zip(&self.members)

@@ -1,7 +1,9 @@
-//! Findings of `doctor`: one row for each cause, the gravest first.
+//! Findings, and their rows in `doctor`: one row for each cause, the gravest first.
 
 use super::code::FindingCode;
+use crate::change::guard::RefusalCode;
 use crate::change::view::MemberView;
+use crate::id::MemberId;
 use crate::record;
 use crate::releases::ReleaseSeverity;
 use crate::value::{Record, Value};
@@ -43,6 +45,21 @@ pub(crate) struct ClusterFinding {
     pub(crate) remedy: String,
     pub(crate) evidence: Record,
     pub(crate) source: Option<&'static str>,
+    /// The ID of the member, or of the removed member whose alarm this is.
+    pub(crate) member_id: Option<MemberId>,
+    /// The code with which it refuses the plans that would turn it into an outage, and these plans.
+    pub(crate) refusal: Option<(RefusalCode, RefusedPlans)>,
+}
+
+/// The plans that a finding about a member refuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RefusedPlans {
+    /// Those that restart it.
+    OwnRestart,
+    /// Those that add a member.
+    Joins,
+    /// Those that restart or add any member, which then needs new links.
+    NewLinks,
 }
 
 impl ClusterFinding {
@@ -53,12 +70,27 @@ impl ClusterFinding {
         remedy: impl Into<String>,
     ) -> Self {
         let (message, remedy, evidence) = (message.into(), remedy.into(), Record::new());
-        ClusterFinding { severity, code, member: None, message, remedy, evidence, source: None }
+        ClusterFinding {
+            severity,
+            code,
+            member: None,
+            message,
+            remedy,
+            evidence,
+            source: None,
+            member_id: None,
+            refusal: None,
+        }
     }
 
     pub(crate) fn for_member(mut self, member: &MemberView) -> Self {
         self.member = Some(member.member.display_name());
+        self.member_id = Some(member.member.id);
         self
+    }
+
+    pub(crate) fn refuse_plans(self, code: RefusalCode, plans: RefusedPlans) -> Self {
+        ClusterFinding { refusal: Some((code, plans)), ..self }
     }
 
     pub(crate) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {

@@ -1,4 +1,4 @@
-//! Gathers the facts: two looks at all members at once. A member that does not answer costs time only in the first one.
+//! Gathers the facts: one or two looks at all members at once. A member that does not answer costs time only in the first one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,49 +6,111 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
-use super::facts::{BackupFacts, ClusterFacts, Fact, MemberFacts};
+use super::facts::{BackupFacts, ClusterFacts, Fact, MemberFacts, PeerPort};
 use super::metrics::MemberMetrics;
 use super::visit::read_visits;
 use crate::change::ObserveDepth;
-use crate::change::offline::observe_with_hosts;
+use crate::change::offline::{NO_ANSWER_CODES, observe_with_hosts};
 use crate::change::record::list_runs;
-use crate::change::revision_samples::list_terms;
-use crate::change::view::{ClusterView, MemberVerdict, MemberView};
-use crate::change::{observe_cluster, record};
+use crate::change::revision_samples::{find_last_sample, list_terms};
+use crate::change::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
+use crate::change::{observe_cluster, observe_hosts, record};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
-use crate::id::MemberId;
-use crate::rpc::{Cluster, Node, PresentedCertificates, ReadConsistency, read_certificate_file};
+use crate::id::{ClusterId, MemberId};
+use crate::rpc::{CLUSTER_MISMATCH, Cluster, Node, PresentedCertificates, ReadConsistency, read_certificate_file};
 use crate::units::{UtcTimestamp, escape_text};
 use crate::value::{Value, parse_time};
 use crate::wait::sleep_cancellable;
 
 /// Time limit of the second look. A member that does not answer by then is known from the first one.
 const SECOND_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for the commands on a member's machine.
-const HOST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the commands on a member's machine, and that for a silent member, whose machine may be off.
+const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for a peer port, and that for a member which has already let a request wait.
+const PORT_TIMEOUT: Duration = Duration::from_secs(2);
+const SILENT_PORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Gathers all facts.
+/// Asks the hosts of the members that are not reached, which know whether they run.
+///
+/// # Errors
+/// The host settings in the profile are invalid.
+pub(crate) async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    let names: Vec<_> = view.members.iter().filter(|m| view.is_not_reached(m)).map(|m| m.member.name.clone()).collect();
+    if !names.is_empty()
+        && let Ok(hosts) = timeout(SILENT_HOST_TIMEOUT, observe_hosts(ctx, &names)).await
+    {
+        view.hosting = hosts?;
+    }
+    Ok(())
+}
+
+/// Gathers what decides whether members find each other after a start: their flags and their peer ports.
+pub(crate) async fn gather_ports(cluster: &Arc<Cluster>, view: &ClusterView) -> ClusterFacts {
+    let mut facts = ClusterFacts { has_hosts: cluster.profile().hosts.is_some(), ..ClusterFacts::from_view(view) };
+    let looks = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
+        if member.known_status().is_some() {
+            known.settings = read_flags(cluster, member).await;
+        }
+        known.peer_port = read_peer_port(cluster, view, member, known).await;
+    });
+    join_all(looks).await;
+    facts
+}
+
+/// Gathers what [`gather_ports`] does, and what the configured hosts tell.
+///
+/// # Errors
+/// The call has no cluster.
+pub(crate) async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
+    let cluster = ctx.require_cluster()?;
+    let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, member)));
+    let (mut facts, hosts) = join(gather_ports(cluster, view), hosts).await;
+    facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_answers(known, host));
+    add_quotas(cluster, &mut facts).await;
+    Ok(facts)
+}
+
+/// Adds the metrics of the members that tell their quota only there, as before 3.6.
+pub(crate) async fn add_quotas(cluster: &Arc<Cluster>, facts: &mut ClusterFacts) {
+    let deadline = cluster.call_deadline().min(Instant::now() + PORT_TIMEOUT);
+    let reads = facts.view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
+        let lacks_quota = member.known_status().is_some_and(|status| status.db_quota.is_none());
+        if lacks_quota && let Some(node) = metrics_node(cluster, member) {
+            known.metrics[0] = read_metrics(&node, member, deadline).await.map(|(metrics, _)| metrics);
+        }
+    });
+    join_all(reads).await;
+}
+
+/// Gathers all facts. The backups are read between the looks, so that none is newer than the second.
 ///
 /// # Errors
 /// No member responds, or the call was interrupted.
-pub(crate) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Result<ClusterFacts> {
+pub(crate) async fn gather_facts(
+    ctx: &CallContext<'_>,
+    sample: Duration,
+    read_backups: impl FnOnce(&ClusterView) -> BackupFacts,
+) -> Result<ClusterFacts> {
     let (start, cluster) = (Instant::now(), ctx.require_cluster()?);
-    let view = observe_with_hosts(ctx, ObserveDepth::Reads).await?;
+    let seeds = join_all(cluster.seed_endpoints().iter().map(|endpoint| ask_seed(cluster, endpoint)));
+    let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
+    let mut view = view?;
+    ask_hosts_of_unreached(ctx, &mut view).await?;
+    let (backups, noted_revision) = (read_backups(&view), find_last_sample(ctx.caller_dirs(), view.cluster_id));
     let auth = async {
         let ask = |node: Arc<Node>| {
             let deadline = cluster.call_deadline();
             async move { node.is_auth_enabled(deadline).await }
         };
-        if view.has_quorum() { cluster.read_any(cluster.call_deadline(), ask).await.ok() } else { None }
+        if view.accepts_writes() { cluster.read_any(cluster.call_deadline(), ask).await.ok() } else { None }
     };
-    // A member that hangs has already cost its time, and does not answer on other ports either.
-    let is_silent = |member| matches!(view.judge_member(member), MemberVerdict::Unresponsive | MemberVerdict::Down);
     let first_metrics = Instant::now();
-    let firsts = join_all(view.members.iter().map(|member| look_first(ctx, cluster, member, is_silent(member))));
+    let firsts = join_all(view.members.iter().map(|member| look_first(ctx, cluster, &view, member)));
     let (mut looks, is_auth_enabled) = join(firsts, auth).await;
     let (what, status) =
         ("the members are asked again".to_owned(), "what lasts only a moment does not count".to_owned());
@@ -76,11 +138,27 @@ pub(crate) async fn gather_facts(ctx: &CallContext<'_>, sample: Duration) -> Res
         visits: read_visits(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
         own_elections: list_own_elections(state, &view),
         terms: list_terms(ctx.caller_dirs(), newest),
-        backups: BackupFacts::NoFolder,
+        backups,
+        noted_revision,
+        endpoints: seeds.into_iter().map(|(endpoint, answer)| (endpoint, find_seed_failure(&view, answer))).collect(),
         upgrade_obstacles: Vec::new(),
         later,
         view,
     })
+}
+
+/// Asks an endpoint of the settings for its cluster.
+async fn ask_seed(cluster: &Cluster, endpoint: &Endpoint) -> (Endpoint, Result<ClusterId>) {
+    let ask = async { Ok(cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id) };
+    (endpoint.clone(), ask.await)
+}
+
+fn find_seed_failure(view: &ClusterView, answer: Result<ClusterId>) -> Option<MemberFailure> {
+    match answer {
+        Ok(id) if id == view.cluster_id => None,
+        Ok(id) => Some(MemberFailure::without_request(CLUSTER_MISMATCH, &format!("it runs as another cluster, {id}"))),
+        Err(error) => Some(error.into()),
+    }
 }
 
 /// Returns the time, and the newest revision and term of any member.
@@ -120,12 +198,16 @@ impl MemberLook {
     }
 }
 
-async fn look_first(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &MemberView, is_silent: bool) -> MemberLook {
+async fn look_first(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    member: &MemberView,
+) -> MemberLook {
     let id = member.member.id;
-    let ports = join(
-        read_port(cluster, client_port(cluster, member).filter(|_| !is_silent)),
-        read_port(cluster, member.member.peer_urls.iter().find_map(|url| parse_tls_url(url)).filter(|_| !is_silent)),
-    );
+    // A member that hangs has already cost its time.
+    let is_asked = matches!(view.judge_member(member), MemberVerdict::Healthy | MemberVerdict::Degraded);
+    let port = read_port(cluster, client_port(cluster, member).filter(|_| is_asked));
     let host = read_host(ctx, cluster, member);
     let is_answering = member.known_status().is_some();
     let node = metrics_node(cluster, member).filter(|_| is_answering || has_own_metrics(cluster, member));
@@ -133,7 +215,7 @@ async fn look_first(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &Memb
     let pages = async {
         let Some(node) = &node else { return };
         let (metrics, settings, list) = futures_util::join!(
-            read_metrics(node, cluster.call_deadline()),
+            read_metrics(node, member, cluster.call_deadline()),
             read_flags(cluster, member),
             read_list(cluster, member),
         );
@@ -142,21 +224,16 @@ async fn look_first(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &Memb
         facts.settings = settings;
         facts.lists = [list, None];
     };
-    let ((client_port, peer_port), host, ()) = futures_util::join!(ports, host, pages);
-    (facts.client_port, facts.peer_port) = (client_port, peer_port);
-    if let Some((settings, machine)) = host {
-        facts.machine = Some(machine);
-        // The settings on the host include variables and files.
-        if let Ok(settings) = settings {
-            (facts.settings, facts.knows_all_settings) = (Ok(settings), true);
-        }
-    }
+    let (client_port, host, ()) = futures_util::join!(port, host, pages);
+    (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
+    add_host_answers(&mut facts, host);
+    facts.peer_port = read_peer_port(cluster, view, member, &facts).await;
     MemberLook { facts, node }
 }
 
 async fn look_again(cluster: &Arc<Cluster>, member: &MemberView, look: &mut MemberLook) {
     let (Some(node), [Ok(_), _]) = (&look.node, &look.facts.metrics) else { return };
-    let (metrics, list) = join(read_metrics(node, cluster.call_deadline()), read_list(cluster, member)).await;
+    let (metrics, list) = join(read_metrics(node, member, cluster.call_deadline()), read_list(cluster, member)).await;
     if let Ok((_, Some(later))) = &metrics {
         let first = look.facts.clock_offset.unwrap_or(*later);
         look.facts.clock_offset = Some((first.0.max(later.0), first.1.min(later.1)));
@@ -172,7 +249,7 @@ fn has_own_metrics(cluster: &Cluster, member: &MemberView) -> bool {
 }
 
 /// Returns the client for the metrics of a member: at the address in the profile, or else at its client port.
-fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Arc<Node>> {
+pub(super) fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Arc<Node>> {
     let own = cluster.profile().metrics.get(&member.member.name);
     cluster.page_node(own.or(member.endpoint.as_ref())?).ok()
 }
@@ -180,11 +257,19 @@ fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Arc<Node>
 /// The metrics of a member, and the range of its clock's offset from this machine's.
 type MetricsAndClock = (MemberMetrics, Option<(f64, f64)>);
 
-async fn read_metrics(node: &Node, deadline: Instant) -> Fact<MetricsAndClock> {
+async fn read_metrics(node: &Node, member: &MemberView, deadline: Instant) -> Fact<MetricsAndClock> {
     let asked = UtcTimestamp::now();
     let page = node.read_http_page("/metrics", deadline).await.map_err(|error| error.to_single_line())?;
     let offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
-    Ok((MemberMetrics::parse(&page.text), offset))
+    let metrics = MemberMetrics::parse(&page.text);
+    // A balancer leads each connection to another member.
+    match metrics.samples("etcd_server_id").first().and_then(|id| id.label("server_id").parse::<MemberId>().ok()) {
+        Some(id) if id != member.member.id => Err(format!("{} has the metrics of member {id}", node.endpoint())),
+        _ if metrics.value("etcd_server_proposals_pending").is_none() => {
+            Err(format!("{} has no metrics of etcd", node.endpoint()))
+        }
+        _ => Ok((metrics, offset)),
+    }
 }
 
 /// Returns the possible offsets of a clock. The server answered between the two local times, and dropped the fraction of its second.
@@ -205,7 +290,9 @@ async fn read_flags(cluster: &Arc<Cluster>, member: &MemberView) -> Fact<Vec<Sta
     let page =
         node.read_http_page("/debug/vars", cluster.call_deadline()).await.map_err(|error| error.to_single_line())?;
     let variables: DebugVariables = serde_json::from_str(&page.text).map_err(|error| error.to_string())?;
-    Ok(parse_command_line(variables.cmdline.join("\0").as_bytes()))
+    let flags = parse_command_line(variables.cmdline.join("\0").as_bytes());
+    let is_other = flags.iter().rfind(|flag| flag.name == "name").is_some_and(|name| name.value != member.member.name);
+    if is_other { Err(format!("{endpoint} has the flags of another member")) } else { Ok(flags) }
 }
 
 async fn read_list(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Vec<MemberId>> {
@@ -230,18 +317,91 @@ async fn read_port(cluster: &Arc<Cluster>, endpoint: Option<Endpoint>) -> Option
     Some(read.map_err(|error| escape_text(&error.to_single_line())))
 }
 
+/// Connects to a peer URL once.
+pub(super) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_silent: bool) -> PeerPort {
+    let limit = if is_silent { SILENT_PORT_TIMEOUT } else { PORT_TIMEOUT };
+    match timeout(limit, cluster.read_certificates(url)).await {
+        Err(_) => {
+            PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} does not answer in time")))
+        }
+        Ok(Err(error)) if error.code() != "tls_to_plain_port" => PeerPort::Failed(error.into()),
+        Ok(read) if read.is_ok() != url.uses_tls() => PeerPort::OtherScheme(url.with_tls(read.is_ok())),
+        Ok(read) => read.map_or(PeerPort::Plain, PeerPort::Tls),
+    }
+}
+
+/// Parses the peer URLs that mean the same here as on their member's machine.
+pub(super) fn parse_peer_urls(member: &MemberView, urls: &[impl AsRef<str>]) -> Vec<Endpoint> {
+    let is_here = member.endpoint.as_ref().is_some_and(Endpoint::is_loopback);
+    let urls = urls.iter().filter_map(|url| Endpoint::parse(url.as_ref(), false).ok());
+    urls.filter(|url| url.socket_path().is_none() && (is_here || !url.is_loopback())).collect()
+}
+
+/// Returns the best answer at the peer URLs of a member, because other members try them all.
+async fn read_peer_port(
+    cluster: &Cluster,
+    view: &ClusterView,
+    member: &MemberView,
+    known: &MemberFacts,
+) -> Option<PeerPort> {
+    let urls = parse_peer_urls(member, &member.member.peer_urls);
+    let is_silent = matches!(member.status.as_ref()?, Err(failure) if NO_ANSWER_CODES.contains(&failure.code));
+    let answers = join_all(urls.iter().map(|url| probe_peer_url(cluster, url, is_silent))).await;
+    let rank = |port: &PeerPort| (matches!(port, PeerPort::Failed(_)), matches!(port, PeerPort::OtherScheme(_)));
+    let best = answers.into_iter().min_by_key(rank)?;
+    if matches!(best, PeerPort::Failed(_))
+        && let Some(other) = find_other_address(view, member, known, urls.first()?)
+        && matches!(probe_peer_url(cluster, &other, false).await, PeerPort::Tls(_) | PeerPort::Plain)
+    {
+        return Some(PeerPort::Moved(other));
+    }
+    Some(best)
+}
+
+/// Returns the peer URL in a member's settings, if the member list lacks it. For the only member, the host of its client URL will do.
+fn find_other_address(
+    view: &ClusterView,
+    member: &MemberView,
+    known: &MemberFacts,
+    listed: &Endpoint,
+) -> Option<Endpoint> {
+    let text = match known.setting(&["initial-advertise-peer-urls"]) {
+        Some(urls) => urls.split(',').next()?.to_owned(),
+        None => {
+            let client =
+                member.endpoint.as_ref().filter(|_| view.members.len() == 1 && member.is_reached_directly())?;
+            // A name may resolve for members only.
+            listed.host().parse::<std::net::IpAddr>().ok()?;
+            listed.to_string().replacen(listed.host(), client.host(), 1)
+        }
+    };
+    let other = parse_peer_urls(member, &[text]).pop().filter(|other| listed.is_loopback() || !other.is_loopback())?;
+    let is_listed = view.members.iter().any(|m| parse_peer_urls(member, &m.member.peer_urls).contains(&other));
+    (!is_listed).then_some(other)
+}
+
 type HostAnswers = (Fact<Vec<StartSetting>>, Fact<MachineFacts>);
+
+fn add_host_answers(facts: &mut MemberFacts, answers: Option<HostAnswers>) {
+    let Some((settings, machine)) = answers else { return };
+    facts.machine = Some(machine);
+    // The settings on the host include variables and files.
+    if settings.is_ok() {
+        (facts.settings, facts.knows_all_settings) = (settings, true);
+    }
+}
 
 /// Asks the machine of a member, if the profile configures it.
 async fn read_host(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &MemberView) -> Option<HostAnswers> {
-    let name = &member.member.name;
+    let name = Some(&member.member.name).filter(|name| !name.is_empty())?;
     let host = match MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), name) {
         Ok(host) => host?,
         Err(error) => return Some((Err(error.to_single_line()), Err(error.to_single_line()))),
     };
-    let late = || format!("{} did not answer within {} s", host.machine_name(), HOST_TIMEOUT.as_secs());
-    let settings = timeout(HOST_TIMEOUT, host.start_settings(ctx));
-    let machine = timeout(HOST_TIMEOUT, host.read_machine_facts(ctx));
+    let limit = if member.known_status().is_some() { HOST_TIMEOUT } else { SILENT_HOST_TIMEOUT };
+    let late = || format!("{} did not answer within {} s", host.machine_name(), limit.as_secs());
+    let settings = timeout(limit, host.start_settings(ctx));
+    let machine = timeout(limit, host.read_machine_facts(ctx));
     let (settings, machine) = join(settings, machine).await;
     Some((
         settings.map_err(|_| late()).and_then(|read| read.map_err(|error| error.to_single_line())),

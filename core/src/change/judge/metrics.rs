@@ -1,6 +1,6 @@
 //! The metrics of a member, in the text format of Prometheus. Only the families that the checks read are kept.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// Families that the checks read.
 const FAMILIES: &[&str] = &[
@@ -17,6 +17,7 @@ const FAMILIES: &[&str] = &[
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_server_feature_enabled",
     "etcd_server_heartbeat_send_failures_total",
+    "etcd_server_id",
     "etcd_server_leader_changes_seen_total",
     "etcd_server_proposals_applied_total",
     "etcd_server_proposals_failed_total",
@@ -30,6 +31,9 @@ const FAMILIES: &[&str] = &[
     "process_open_fds",
     "process_start_time_seconds",
 ];
+
+/// The histogram of the probes that a member sends to the others.
+pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 
 /// Endings of the samples of a histogram.
 const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
@@ -89,6 +93,16 @@ impl MemberMetrics {
             samples.iter().filter(|sample| is_wanted(sample)).filter_map(bucket).collect();
         buckets.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         (!buckets.is_empty()).then_some(LatencyHistogram { buckets })
+    }
+
+    /// Returns the total seconds and the number of the probes to each other member, by ID.
+    pub(crate) fn list_round_trips(&self) -> BTreeMap<String, (f64, f64)> {
+        let counts = self.samples(&format!("{ROUND_TRIP}_count"));
+        let with_count = |sum: &MetricSample| {
+            let count = counts.iter().find(|count| count.labels == sum.labels)?;
+            Some((sum.label("To").to_owned(), (sum.value, count.value)))
+        };
+        self.samples(&format!("{ROUND_TRIP}_sum")).iter().filter_map(with_count).collect()
     }
 
     /// Returns the time since the process started, in seconds.

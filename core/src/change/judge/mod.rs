@@ -3,12 +3,16 @@
 
 pub(crate) mod checks;
 mod code;
+pub(crate) mod evidence;
 pub(crate) mod facts;
 pub(crate) mod finding;
 pub(crate) mod gather;
 mod metrics;
+pub(crate) mod refusals;
+pub(crate) mod remedy;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verdicts;
 pub(crate) mod visit;
 
 pub use code::FindingCode;

@@ -1,5 +1,6 @@
 //! Every check on facts about a healthy cluster of three, with one fault each.
 
+mod evidence;
 mod harmless;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use rstest::rstest;
 
 use super::FindingCode;
 use super::checks::run_checks;
-use super::facts::{BackupFacts, ClusterFacts, MemberFacts};
+use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort, SoundBackup};
 use super::metrics::MemberMetrics;
 use super::visit::{VisitRecord, VisitedMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
@@ -84,6 +85,7 @@ fn healthy() -> ClusterFacts {
         voter.member.client_urls = vec![format!("https://10.0.0.{id}:2379")];
         if let Some(Ok(status)) = &mut voter.status {
             (status.db_size, status.db_in_use, status.revision) = (50 << 20, 40 << 20, Revision(1000));
+            status.storage_version = Some("3.6.0".to_owned());
         }
     }
     let member = |id: u64| MemberFacts {
@@ -91,7 +93,7 @@ fn healthy() -> ClusterFacts {
         settings: Ok(Vec::new()),
         knows_all_settings: true,
         client_port: Some(Ok(presented(&format!("10.0.0.{id}"), 400))),
-        peer_port: Some(Ok(presented(&format!("10.0.0.{id}"), 400))),
+        peer_port: Some(PeerPort::Tls(presented(&format!("10.0.0.{id}"), 400))),
         clock_offset: Some((-0.1, 0.2)),
         lists: [1, 2].map(|_| Some((1..=3).map(MemberId).collect())),
         machine: Some(Ok(MachineFacts {
@@ -118,11 +120,20 @@ fn healthy() -> ClusterFacts {
         own_elections: Vec::new(),
         terms: Vec::new(),
         upgrade_obstacles: Vec::new(),
-        backups: BackupFacts::Newest {
-            folder: "/backup".to_owned(),
-            newest: Some((UtcTimestamp(now().0 - 2 * HOUR), Revision(990))),
-        },
+        backups: list_backups(&[(2 * HOUR, 990)]),
+        endpoints: Vec::new(),
+        noted_revision: None,
     }
+}
+
+/// Lists backups by age and revision.
+fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
+    let build = |(age, revision): &(i64, i64)| SoundBackup {
+        path: format!("/b/{revision}.db"),
+        time: UtcTimestamp(now().0 - age),
+        revision: Revision(*revision),
+    };
+    BackupFacts::Listed { folder: "/b".to_owned(), sound: all.iter().map(build).collect() }
 }
 
 fn codes(facts: &ClusterFacts) -> Vec<(ReleaseSeverity, FindingCode)> {
@@ -174,7 +185,8 @@ fn raise_alarm(facts: &mut ClusterFacts, id: u64, kind: AlarmKind) {
 }
 
 fn visit(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
-    let member = VisitedMember { db_in_use, started: None, fsync: Vec::new(), commit: Vec::new() };
+    let member =
+        VisitedMember { db_in_use, started: None, fsync: Vec::new(), commit: Vec::new(), round_trips: BTreeMap::new() };
     let members = [("2".to_owned(), member)].into();
     facts.visits.push(VisitRecord { form: 1, time: now().0 - hours * HOUR, revision: 1, term: 1, members });
 }
@@ -218,10 +230,10 @@ type Fault = fn(&mut ClusterFacts);
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 20)));
 })]
 #[case::peer_cert_expired(Error, FindingCode::PeerCertExpiring, |f: &mut ClusterFacts| {
-    f.members[1].peer_port = Some(Ok(presented("10.0.0.2", -1)));
+    f.members[1].peer_port = Some(PeerPort::Tls(presented("10.0.0.2", -1)));
 })]
 #[case::client_cert_expiring(Error, FindingCode::ClientCertExpiring, |f: &mut ClusterFacts| f.own_certificates = presented("me", 3).chain)]
-#[case::peer_cert_name(Error, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| f.members[1].peer_port = Some(Ok(presented("a.b", 400))))]
+#[case::peer_cert_name(Error, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("a.b", 400))))]
 #[case::client_cert_name(Warning, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("a.b", 400)));
 })]
@@ -326,10 +338,10 @@ type Fault = fn(&mut ClusterFacts);
     change_member(f, 2, |m| m.member.client_urls = vec!["http://10.0.0.2:2379".to_owned()]);
 })]
 #[case::backup_old(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
-    f.backups = BackupFacts::Newest { folder: "/b".to_owned(), newest: Some((UtcTimestamp(now().0 - 3 * DAY), Revision(5))) };
+    f.backups = list_backups(&[(3 * DAY, 5)]);
 })]
 #[case::no_backup(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
-    f.backups = BackupFacts::Newest { folder: "/b".to_owned(), newest: None };
+    f.backups = list_backups(&[]);
 })]
 #[case::values_large(Info, FindingCode::ValuesLarge, |f: &mut ClusterFacts| {
     let sizes = [("etcd_mvcc_put_total", 200.0), ("etcd_debugging_mvcc_total_put_size_in_bytes", 4e7)];
@@ -338,6 +350,16 @@ type Fault = fn(&mut ClusterFacts);
 #[case::many_watchers(Info, FindingCode::ManyWatchersOrLeases, |f: &mut ClusterFacts| {
     let many = [("etcd_debugging_mvcc_watcher_total", 20_000.0)];
     set_metrics(f, &many, &many);
+})]
+#[case::store_began_anew(Error, FindingCode::RevisionLost, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1001)]))]
+#[case::loss_overtaken(Error, FindingCode::RevisionLost, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1), (DAY, 6)]))]
+#[case::host_unreadable(Warning, FindingCode::HostUnreadable, |f: &mut ClusterFacts| f.members[1].machine = Some(Err(String::new())))]
+#[case::upgrade_unfinished(Info, FindingCode::UpgradeUnfinished, |f: &mut ClusterFacts| {
+    change_status(f, 2, |s| s.storage_version = Some("3.5.0".to_owned()));
+})]
+#[case::only_member_advertises_any_address(Warning, FindingCode::UrlOnlyLocal, |f: &mut ClusterFacts| {
+    set_voters(f, build_voters(1));
+    change_member(f, 1, |m| m.member.client_urls = vec!["http://0.0.0.0:2379".to_owned()]);
 })]
 #[case::not_checked(Info, FindingCode::NotChecked, |f: &mut ClusterFacts| f.backups = BackupFacts::NoFolder)]
 fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, #[case] fault: Fault) {
@@ -351,7 +373,7 @@ fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, 
 #[test]
 fn cause_of_a_lost_link_is_named() {
     let mut facts = healthy();
-    facts.members[2].peer_port = Some(Ok(presented("10.0.0.3", -1)));
+    facts.members[2].peer_port = Some(PeerPort::Tls(presented("10.0.0.3", -1)));
     let lost = [("etcd_network_active_peers{Local=\"2\",Remote=\"3\"}", 0.0)];
     set_metrics(&mut facts, &lost, &lost);
     let link = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::PeerLinkDown).unwrap();

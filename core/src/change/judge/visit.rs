@@ -49,6 +49,9 @@ pub(crate) struct VisitedMember {
     /// Durations of writes to its database.
     #[serde(default)]
     pub(crate) commit: Vec<(f64, f64)>,
+    /// Its probes to the other members, by ID: total seconds, and count.
+    #[serde(default)]
+    pub(crate) round_trips: BTreeMap<String, (f64, f64)>,
 }
 
 impl VisitedMember {
@@ -125,8 +128,12 @@ fn visit_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, Vis
         histogram.list_buckets().iter().copied().filter(|(border, _)| border.is_finite()).collect()
     };
     let started = metrics.and_then(|metrics| metrics.value("process_start_time_seconds"));
+    let round_trips = metrics.map(MemberMetrics::list_round_trips).unwrap_or_default();
     let id: MemberId = member.member.id;
-    Some((id.to_string(), VisitedMember { db_in_use, started, fsync: buckets(FSYNC), commit: buckets(COMMIT) }))
+    Some((
+        id.to_string(),
+        VisitedMember { db_in_use, started, fsync: buckets(FSYNC), commit: buckets(COMMIT), round_trips },
+    ))
 }
 
 fn write_time<S: serde::Serializer>(time: &i64, serializer: S) -> Result<S::Ok, S::Error> {

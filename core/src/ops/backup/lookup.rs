@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::folder::{has_backup_name, read_folder};
 use super::note::note_path;
+use crate::change::judge::facts::SoundBackup;
 use crate::error::Result;
 use crate::id::{ClusterId, Revision};
 use crate::units::UtcTimestamp;
@@ -36,18 +37,21 @@ pub(crate) fn find_backup(file: &Path) -> Option<BackupLineage> {
     })
 }
 
-/// Returns the time and revision of the newest sound backup of a cluster, if the folder has one.
+/// Lists the sound backups of a cluster, the newest first.
 ///
 /// # Errors
 /// The folder cannot be read.
-pub(crate) fn find_newest_backup(folder: &Path, cluster: ClusterId) -> Result<Option<(UtcTimestamp, Revision)>> {
+pub(crate) fn list_sound_backups(folder: &Path, cluster: ClusterId) -> Result<Vec<SoundBackup>> {
     let all = read_folder(folder)?.backups;
     // A backup with a time in the future comes from a wrong clock, so its age is unknown.
     let latest = chrono::Utc::now() + chrono::Duration::minutes(1);
     let is_sound = |note: &super::note::BackupNote| note.verified && note.time <= latest;
-    let mut sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_sound(&backup.note));
-    let newest = sound.next().and_then(|newest| Some((newest.note.time.timestamp_nanos_opt()?, newest.note.revision)));
-    Ok(newest.map(|(time, revision)| (UtcTimestamp(time), revision)))
+    let sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_sound(&backup.note));
+    let describe = |backup: &super::note::BackupFile| {
+        let time = UtcTimestamp(backup.note.time.timestamp_nanos_opt()?);
+        Some(SoundBackup { path: backup.path.to_string_lossy().into_owned(), time, revision: backup.note.revision })
+    };
+    Ok(sound.filter_map(describe).collect())
 }
 
 #[cfg(test)]

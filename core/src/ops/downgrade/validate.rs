@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::differing_data::compare_statuses;
 use crate::change::downgrade::refuse_unsupported_downgrade;
 use crate::change::guard::StepRefusal;
+use crate::change::judge::gather::gather_ports_and_hosts;
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::CallContext;
 use crate::error::{Error, Result};
@@ -70,7 +72,7 @@ impl Operation for DowngradeValidate {
 
     async fn run(ctx: &CallContext<'_>, Args { version }: Args) -> Result<DowngradeValidation> {
         let cluster = ctx.require_cluster()?;
-        let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
+        let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?;
         let to = version.cluster_version();
         if let Some(target) = view.downgrade_target() {
             return Ok(refuse_second_downgrade(target, to));
@@ -89,7 +91,8 @@ impl Operation for DowngradeValidate {
             Err(error) => return Ok(build_refusal(to, error.to_string(), error.help())),
         };
         let mut findings = check_older_settings(ctx, &view, to).await?;
-        check_members(&view, &mut findings);
+        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
         findings.sort_by_key(|finding| finding.severity);
         Ok(DowngradeValidation {
             accepted: true,

@@ -1,4 +1,4 @@
 //! Operations on database space.
 
 pub mod recover;
-pub mod space_breakdown;
+pub(crate) mod space_breakdown;

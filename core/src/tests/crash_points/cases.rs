@@ -70,7 +70,7 @@ const fn build_case<C: ClusterChange>(args: fn() -> Record) -> CrashCase {
 }
 
 /// Plans a change as a call does, but without the data that only servers have.
-fn plan_from_record<C: ClusterChange>(
+pub(in crate::tests) fn plan_from_record<C: ClusterChange>(
     view: &mut ClusterView,
     given: Record,
     resumed: Option<&ResumeState>,

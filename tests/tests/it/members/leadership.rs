@@ -62,7 +62,8 @@ fn check_peer_url_updates(cluster: &TestCluster) {
     assert_eq!(urls(), [json!(own)]);
     let taken = expect_error(cluster, "member update", update(&[cluster.member("infra1").peer_url()]));
     assert_eq!(taken.code(), "peer_url_in_use", "{taken:?}");
-    let plain = expect_error(cluster, "member update", update(&["http://127.0.0.1:9"]));
+    let plain =
+        expect_error(cluster, "member update", update(&[&cluster.find_free_peer_url().replace("https:", "http:")]));
     assert_eq!(plain.code(), "peer_scheme_differs", "{plain:?}");
     let none = expect_error(cluster, "member update", json!({ "member": "infra2" }));
     assert_eq!((none.code(), none.argument_name()), ("invalid_argument", Some("peer_urls")));

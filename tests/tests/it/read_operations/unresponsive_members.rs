@@ -78,8 +78,8 @@ fn check_killed_members(version: &str) {
         quorum if quorum["leader"].is_null() => Ok(quorum),
         quorum => Err(quorum.to_string()),
     });
-    let down = ["infra1", "infra2", "infra3"];
-    let expected = json!([false, "no_quorum", 3, 0, 2, -2, null, down]);
+    assert_eq!(quorum["waiting"], json!([leader]));
+    let expected = json!([false, "no_quorum", 3, 0, 2, -1, null, [dead, other]]);
     assert_eq!(json!(facts.map(|column| &quorum[column])), expected);
     assert!(quorum["revision"].as_i64().unwrap() >= 1, "{quorum}");
     let health = call_within_timeout(&cluster, &profile, "health");
@@ -91,7 +91,10 @@ fn check_killed_members(version: &str) {
     assert_eq!(get_row(&status, &leader)["version"], cluster.tools.version.as_str());
     // The list is from the last member alone, and not confirmed by a quorum.
     let members = call_within_timeout(&cluster, &profile, "member list");
-    assert_eq!((list_names(&members), get_column(&members, "is_leader")), (down.to_vec(), vec![&json!(false); 3]));
+    assert_eq!(
+        (list_names(&members), get_column(&members, "is_leader")),
+        (vec!["infra1", "infra2", "infra3"], vec![&json!(false); 3])
+    );
     assert!(!cluster.observe_with_profile(&profile).unwrap().confirmed);
     let error = cluster.call_with_profile(&profile, "member remove", json!({ "member": dead })).unwrap_err();
     assert_eq!(error.code(), "no_quorum", "{error:?}");

@@ -15,7 +15,8 @@ use super::tokens::{
 pub(super) type TextMap = BTreeMap<String, Vec<String>>;
 
 /// Functions, and types with a constructor, that take a code, a message and a remedy.
-const BUILDERS: [&str; 6] = ["refusal", "refuse", "new_finding", "VersionFinding", "without_request", "server_error"];
+const BUILDERS: [&str; 7] =
+    ["ClusterFinding", "refusal", "refuse", "new_finding", "VersionFinding", "without_request", "server_error"];
 
 /// A refusal, finding or server error.
 pub(super) struct BuiltProblem {
@@ -114,6 +115,8 @@ impl CodeScan {
         let key = format!("{owner}::{}", name_at(tokens, index));
         if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "RefusalCode") {
             self.messages.insert(code.clone(), vec![attributes.doc]);
+            self.constants.insert(key, vec![code]);
+        } else if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "FindingCode") {
             self.constants.insert(key, vec![code]);
         } else {
             self.add_message(key, &attributes);
@@ -276,6 +279,8 @@ impl CodeScan {
         }
         if let Some(problem) = self.built.last_mut().filter(|_| called == "help") {
             problem.remedies.extend(parts.concat());
+        } else if let Some(problem) = self.built.last_mut().filter(|_| called == "refuse_plans") {
+            problem.codes.extend(parts.concat());
         } else if !called.starts_with(char::is_alphabetic) {
             self.tuples.push(parts.clone());
         }

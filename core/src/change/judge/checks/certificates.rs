@@ -2,7 +2,8 @@
 
 use super::super::code::FindingCode;
 use super::super::facts::ClusterFacts;
-use super::super::finding::ClusterFinding;
+use super::super::finding::{ClusterFinding, RefusedPlans};
+use crate::change::guard::RefusalCode;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity;
@@ -14,16 +15,12 @@ const DAY: i64 = 86_400_000_000_000;
 
 pub(super) fn check_certificates(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
-        let (client, peer) = (known.client_port.as_ref(), known.peer_port.as_ref());
-        if let Some(Ok(presented)) = client {
-            let (remedy, code) = (RENEW_SERVER, FindingCode::ServerCertExpiring);
-            found.extend(check_leaf(facts, presented, code, "client", remedy).map(|f| f.for_member(member)));
+        if let Some(Ok(presented)) = &known.client_port {
+            found.extend(check_client_dates(facts, presented).map(|f| f.for_member(member)));
             found.extend(check_client_name(facts, member, presented).map(|f| f.for_member(member)));
         }
-        if let Some(Ok(presented)) = peer {
-            let remedy = "renew it, and restart no member before that: open links go on, but new ones are refused";
-            let code = FindingCode::PeerCertExpiring;
-            found.extend(check_leaf(facts, presented, code, "peer", remedy).map(|f| f.for_member(member)));
+        if let Some(presented) = known.peer_certificates() {
+            found.extend(check_peer_dates(facts, presented).map(|f| f.for_member(member)));
             found.extend(check_peer_name(member, presented).map(|f| f.for_member(member)));
         }
     }
@@ -74,19 +71,21 @@ fn add_end(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFi
         .with_evidence("subject", subject)
 }
 
-fn check_leaf(
-    facts: &ClusterFacts,
-    presented: &PresentedCertificates,
-    code: FindingCode,
-    port: &str,
-    remedy: &str,
-) -> Option<ClusterFinding> {
+fn check_client_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
     let leaf = presented.chain.first()?;
     let (severity, end) = judge_validity(leaf, facts.now)?;
-    Some(add_end(
-        ClusterFinding::new(severity, code, format!("the certificate of its {port} port {end}"), remedy),
-        leaf,
-    ))
+    let message = format!("the certificate of its client port {end}");
+    Some(add_end(ClusterFinding::new(severity, FindingCode::ServerCertExpiring, message, RENEW_SERVER), leaf))
+}
+
+fn check_peer_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
+    let leaf = presented.chain.first()?;
+    let (severity, end) = judge_validity(leaf, facts.now)?;
+    let message = format!("the certificate of its peer port {end}");
+    let remedy = "renew the file in its --peer-cert-file, and restart no member before that: open links go on, but new ones are refused";
+    let finding = add_end(ClusterFinding::new(severity, FindingCode::PeerCertExpiring, message, remedy), leaf);
+    let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
+    Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })
 }
 
 /// Returns the first host in these URLs that a certificate is not valid for.
@@ -105,7 +104,9 @@ fn check_client_name(
     member: &MemberView,
     presented: &PresentedCertificates,
 ) -> Option<ClusterFinding> {
-    let leaf = presented.chain.first().filter(|_| !facts.has_server_name)?;
+    // Behind a balancer, the certificate may be that of another member.
+    let is_own = member.is_reached_directly() || facts.view.list_not_reached().is_empty();
+    let leaf = presented.chain.first().filter(|_| is_own && !facts.has_server_name)?;
     let host = find_other_name(&member.member.client_urls, leaf)?;
     let message = format!(
         "clients expect {}, but the certificate of its client port is for {}",
@@ -128,7 +129,8 @@ fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Op
         "issue a certificate with that name, or correct the URL with `member update {} --peer-urls URL`",
         member.member.command_name()
     );
-    Some(ClusterFinding::new(Error, FindingCode::CertNameMismatch, message, remedy).with_evidence("expected", host))
+    let finding = ClusterFinding::new(Error, FindingCode::CertNameMismatch, message, remedy);
+    Some(finding.with_evidence("expected", host).refuse_plans(RefusalCode::CertNameMismatch, RefusedPlans::NewLinks))
 }
 
 fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
@@ -141,7 +143,10 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
 
 /// Checks the authorities that signed a certificate that was seen. A bundle may have old ones that nobody needs.
 fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let ports = facts.members.iter().flat_map(|member| [&member.client_port, &member.peer_port]).flatten();
+    let ports = facts
+        .members
+        .iter()
+        .flat_map(|member| [member.client_port.iter().flatten().next(), member.peer_certificates()]);
     let chains: Vec<&[CertificateFacts]> = ports.flatten().map(|presented| presented.chain.as_slice()).collect();
     let issuers: Vec<&str> = chains.iter().flat_map(|chain| chain.iter()).map(|c| c.issuer.as_str()).collect();
     let sent = chains.iter().flat_map(|chain| chain.iter().skip(1));

@@ -10,9 +10,16 @@ use crate::releases::ReleaseSeverity::{Error, Info};
 
 pub(super) fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
+    for member in facts.view.members.iter().filter(|member| facts.view.has_different_data(member.member.id)) {
+        let message = "its data differs from the other members'";
+        found.push(ClusterFinding::new(Error, FindingCode::DataDiffers, message, REPLACE_MINORITY).for_member(member));
+    }
     found.extend(check_lists(facts));
     found.extend(check_corruption_checks(facts));
 }
+
+const REPLACE_MINORITY: &str =
+    "find the minority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
 
 fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
@@ -22,10 +29,11 @@ fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let label = |id: &MemberId| later.get(*id).map_or_else(|| id.to_string(), |m| m.member.display_name());
     is_lasting.then(|| {
         let each = second.iter().map(|(id, revision)| format!("{} is at revision {revision}", label(id)));
-        let message =
-            format!("members have different data: {}, though all have applied the same entry", each.collect::<Vec<_>>().join(", "));
-        let remedy = "find the minority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
-        let finding = ClusterFinding::new(Error, FindingCode::DataDiffers, message, remedy);
+        let message = format!(
+            "members have different data: {}, though all have applied the same entry",
+            each.collect::<Vec<_>>().join(", ")
+        );
+        let finding = ClusterFinding::new(Error, FindingCode::DataDiffers, message, REPLACE_MINORITY);
         second.iter().fold(finding, |mut finding, (id, revision)| {
             finding.evidence.insert(label(id), revision.0);
             finding

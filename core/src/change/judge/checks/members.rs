@@ -2,16 +2,22 @@
 
 use super::super::code::FindingCode;
 use super::super::facts::{ClusterFacts, has_refused_certificate};
-use super::super::finding::ClusterFinding;
+use super::super::finding::{ClusterFinding, RefusedPlans};
 use crate::change::guard::MAX_LAG;
 use crate::change::offline::has_running_quorum;
-use crate::change::view::{ClusterView, MemberVerdict, MemberView};
+use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
+use crate::rpc::CLUSTER_MISMATCH;
+use crate::units::quote_argument;
 
 pub(super) fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_quorum(facts, found);
-    for (member, _) in facts.each_member() {
-        found.extend(check_health(facts, member).map(|finding| finding.for_member(member)));
+    for (member, known) in facts.each_member() {
+        // A refused certificate has its own finding, if the port was read.
+        if !has_refused_certificate(member) || known.client_port.is_none() {
+            let health = check_health(facts, member, found);
+            found.extend(health.map(|finding| finding.for_member(member)));
+        }
         found.extend(check_progress(facts, member).map(|finding| finding.for_member(member)));
     }
 }
@@ -26,8 +32,9 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         return;
     }
     // A member with a refused certificate still votes.
-    let count_voting =
-        |view: &ClusterView| view.healthy_voters() + view.voters().filter(|m| has_refused_certificate(m)).count();
+    let count_voting = |view: &ClusterView| {
+        view.working_voters().max(view.healthy_voters() + view.voters().filter(|m| has_refused_certificate(m)).count())
+    };
     // A busy member may miss the short time limit of the second look.
     let healthy = count_voting(view).max(count_voting(&facts.view));
     let has_quorum = |view: &ClusterView| view.confirmed && count_voting(view) >= quorum;
@@ -37,10 +44,18 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     };
     if !has_quorum(view) && !has_quorum(&facts.view) {
         let message = format!("{healthy} of {voters} voters serve, and a quorum is {quorum}: nothing can be written");
-        let remedy = "start the stopped voters, as `quorum` shows them; if a majority is lost for good, restore with \
-                      `snapshot restore plan`";
+        let stopped: Vec<_> =
+            facts.view.voters().filter(|m| facts.view.judge_member(m) == MemberVerdict::Down).collect();
+        let remedy = if stopped.is_empty() {
+            "look at the logs of the voters, and at the network between their peer ports".to_owned()
+        } else {
+            format!(
+                "{}; if a majority is lost for good, restore with `snapshot restore plan FILE`",
+                suggest_start(&stopped, facts.has_hosts)
+            )
+        };
         found.push(numbers(ClusterFinding::new(Error, FindingCode::NoQuorum, message, remedy)));
-    } else if voters > 1 && healthy == quorum {
+    } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
         let message =
             format!("{healthy} of {voters} voters serve, and a quorum is {quorum}: one more failure stops all writes");
         let remedy = if healthy < voters {
@@ -57,34 +72,88 @@ fn may_serve_others(facts: &ClusterFacts) -> bool {
     facts.view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(&facts.view)
 }
 
-fn check_health(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
+fn check_health(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> Option<ClusterFinding> {
     let (id, name) = (member.member.id, member.member.command_name());
     let later = facts.find_later(id).unwrap_or(member);
     let (first, verdict) = (facts.view.judge_member(member), facts.newest_view().judge_member(later));
+    if let Some(failure) = member.first_failure().filter(|failure| failure.code == CLUSTER_MISMATCH) {
+        let remedy = failure.help.clone().unwrap_or_default();
+        return Some(ClusterFinding::new(Error, FindingCode::MemberUnhealthy, &failure.message, remedy));
+    }
     if verdict == MemberVerdict::Unstarted {
         let severity = if member.member.is_learner { Warning } else { Error };
         let vote = if member.member.is_learner { "" } else { "; it counts for the quorum all the same" };
         let message = format!("it was added but has never started{vote}");
-        let remedy = format!("start it, or remove it with `member remove {name}`");
+        let remedy = if facts.view.accepts_writes() {
+            format!("start it, or remove it with `member remove {name}`")
+        } else {
+            format!(
+                "start it: `member add NAME --peer-urls {}` returns its start settings",
+                quote_argument(&member.member.peer_urls.join(","))
+            )
+        };
         return Some(ClusterFinding::new(severity, FindingCode::MemberUnstarted, message, remedy));
     }
     // A restart that is under way is over in the second look, and alarms have their own finding.
-    let is_sick = |verdict, member: &MemberView| verdict != MemberVerdict::Healthy && !member.is_serving();
-    // A refused certificate has its own finding.
-    if !is_sick(first, member) || !is_sick(verdict, later) || has_refused_certificate(member) || may_serve_others(facts)
-    {
+    if first == MemberVerdict::NotReached || member.is_serving() || later.is_serving() || may_serve_others(facts) {
         return None;
+    }
+    if facts.view.is_waiting_for_quorum(member) {
+        let message = "it has the data, and waits for the others to form a quorum";
+        let remedy = format!("leave it running, and save its data with `snapshot save FILE --member {name}`");
+        return Some(ClusterFinding::new(Warning, FindingCode::MemberWaiting, message, remedy));
     }
     let severity = if member.member.is_learner { Warning } else { Error };
     // The first look has the longer time limit, so its failure says more.
     let failure = member.first_failure().or_else(|| later.first_failure());
     let why = failure.map_or("it has no leader", |failure| failure.message.as_str());
-    let remedy = format!("start it again; if its data or its machine is lost, run `member replace {name}`");
-    Some(ClusterFinding::new(severity, FindingCode::MemberUnhealthy, format!("it is {verdict}: {why}"), remedy))
+    let remedy = suggest_repair(facts, member, causes);
+    Some(ClusterFinding::new(severity, FindingCode::MemberUnhealthy, format!("it is {first}: {why}"), remedy))
+}
+
+/// Suggests how to start stopped members with their data.
+fn suggest_start(members: &[&MemberView], has_hosts: bool) -> String {
+    let names = members.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
+    if has_hosts {
+        format!("start etcd with `rolling-restart --members {names}`")
+    } else {
+        format!("start etcd on the machine of {names}")
+    }
+}
+
+fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
+    if let Some(cause) = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks)))) {
+        let (code, name) = (cause.code, cause.member.as_deref().unwrap_or_default());
+        return format!("resolve {code} of {name} first: until then, neither a restart nor a new member helps");
+    }
+    let first = match (facts.view.judge_member(member), &member.status) {
+        (MemberVerdict::Down, _) => suggest_start(&[member], facts.has_hosts),
+        (MemberVerdict::Unresponsive, _) => {
+            "look at its machine and its log: the process hangs, or is cut off".to_owned()
+        }
+        (_, Some(Err(failure))) => {
+            return failure
+                .help
+                .clone()
+                .unwrap_or_else(|| "look at its log, and at its --advertise-client-urls".to_owned());
+        }
+        _ => return "look at its log, and at the network to the peer ports of the others".to_owned(),
+    };
+    let name = member.member.command_name();
+    match (facts.view.has_quorum(), member.member.is_learner) {
+        (false, _) => first,
+        (true, true) => format!("{first}; if its data or its machine is lost, run `member remove {name}`"),
+        (true, false) if facts.has_hosts => {
+            format!("{first}; if its data or its machine is lost, run `member replace {name}`")
+        }
+        (true, false) => format!(
+            "{first}; if its data or its machine is lost, configure `hosts` in the profile and run `member replace {name}`"
+        ),
+    }
 }
 
 fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
-    let later = facts.later.as_ref()?;
+    let later = facts.later.as_ref().or(facts.window.is_zero().then_some(&facts.view))?;
     let now = later.get(member.member.id).filter(|now| now.is_serving())?;
     let (before, lag) = (facts.view.member_lag(member)?, later.member_lag(now)?);
     if member.member.is_learner {
@@ -101,14 +170,9 @@ fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFi
     }
     let is_behind = before > MAX_LAG && lag > MAX_LAG && lag >= before;
     is_behind.then(|| {
-        let message = format!("it is {lag} entries behind, and was {before} behind {}", describe_window(facts));
+        let message = format!("it is {lag} entries behind, and was not seen catching up");
         let remedy = "check its disk, its network and its processors; `status` shows the lag";
         let finding = ClusterFinding::new(Warning, FindingCode::MemberLagging, message, remedy);
         finding.with_evidence("lag", lag).with_evidence("lag_before", before)
     })
-}
-
-/// Describes the time between the looks, such as `4 s before`.
-pub(super) fn describe_window(facts: &ClusterFacts) -> String {
-    format!("{} s before", facts.window.as_secs_f64().round())
 }

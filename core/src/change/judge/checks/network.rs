@@ -3,6 +3,7 @@
 use super::super::code::FindingCode;
 use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
 use super::super::finding::ClusterFinding;
+use super::super::metrics::ROUND_TRIP;
 use crate::change::view::MemberView;
 use crate::id::MemberId;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
@@ -51,7 +52,7 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             continue;
         }
         reported.extend(new.iter().map(|other| (id, other.member.id)));
-        let has_quorum = facts.view.voters().count() - missing.len() >= facts.view.quorum_size();
+        let has_quorum = facts.view.voters().count().saturating_sub(missing.len()) >= facts.view.quorum_size();
         let severity = if has_quorum { Warning } else { Error };
         let names = new.iter().map(|other| other.member.display_name()).collect::<Vec<_>>().join(", ");
         let cause = [member].into_iter().chain(new.iter().map(|other| **other)).find_map(|m| expired_peer(facts, m));
@@ -70,7 +71,7 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 /// Returns the name of a member whose peer certificate is not valid now.
 fn expired_peer(facts: &ClusterFacts, member: &MemberView) -> Option<String> {
     let known = facts.members.iter().find(|facts| facts.id == member.member.id)?;
-    let leaf = known.peer_port.as_ref()?.as_ref().ok()?.chain.first()?;
+    let leaf = known.peer_certificates()?.chain.first()?;
     let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
     (!is_valid).then(|| member.member.display_name())
 }
@@ -85,28 +86,30 @@ fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluste
     (mean > limit).then(|| {
         let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
         let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
-        let remedy = "start all members with a larger --election-timeout, at least 10 round trips";
+        let remedy = "measure the network between the two with ping; if it is that slow, give all members an --election-timeout of 10 round trips";
         ClusterFinding::new(Warning, FindingCode::PeerSlow, message, remedy).with_evidence("milliseconds", mean)
     })
 }
 
-/// Returns the longest mean round trip time in milliseconds, and the name of the other member. A member that was paused once had a few very
-/// long ones, which raise the mean for hours, so the mean counts only up to what half of them took.
+/// Number of probes that a mean needs. Members send four a minute, and more while a link is down.
+const MIN_PROBES: f64 = 60.0;
+
+/// Returns the longest mean round trip time in milliseconds, and the name of the other member. A member that was away once had a few very
+/// long ones, which raise the mean for hours. So it counts only up to what half of them took, and up to the mean since the last visit.
 pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
-    const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
     let metrics = known.newest_metrics()?;
     metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
-    let counts = metrics.samples(&format!("{ROUND_TRIP}_count"));
-    let sums = metrics.samples(&format!("{ROUND_TRIP}_sum"));
-    let mean = |sum: &super::super::metrics::MetricSample| {
-        let count = counts.iter().find(|count| count.labels == sum.labels).filter(|count| count.value > 0.0)?;
-        let id: MemberId = sum.label("To").parse().ok()?;
-        let other = facts.view.get(id)?.member.display_name();
-        let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == sum.label("To"));
+    let visited = facts.visits.last().and_then(|visit| visit.members.get(&known.id.to_string()));
+    let visited = visited.filter(|visited| visited.started == metrics.value("process_start_time_seconds"));
+    let mean = |(to, (sum, count)): (String, (f64, f64))| {
+        let other = facts.view.get(to.parse().ok()?).filter(|other| count >= MIN_PROBES && facts.is_running(other))?;
+        let before = visited.and_then(|visited| visited.round_trips.get(&to)).filter(|before| before.1 < count);
+        let recent = before.map_or(f64::INFINITY, |before| (sum - before.0) / (count - before.1));
+        let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == to);
         let median = to_other.and_then(|durations| durations.median_border()).unwrap_or(f64::INFINITY);
-        Some((median.min(sum.value / count.value) * 1000.0, other))
+        Some((median.min(recent).min(sum / count) * 1000.0, other.member.display_name()))
     };
-    sums.iter().filter_map(mean).max_by(|(a, _), (b, _)| a.total_cmp(b))
+    metrics.list_round_trips().into_iter().filter_map(mean).max_by(|(a, _), (b, _)| a.total_cmp(b))
 }
 
 /// Number of elections in a quarter of an hour that is too high.

@@ -1,11 +1,11 @@
 //! Findings about checks that were not possible, one for each reason.
 
 use super::super::code::FindingCode;
-use super::super::facts::{BackupFacts, ClusterFacts, MemberFacts};
+use super::super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
 use super::super::finding::ClusterFinding;
 use super::disk::has_too_few_writes;
 use crate::change::view::MemberView;
-use crate::releases::ReleaseSeverity::Info;
+use crate::releases::ReleaseSeverity::{Info, Warning};
 
 pub(super) fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut add = |message: String, remedy: &str| {
@@ -17,7 +17,9 @@ pub(super) fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFindin
     }
     // A member that does not answer has a finding of its own.
     let answering: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
-    if let Some(missing) = describe_problems(&answering, |known| known.metrics[0].as_ref().err()) {
+    if let Some(missing) =
+        describe_problems(&answering, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
+    {
         let remedy = "name the address of the metrics as `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
         add(format!("disk, links and load of {missing}"), remedy);
     }
@@ -27,23 +29,17 @@ pub(super) fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFindin
         let message =
             format!("free disk space, memory{and_settings}: the profile does not say how to reach the machines");
         add(message, "configure `hosts` in the profile");
-    } else if let Some(missing) =
-        describe_problems(&answering, |known| known.machine.as_ref().and_then(|machine| machine.as_ref().err()))
-    {
-        add(format!("free disk space and memory of {missing}"), "correct `hosts` in the profile");
     }
-    let port = |known: &'_ MemberFacts, is_peer: bool| {
-        let port = if is_peer { &known.peer_port } else { &known.client_port };
-        port.as_ref().and_then(|port| port.as_ref().err().cloned())
-    };
-    for (is_peer, name) in [(false, "client"), (true, "peer")] {
-        let failed = answering.iter().filter_map(|(m, known)| Some((m.member.display_name(), port(known, is_peer)?)));
-        let failed: Vec<_> = failed.collect();
-        if let Some((_, why)) = failed.first() {
-            let names = failed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-            let message = format!("the certificates of the {name} ports of {names}: {why}");
-            add(message, "run it on a machine that reaches these ports, such as one of the members");
-        }
+    let remedy = "run it on a machine that reaches these ports, such as one of the members";
+    if let Some(missing) = describe_problems(&answering, |known| known.client_port.as_ref()?.as_ref().err()) {
+        add(format!("the certificates of the client ports of {missing}"), remedy);
+    }
+    let closed = describe_problems(&answering, |known| match &known.peer_port {
+        Some(PeerPort::Failed(failure)) => Some(&failure.message),
+        _ => None,
+    });
+    if let Some(missing) = closed {
+        add(format!("the peer ports of {missing}"), remedy);
     }
     let quiet: Vec<_> = answering.iter().filter(|(_, known)| has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
@@ -51,13 +47,32 @@ pub(super) fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFindin
         let message = format!("the disk speed of {names}: there were too few writes");
         add(message, "run it while clients write, or with a longer `--sample`, such as 1min");
     }
-    match &facts.backups {
-        BackupFacts::NoFolder => add(
+    if matches!(facts.backups, BackupFacts::NoFolder) {
+        add(
             "the age of the backups: no folder is known".to_owned(),
             "name it as `backups` in the profile, or pass `--backups`",
-        ),
-        BackupFacts::Unreadable(why) => add(format!("the age of the backups: {why}"), "correct the folder"),
-        BackupFacts::Newest { .. } => {}
+        );
+    }
+}
+
+/// Reports what the profile names and cannot be read. Somebody relies on it, so it is more than a note.
+pub(super) fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    for (member, known) in facts.each_member() {
+        let runs = member.known_status().is_some() || facts.view.is_not_reached(member);
+        if let Err(why) = &known.metrics[0]
+            && known.has_metrics_address
+            && runs
+        {
+            let message = format!("its metrics cannot be read: {why}");
+            let remedy = "compare `metrics` in the profile with its --listen-metrics-urls";
+            found
+                .push(ClusterFinding::new(Warning, FindingCode::MetricsUnreadable, message, remedy).for_member(member));
+        }
+        if let Some(Err(why)) = &known.machine {
+            let message = format!("its host cannot be read: {why}");
+            let remedy = "check that this user can log in to the machine, and its entry under `hosts` in the profile";
+            found.push(ClusterFinding::new(Warning, FindingCode::HostUnreadable, message, remedy).for_member(member));
+        }
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::super::code::FindingCode;
 use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
-use super::super::finding::ClusterFinding;
+use super::super::finding::{ClusterFinding, RefusedPlans};
 use super::super::visit::FSYNC;
 use super::network::slowest_peer;
-use crate::change::guard::MAX_LAG;
+use crate::change::guard::{MAX_LAG, RefusalCode};
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity;
@@ -100,8 +100,9 @@ fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
 fn check_new_cluster(known: &MemberFacts) -> Option<ClusterFinding> {
     known.has_switch(&["force-new-cluster"]).then(|| {
         let message = "it runs with --force-new-cluster: its next start makes it a cluster of its own";
-        let remedy = "remove the flag before anything restarts this member";
+        let remedy = "remove the flag before anything restarts this member; the running process shows it until then";
         ClusterFinding::new(Error, FindingCode::ForceNewCluster, message, remedy)
+            .refuse_plans(RefusalCode::ForceNewCluster, RefusedPlans::OwnRestart)
     })
 }
 
@@ -151,8 +152,8 @@ fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFa
     let asks = match &known.client_port {
         Some(Ok(presented)) => presented.asks_for_certificate,
         // Without TLS it cannot ask for a certificate.
-        None => false,
-        Some(Err(_)) => return None,
+        None if member.known_status().is_some() && url.starts_with("http:") => false,
+        _ => return None,
     };
     (!asks).then(|| {
         let message = format!(
@@ -168,6 +169,7 @@ fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
     let urls: Vec<String> = member.member.client_urls.iter().chain(&member.member.peer_urls).cloned().collect();
     let url = remote_url(&urls, |endpoint| !endpoint.uses_tls())?;
     let message = format!("it uses {} without TLS, so others on the network can read the data", escape_word(url));
-    let remedy = "configure TLS for clients and peers, and change the URLs to https";
+    let remedy =
+        "let all members listen with TLS first, and change their URLs last: see From http to https in docs/changes.md";
     Some(ClusterFinding::new(Warning, FindingCode::TrafficUnencrypted, message, remedy))
 }

@@ -4,6 +4,7 @@ use super::super::code::FindingCode;
 use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
 use super::super::finding::ClusterFinding;
 use super::super::visit::VisitRecord;
+use crate::change::space::is_nearly_full;
 use crate::change::view::MemberView;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::rpc::{Alarm, AlarmKind};
@@ -25,42 +26,71 @@ pub(super) fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>)
     found.extend(check_history(facts));
 }
 
-/// Returns the option that `alarm disarm` needs for servers before 3.6, which do not report their quota.
+/// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their quota.
 fn quota_option(facts: &ClusterFacts) -> String {
     let is_silent = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
-    let quotas = facts.each_member().filter(|(member, _)| is_silent(member));
-    let quota = quotas.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min();
-    quota.map(|quota| format!(" --quota {quota}B")).unwrap_or_default()
+    let silent = facts.each_member().filter(|(member, _)| is_silent(member));
+    match silent
+        .map(|(member, known)| Some(facts.size_and_quota(member, known)?.1))
+        .min_by_key(|quota| quota.unwrap_or(i64::MAX))
+    {
+        Some(Some(quota)) => format!(" --quota {quota}B"),
+        Some(None) => " --quota SIZE".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// Suggests what frees space: nothing that etcd can do, if the current values fill the database.
+fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
+    if facts.view.inputs.live.is_some_and(|live| live >= quota / 10 * 7) {
+        return "delete keys, of which `usage` shows the largest, or raise --quota-backend-bytes on all members"
+            .to_owned();
+    }
+    format!(
+        "free space with `space recover --keep 0{}`, which saves a snapshot and removes the old revisions",
+        quota_option(facts)
+    )
 }
 
 fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
     let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
-        let message = format!("the alarm {kind} of {}, which is not a member, stops all writes", alarm.member_id);
-        let remedy = format!("disarm it with `alarm disarm {} --kind {kind}{}`", alarm.member_id, quota_option(facts));
-        return ClusterFinding::new(Error, FindingCode::OrphanAlarm, message, remedy);
+        let (id, word) = (alarm.member_id, kind.to_uppercase());
+        let message = format!("the alarm {word} of {id}, which is not a member, stops all writes");
+        let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
+        let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota))
+        {
+            Some((_, quota)) => suggest_space(facts, quota),
+            None => format!("disarm it with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
+        };
+        let finding = ClusterFinding::new(Error, FindingCode::OrphanAlarm, message, remedy);
+        return ClusterFinding { member_id: Some(id), ..finding };
     };
     let name = member.member.command_name();
     let (message, remedy) = match (alarm.kind, facts.size_and_quota(member, known)) {
         // Freed space does not disarm the alarm.
         (AlarmKind::NoSpace, Some((size, quota))) if size < quota / 10 * 9 => (
             format!(
-                "its alarm nospace stops all writes, though it uses only {} of {}",
+                "its alarm NOSPACE stops all writes, though it uses only {} of {}",
                 ByteSize(size),
                 ByteSize(quota)
             ),
             format!("disarm it with `alarm disarm {name}{}`", quota_option(facts)),
         ),
         (AlarmKind::NoSpace, Some((size, quota))) => (
-            format!("its alarm nospace stops all writes: it uses {} of {}", ByteSize(size), ByteSize(quota)),
-            "free space with `space recover`".to_owned(),
+            format!("its alarm NOSPACE stops all writes: it uses {} of {}", ByteSize(size), ByteSize(quota)),
+            suggest_space(facts, quota),
         ),
         (AlarmKind::NoSpace, None) => {
-            ("its alarm nospace stops all writes".to_owned(), "free space with `space recover`".to_owned())
+            ("its alarm NOSPACE stops all writes".to_owned(), "free space with `space recover`".to_owned())
         }
         _ => (
-            format!("its alarm {kind} stops all writes: its data differs from the other members'"),
-            format!("confirm it with `hash`, then run `member replace {name}`"),
+            format!("its alarm {} stops all writes: its data differs from the other members'", kind.to_uppercase()),
+            if facts.view.voters().any(|other| other.member.id != alarm.member_id && other.known_status().is_some()) {
+                format!("confirm it with `hash`, then run `member replace {name}`")
+            } else {
+                "keep its data, because no other voter answers; `backup list` shows what can be restored".to_owned()
+            },
         ),
     };
     ClusterFinding::new(Error, FindingCode::AlarmRaised, message, remedy).for_member(member).with_evidence("kind", kind)
@@ -76,12 +106,18 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     };
     let free = member.known_status().map_or(0, |status| (status.db_size - status.db_in_use).max(0));
     let remedy = if ShareOfWhole::of(free, size)?.0 >= 0.3 {
-        "release the free part with `defrag`"
+        "release the free part with `defrag`".to_owned()
     } else {
-        "see with `usage` what takes the space, and remove old revisions with `compact --keep 10000`"
+        suggest_space(facts, quota)
     };
+    let old = facts
+        .view
+        .inputs
+        .live
+        .map(|live| format!(" and up to {} are old revisions", ByteSize((size - free - live).max(0))))
+        .unwrap_or_default();
     let message = format!(
-        "its database uses {} of its quota of {}, of which {} is free inside; at the quota all writes stop",
+        "its database uses {} of its quota of {}, of which {} is free inside{old}; at the quota all writes stop",
         ByteSize(size),
         ByteSize(quota),
         ByteSize(free)
@@ -119,7 +155,7 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     let (grown_size, took) = (ByteSize(grown), ElapsedTime(took).to_words());
     let message =
         format!("its data grew by {grown_size} in {took}, so it reaches its quota in {}", ElapsedTime(left).to_words());
-    let remedy = "`usage` shows what grows; free space with `space recover`";
+    let remedy = format!("`usage` shows what grows; free space with `space recover{}`", quota_option(facts));
     let finding = ClusterFinding::new(severity, FindingCode::DbFullSoon, message, remedy);
     Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
 }

@@ -54,7 +54,12 @@ fn check_machines(facts: &ClusterFacts) -> Option<ClusterFinding> {
 
 /// Returns whether a URL only works on its own machine.
 fn is_only_local(endpoint: &Endpoint) -> bool {
-    endpoint.is_loopback() || matches!(endpoint.host(), "0.0.0.0" | "::" | "[::]")
+    endpoint.is_loopback() || is_unspecified(endpoint)
+}
+
+/// Returns whether a URL has an address that is only good for listening.
+fn is_unspecified(endpoint: &Endpoint) -> bool {
+    matches!(endpoint.host(), "0.0.0.0" | "::" | "[::]")
 }
 
 fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
@@ -62,16 +67,18 @@ fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFindin
     let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
     let mut other_urls = others.flat_map(|other| &other.member.peer_urls).filter_map(parse_url);
     let has_remote_peer = other_urls.any(|endpoint| !is_only_local(&endpoint));
-    let local = |urls: &[String]| urls.iter().filter_map(parse_url).find(is_only_local);
-    if let Some(url) = local(&member.member.peer_urls).filter(|_| has_remote_peer) {
+    let local = |urls: &[String], has_remote: bool| {
+        urls.iter().filter_map(parse_url).find(|url| is_unspecified(url) || (has_remote && url.is_loopback()))
+    };
+    if let Some(url) = local(&member.member.peer_urls, has_remote_peer) {
         let message = format!("it advertises the peer URL {url}, which other members cannot reach");
         let remedy = format!("correct it with `member update {name} --peer-urls URL`");
         return Some(ClusterFinding::new(Warning, FindingCode::UrlOnlyLocal, message, remedy));
     }
     // Another address led here, so clients on other machines exist.
     let came_from_afar = member.endpoint.as_ref().is_some_and(|endpoint| !is_only_local(endpoint));
-    let url = local(&member.member.client_urls).filter(|_| came_from_afar || has_remote_peer)?;
+    let url = local(&member.member.client_urls, came_from_afar || has_remote_peer)?;
     let message = format!("it advertises the client URL {url}, which clients on other machines cannot reach");
-    let remedy = "correct its --advertise-client-urls, then run `rolling-restart`";
+    let remedy = "correct its --advertise-client-urls, and restart it";
     Some(ClusterFinding::new(Warning, FindingCode::UrlOnlyLocal, message, remedy))
 }

@@ -20,6 +20,7 @@ pub(super) fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFindin
         let bugs: Vec<_> = RELEASE_BUGS.iter().filter(is_affected).collect();
         found.extend(describe_bugs(version, &bugs).map(|finding| finding.for_member(member)));
         found.extend(check_support(version).map(|finding| finding.for_member(member)));
+        found.extend(check_storage(member, version).map(|finding| finding.for_member(member)));
     }
     found.extend(check_differences(facts));
     found.extend(check_downgrade(facts));
@@ -78,24 +79,21 @@ fn check_differences(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 fn check_downgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let known = || facts.view.members.iter().filter_map(MemberView::known_status);
-    if let Some(target) = known().find_map(|status| status.downgrade_target.as_deref()) {
-        let message = format!("a downgrade to {} is not finished", escape_word(target));
-        let remedy = "`downgrade status` shows what is left; finish it, or cancel it with `downgrade cancel`";
-        return Some(ClusterFinding::new(ReleaseSeverity::Warning, FindingCode::DowngradeInProgress, message, remedy));
-    }
-    // The storage version follows with the first raft snapshot after the last upgrade, so it may lag for long, and only an older minor
-    // version of the whole cluster matters.
-    let is_behind = |member: &&MemberView| {
-        let storage = member.known_status().and_then(|status| Version::parse(status.storage_version.as_deref()?));
-        let version = member.etcd_version().filter(|version| *version >= FIRST_WITH_STORAGE_VERSION);
-        version.zip(storage).is_some_and(|(version, storage)| storage.first_of_minor() < version.first_of_minor())
-    };
-    let member = facts.view.members.iter().find(is_behind)?;
-    let message = "its data still has the format of the previous minor version";
-    let remedy = "wait: it changes with the next raft snapshot, when all members run the new version";
-    let finding = ClusterFinding::new(ReleaseSeverity::Info, FindingCode::DowngradeInProgress, message, remedy);
-    Some(finding.for_member(member))
+    let message = format!("a downgrade to {} is not finished", escape_word(facts.view.downgrade_target()?));
+    let remedy = "`downgrade status` shows what is left; finish it, or cancel it with `downgrade cancel`";
+    Some(ClusterFinding::new(ReleaseSeverity::Warning, FindingCode::DowngradeInProgress, message, remedy))
+}
+
+/// Checks the storage version. During a downgrade it is meant to be older.
+fn check_storage(member: &MemberView, version: Version) -> Option<ClusterFinding> {
+    let status = member.known_status().filter(|status| status.downgrade_target.is_none())?;
+    let storage = status.storage_version.as_deref().and_then(Version::parse);
+    let is_behind = storage.is_none_or(|storage| storage.first_of_minor() < version.first_of_minor());
+    (is_behind && version >= FIRST_WITH_STORAGE_VERSION).then(|| {
+        let message = format!("it runs {version}, but its data does not have that format yet");
+        let remedy = "wait: it changes with the next raft snapshot, when all members run the new version";
+        ClusterFinding::new(ReleaseSeverity::Info, FindingCode::UpgradeUnfinished, message, remedy)
+    })
 }
 
 /// Names what prevents the next upgrade, unless other findings do.

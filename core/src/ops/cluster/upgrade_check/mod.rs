@@ -15,6 +15,8 @@ pub(crate) use settings::check_settings;
 
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
+use crate::change::judge::facts::ClusterFacts;
+use crate::change::judge::gather::gather_ports_and_hosts;
 use crate::change::view::{ClusterView, MemberView};
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::CallContext;
@@ -90,16 +92,15 @@ impl Operation for UpgradeCheck {
         } else {
             ClusterInspection::default()
         };
-        Ok(check_upgrade(&view, version, &inspection))
+        Ok(check_upgrade(&gather_ports_and_hosts(ctx, &view).await?, version, &inspection))
     }
 }
 
-/// Checks an upgrade against a view of the cluster, without side effects.
-pub(crate) fn check_upgrade(view: &ClusterView, to: VersionSpec, inspection: &ClusterInspection) -> UpgradeReport {
-    let from = view.oldest_version();
-    let mut findings = Vec::new();
-    health::check_members(view, &mut findings);
-    health::check_cluster(view, &mut findings);
+/// Checks an upgrade against the facts about the cluster, without side effects.
+pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> UpgradeReport {
+    let (view, from) = (&facts.view, facts.view.oldest_version());
+    let mut findings = check_members(facts);
+    health::check_cluster(facts, &mut findings);
     if let Some(from) = from {
         if check_distance(view, from, to, &mut findings) {
             check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);

@@ -53,7 +53,7 @@ fn build_uninspected(view: &ClusterView, to: Version) -> ClusterInspection {
 
 /// Returns the codes of the findings with their members. Errors are marked with an exclamation mark.
 fn list_findings(view: &ClusterView, target: &str, inspection: &ClusterInspection) -> Vec<String> {
-    let report = check_upgrade(view, parse_target(target), inspection);
+    let report = check_upgrade(&ClusterFacts::from_view(view), parse_target(target), inspection);
     let marked = |finding: &VersionFinding| {
         let mark = if finding.severity == ReleaseSeverity::Error { "!" } else { "" };
         let member = finding.member.as_ref().map_or_else(String::new, |member| format!(" {member}"));
@@ -112,7 +112,12 @@ fn only_supported_upgrades_are_accepted() {
         for line in 3..=8 {
             let target = VersionSpec { version: Version::new(3, line, 0), exact: false };
             let view = build_cluster(&[from.to_string().as_str(); 3]);
-            let good = check_upgrade(&view, target, &build_uninspected(&view, target.cluster_version())).ok;
+            let good = check_upgrade(
+                &ClusterFacts::from_view(&view),
+                target,
+                &build_uninspected(&view, target.cluster_version()),
+            )
+            .ok;
             let gate = match line {
                 6 if from.minor == 5 => from.patch >= 32,
                 7 if from.minor == 6 => from.patch >= 11,
@@ -174,7 +179,7 @@ fn unsupported_settings_are_reported() {
     let member = MemberInspection { id: MemberId(1), settings: Ok(settings), leftovers: None };
     let view = build_cluster(&["3.5.35"; 3]);
     let inspection = ClusterInspection { auth: None, members: vec![member] };
-    let report = check_upgrade(&view, parse_target("3.6"), &inspection);
+    let report = check_upgrade(&ClusterFacts::from_view(&view), parse_target("3.6"), &inspection);
     let shown: Vec<_> =
         report.findings.iter().map(|finding| (finding.code.as_str(), finding.message.as_str())).collect();
     let names = |code: &str| shown.iter().find(|(found, _)| *found == code).map(|(_, message)| *message).unwrap();
@@ -208,6 +213,7 @@ fn findings_by_member_state() {
         "!alarm_raised infra5",
         "!alarm_raised dead",
         "!downgrade_in_progress infra5",
+        "member_lagging infra5",
         "storage_version_behind infra1",
         "way_back",
     ];
@@ -218,6 +224,6 @@ fn findings_by_member_state() {
     assert_eq!(list_findings(&lagging, "3.6.17", &ClusterInspection::default()), expected);
     let mut gone = build_cluster(&["3.6.16"; 3]);
     gone.members.iter_mut().for_each(|m| *m = build_member(m.member.id.0, TestMemberState::Down, false, None, 0));
-    let report = check_upgrade(&gone, parse_target("3.7"), &ClusterInspection::default());
+    let report = check_upgrade(&ClusterFacts::from_view(&gone), parse_target("3.7"), &ClusterInspection::default());
     assert_eq!((report.ok, report.from), (false, None));
 }

@@ -1,0 +1,43 @@
+//! The findings as the rows of `health` and `status` show them.
+
+use super::code::FindingCode;
+use super::finding::ClusterFinding;
+use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+
+/// Returns the verdict of a member, with what the whole cluster knows against it.
+pub(crate) fn judge_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
+    // An alarm of a removed member blocks the whole cluster.
+    let is_affected = view.orphaned_alarms().next().is_some()
+        || view.has_different_data(member.member.id)
+        || !view.list_member_alarms(member).is_empty();
+    match view.judge_member(member) {
+        MemberVerdict::Healthy | MemberVerdict::NotReached if is_affected => MemberVerdict::Degraded,
+        verdict => verdict,
+    }
+}
+
+/// Describes the failed request to a member, and what it does not prove.
+pub(crate) fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<String> {
+    let why = &member.first_failure()?.message;
+    Some(match member.evidence {
+        _ if !view.is_not_reached(member) => why.clone(),
+        PeerEvidence::Linked => format!("not reached from here, but linked to the quorum: {why}"),
+        _ => format!("not reached from here; the cluster has a quorum: {why}"),
+    })
+}
+
+/// Describes why a member is not healthy: its failure, and the causes with their remedies.
+pub(crate) fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> Option<String> {
+    use FindingCode::{AlarmRaised, DataDiffers, MemberUnstarted, MemberWaiting, OrphanAlarm};
+    if judge_in_cluster(view, member) == MemberVerdict::Healthy {
+        return None;
+    }
+    let is_cause = |found: &&ClusterFinding| {
+        let explains =
+            found.refusal.is_some() || [AlarmRaised, DataDiffers, MemberUnstarted, MemberWaiting].contains(&found.code);
+        (found.code == OrphanAlarm && member.is_serving()) || (explains && found.member_id == Some(member.member.id))
+    };
+    let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));
+    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(causes).collect();
+    Some(if parts.is_empty() { "it has no leader".to_owned() } else { parts.join("; ") })
+}
