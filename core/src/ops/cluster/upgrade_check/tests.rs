@@ -74,30 +74,30 @@ fn list_codes(versions: &[&str], target: &str) -> Vec<String> {
 }
 
 #[rstest]
-#[case(&["3.4.23"; 3], "3.5", &["defrag_snapshot_corruption", "unguarded_maintenance", "revision_decrease", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "auth_status_panic", "flags_removed", "way_back"])]
-#[case(&["3.4.23"; 3], "3.5.2", &["!data_inconsistency", "!defrag_crash_inconsistency", "!revision_decrease", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "permissions_differ", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys", "auth_status_panic", "flags_removed", "way_back", "unfinished_handshakes"])]
-#[case(&["3.4.23"; 3], "3.6", &["!skips_minor", "defrag_snapshot_corruption", "unguarded_maintenance", "revision_decrease", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed"])]
+#[case(&["3.4.23"; 3], "3.5", &["defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost", "auth_status_panic", "flags_removed", "way_back"])]
+#[case(&["3.4.23"; 3], "3.5.2", &["!data_inconsistency", "!defrag_crash_inconsistency", "!revision_decrease", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "permissions_differ", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost", "auth_status_panic", "flags_removed", "way_back", "unfinished_handshakes"])]
+#[case(&["3.4.23"; 3], "3.6", &["!skips_minor", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost"])]
 #[case(&["3.5.35"; 3], "3.6", &["check_v2store", "flags_removed", "way_back"])]
 #[case(&["3.5.35"; 3], "3.6.16", &["check_v2store", "flags_removed", "way_back"])]
-#[case(&["3.5.35"; 3], "3.6.4", &["check_v2store", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "lost_lease_renewed", "watch_shows_later_keys", "flags_removed", "way_back", "unfinished_handshakes"])]
-#[case(&["3.5.35"; 3], "3.6.3", &["!learner_promotion_panic", "check_v2store", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "lost_lease_renewed", "watch_shows_later_keys", "flags_removed", "way_back", "unfinished_handshakes"])]
-#[case(&["3.5.32"; 3], "3.6", &["check_v2store", "watch_shows_later_keys", "flags_removed", "way_back"])]
-#[case(&["3.5.35", "3.5.31", "3.5.35"], "3.6", &["!patch_too_old", "check_v2store", "watch_shows_later_keys", "flags_removed", "way_back"])]
+#[case(&["3.5.35"; 3], "3.6.4", &["check_v2store", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost", "flags_removed", "way_back", "unfinished_handshakes"])]
+#[case(&["3.5.35"; 3], "3.6.3", &["!learner_promotion_panic", "check_v2store", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost", "flags_removed", "way_back", "unfinished_handshakes"])]
+#[case(&["3.5.32"; 3], "3.6", &["check_v2store", "watch_shows_later_keys", "received_snapshot_lost", "flags_removed", "way_back"])]
+#[case(&["3.5.35", "3.5.31", "3.5.35"], "3.6", &["!patch_too_old", "check_v2store", "watch_shows_later_keys", "received_snapshot_lost", "flags_removed", "way_back"])]
 #[case(&["3.5.35"; 3], "3.7", &["!skips_minor"])]
 #[case(&["3.6.16"; 3], "3.7", &["old_entries_in_wal", "flags_removed", "way_back"])]
-#[case(&["3.6.10", "3.6.16", "3.6.16"], "3.7", &["!patch_too_old", "old_entries_in_wal", "update_promotes_learner", "watch_shows_later_keys", "flags_removed", "way_back"])]
+#[case(&["3.6.10", "3.6.16", "3.6.16"], "3.7", &["!patch_too_old", "old_entries_in_wal", "update_promotes_learner", "watch_shows_later_keys", "received_snapshot_lost", "flags_removed", "way_back"])]
 #[case(&["3.6.16"; 3], "3.6", &["already_there"])]
 #[case(&["3.6.16"; 3], "3.6.16", &["already_there"])]
-#[case(&["3.6.14", "3.6.16", "3.6.14"], "3.6.16", &["under_way"])]
-#[case(&["3.6.14"; 3], "3.6.16", &[])]
-#[case(&["3.6.16"; 3], "3.6.14", &["older_release"])]
+#[case(&["3.6.14", "3.6.16", "3.6.14"], "3.6.16", &["received_snapshot_lost", "under_way"])]
+#[case(&["3.6.14"; 3], "3.6.16", &["received_snapshot_lost"])]
+#[case(&["3.6.16"; 3], "3.6.14", &["older_release", "received_snapshot_lost"])]
 #[case(&["3.6.16"; 3], "3.5", &["!older_version"])]
 #[case(&["3.5.35", "3.6.16", "3.5.35"], "3.6", &["check_v2store", "under_way", "flags_removed", "way_back"])]
 #[case(&["3.5.35", "3.6.16", "3.5.35"], "3.7", &["!skips_minor"])]
 #[case(&["3.5.35", "3.6.16", "3.5.35"], "3.5", &["!older_version"])]
 #[case(&["3.7.3"; 3], "3.8", &["unknown_version", "way_back"])]
 #[case(&["3.7.3"; 3], "4.0", &["!skips_minor"])]
-#[case(&["3.5.1"; 3], "3.5.35", &["data_inconsistency", "defrag_crash_inconsistency", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "permissions_differ", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys"])]
+#[case(&["3.5.1"; 3], "3.5.35", &["data_inconsistency", "defrag_crash_inconsistency", "defrag_snapshot_corruption", "update_promotes_learner", "unguarded_maintenance", "revision_decrease", "permissions_differ", "old_leader_revokes_leases", "watch_misses_events", "lost_lease_renewed", "watch_shows_later_keys", "received_snapshot_lost"])]
 #[case(&["3.6.16"], "3.7", &["no_tolerance", "old_entries_in_wal", "flags_removed", "way_back"])]
 #[case(&["3.6.16"; 2], "3.7", &["no_tolerance", "old_entries_in_wal", "flags_removed", "way_back"])]
 fn findings_by_versions(#[case] versions: &[&str], #[case] target: &str, #[case] expected: &[&str]) {
@@ -138,7 +138,12 @@ fn authentication_prevents_a_rolling_upgrade_to_3_5(
     #[case] expected: &[&str],
 ) {
     let inspection = ClusterInspection { auth: Some(auth), members: Vec::new() };
-    assert_eq!(list_findings(&build_cluster(&["3.4.45"; 3]), "3.5", &inspection), expected);
+    let found = list_findings(&build_cluster(&["3.4.45"; 3]), "3.5", &inspection);
+    let (of_members, of_cluster): (Vec<_>, Vec<_>) = found.into_iter().partition(|code| code.contains(' '));
+    assert_eq!(of_cluster, expected);
+    // The last release of 3.4 keeps these faults.
+    let faults = ["update_promotes_learner", "watch_shows_later_keys", "received_snapshot_lost"];
+    assert_eq!(of_members, faults.map(|code| [1, 2, 3].map(|number| format!("{code} infra{number}"))).concat());
 }
 
 #[rstest]
