@@ -1,6 +1,7 @@
 //! Checks of the database space: what is free, and what is left of the quota.
 
 use crate::change::guard::{RefusalCode, StepRefusal, find_kubernetes_use};
+use crate::change::judge::checks::REACH_ALL;
 use crate::change::view::{ClusterView, MemberView};
 use crate::units::ByteSize;
 
@@ -38,7 +39,14 @@ pub(crate) fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Op
     let (message, remedy) = if !silent.is_empty() {
         let message =
             format!("the free space of these members is unknown, because they do not respond: {}", silent.join(", "));
-        (message, "make them healthy first; `health` shows the cause")
+        (
+            message,
+            if silent == view.list_not_reached() {
+                REACH_ALL
+            } else {
+                "make them healthy first; `health` shows the cause"
+            },
+        )
     } else if !unlimited.is_empty() {
         let message = format!(
             "the free space of these members is unknown, because they do not report a quota: {}",

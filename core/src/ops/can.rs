@@ -2,6 +2,7 @@
 
 use crate::args::BadArgument;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::differing_data::compare_statuses;
 use crate::change::etcd_rules;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::judge::refusals::add_objections;
@@ -105,6 +106,8 @@ impl Operation for CanOperation {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ChangeCheck> {
         let mut view = observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads).await?.require_access()?;
+        let comparison = compare_statuses(ctx.require_cluster()?, &view).await;
+        view.inputs.comparison = comparison.filter(|found| found.differing.len() * 2 < view.voters().count());
         if matches!(args.action, CheckedChange::Replace | CheckedChange::Restart) {
             let names = [args.member.0.clone()];
             view.hosting = observe_member_hosts(ctx, &view, HostClosures::default(), &names).await?;

@@ -118,7 +118,10 @@ fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<StepRefusal>
 pub(super) fn check_defragment(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
     check_others_available(view, id, refusals);
     let Some(target) = view.get(id) else { return };
-    if !target.is_serving() {
+    if view.is_not_reached(target) {
+        let message = format!("{} cannot be defragmented from here", target.member.display_name());
+        refusals.push(refusal(RefusalCode::NotServing, message, REACH_ALL));
+    } else if !target.is_serving() {
         let message = format!("{} does not serve, so it cannot be defragmented", target.member.display_name());
         refusals.push(refusal(RefusalCode::NotServing, message, "make it healthy first; `health` shows the cause"));
     }

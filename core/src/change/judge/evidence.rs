@@ -113,7 +113,17 @@ pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
         _ => PeerEvidence::None,
     };
     let weighed: Vec<_> = view.members.iter().map(weigh).collect();
-    view.members.iter_mut().zip(weighed).for_each(|(member, evidence)| member.evidence = evidence);
+    for (member, evidence) in view.members.iter_mut().zip(weighed) {
+        member.evidence = evidence;
+        // Where all members share one URL, the lost link alone shows that one is down.
+        if member.has_failed_with(&["wrong_member"])
+            && links.is_some_and(|links| !links.contains(&member.member.id))
+            && let Some(Err(failure)) = &mut member.status
+        {
+            (failure.code, failure.message) =
+                ("unreachable", format!("the quorum has no link to it; {}", failure.message));
+        }
+    }
 }
 
 /// Reads both ends of the open links of one member, at best the leader.

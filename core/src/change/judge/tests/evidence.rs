@@ -19,6 +19,7 @@ fn fail_with(facts: &mut ClusterFacts, id: u64, code: &'static str) {
 #[case::forwarded_port(["dns", "dns"], Some(vec![1, 2, 3]), "not_reached not_reached", 3)]
 #[case::one_url_for_all(["wrong_member", "wrong_member"], Some(vec![1, 2, 3]), "not_reached not_reached", 3)]
 #[case::dead_behind_the_port(["dns", "dns"], Some(vec![1, 2]), "not_reached down", 2)]
+#[case::dead_behind_one_url(["wrong_member", "wrong_member"], Some(vec![1, 2]), "not_reached down", 2)]
 #[case::no_metrics(["connect_timeout", "dns"], None, "not_reached not_reached", 2)]
 #[case::links_of_a_cut_member(["dns", "dns"], Some(vec![]), "not_reached not_reached", 2)]
 #[case::dead(["", "unreachable"], Some(vec![1, 2]), "healthy down", 2)]
