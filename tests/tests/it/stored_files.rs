@@ -1,5 +1,5 @@
 //! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state folder and a folder of backups that commit b44ff70
-//! wrote on a cluster of etcd 3.6.
+//! wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit, with the files of `doctor` and `usage`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -123,4 +123,28 @@ fn compact_to_an_age_knows_the_revisions_by_time() {
     std::fs::copy(stored_path("state/beacons").join(format!("{CLUSTER}.txt")), beacons.join(file)).unwrap();
     let report = cluster.call("compact", json!({ "age": "1min", "dry_run": true, "allow": ["no_snapshot"] })).unwrap();
     assert_eq!(report["plan"][0]["target"], "revision 8", "{report}");
+}
+
+#[test]
+fn files_of_10ea7a7_are_read() {
+    let (stored, user) = (work_tree_root().join("tests/stored/10ea7a7"), TestCaller::new());
+    copy_folder(&stored.join("state"), &user.dirs.state);
+    copy_folder(&stored.join("config"), &user.dirs.config);
+    copy_folder(&stored.join("backups"), &user.home().join("backups"));
+    let mut profile = user.profile(&[]).unwrap();
+    profile.endpoints = vec![Endpoint::parse("http://127.0.0.1:1", false).unwrap()];
+    let backups = user.call(&profile, "backup list", json!({ "check": true })).unwrap();
+    assert_eq!((&backups[0]["revision"], &backups[0]["verified"]), (&json!(4), &json!(true)), "{backups}");
+    let runs = user.call(&profile, "change list", json!({})).unwrap();
+    assert_eq!(get_column(&runs, "operation"), ["defrag", "role add", "delete", "put", "put"], "{runs}");
+    assert_eq!(get_column(&runs, "state"), ["done"; 5], "{runs}");
+
+    let cluster =
+        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    cluster.run_etcdctl(&["put", "/app/a", "1"]);
+    let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let looks = std::fs::read_to_string(stored.join("state/beacons/a8851d0ee819d26f.usage.jsonl")).unwrap();
+    cluster.write_file(&format!("state/etcdsh/beacons/{id}.usage.jsonl"), &looks);
+    // The stored look had a second key of 35 bytes.
+    assert_eq!(cluster.call("usage", json!({})).unwrap()[0]["growth"], -35);
 }
