@@ -83,7 +83,7 @@ struct ErrorDetails {
     info: Box<dyn ErrorInfo>,
     argument: Option<String>,
     endpoint: Option<String>,
-    advice: Vec<&'static str>,
+    advice: Vec<String>,
     sent: Option<SendState>,
     changes: bool,
     native: Option<NativeError>,
@@ -166,14 +166,14 @@ impl Error {
 
     /// Appends help that only the caller of the failed function can give.
     #[must_use]
-    pub fn with_help(mut self, advice: &'static str) -> Self {
-        self.0.advice.push(advice);
+    pub fn with_help(mut self, advice: &str) -> Self {
+        self.0.advice.push(advice.to_owned());
         self
     }
 
     /// Returns the advice to the user.
     pub fn help(&self) -> Option<String> {
-        let advice = self.0.advice.iter().map(|advice| (*advice).to_owned());
+        let advice = self.0.advice.iter().cloned();
         let help: Vec<String> = self.0.info.help().into_iter().chain(advice).collect();
         (!help.is_empty()).then(|| help.join("; "))
     }

@@ -28,6 +28,8 @@ const LOCK_TTL: Duration = Duration::from_secs(30);
 const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The interval between renewals of the lease.
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
+/// The interval between writes while a member starts.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for one endpoint, before the next one is tried.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -280,6 +282,30 @@ async fn renew_lease(voters: LockEndpoints, lease: LeaseId) {
                 break;
             }
         }
+    }
+}
+
+/// Adds an entry to the raft log each second while a member starts. From 3.6 on, a member that has received a snapshot refuses its own
+/// registration until it has applied another entry, and an idle cluster has none.
+pub(crate) async fn write_while<T>(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    wait: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let voters = LockEndpoints::from_view(ctx, view)?;
+    let write = async {
+        loop {
+            sleep(WRITE_INTERVAL).await;
+            for node in voters.nodes_for_attempt(0) {
+                if node.lease_lock().append_entry(LOCK_KEY, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
+                    break;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        done = Box::pin(wait) => done,
+        never = write => never,
     }
 }
 

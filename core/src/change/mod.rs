@@ -12,6 +12,7 @@ pub mod failure;
 pub mod guard;
 pub mod hash;
 mod host_access;
+pub(crate) mod host_checks;
 pub mod journal;
 pub mod judge;
 pub(crate) mod key_scan;
@@ -43,8 +44,6 @@ use std::marker::PhantomData;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-
 pub use access::new_password::PasswordRequest;
 pub use execute::HostClosures;
 pub(crate) use execute::KeysChanged;
@@ -61,10 +60,10 @@ use crate::card::{Capability, OperationCard};
 use crate::change::differing_data::compare_statuses;
 use crate::change::report::QuorumReport;
 use crate::change::step_errors::{ClusterChanged, SnapshotFileExists};
+use crate::change::view::MemberView;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
-use crate::host::{MemberDriver, defragment_flag};
-use crate::member::Member;
+use crate::member::{Member, MemberRef};
 use crate::operation::Operation;
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
@@ -220,7 +219,7 @@ async fn run_change<C: ClusterChange>(
     let judged = judge::refusals::add_objections(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
-    check_hosts_ready(ctx, &view, &plan, closures).await?;
+    host_checks::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
         return Ok(report_dry_run(plan, &view, &options.allow));
     }
@@ -262,6 +261,15 @@ pub(crate) fn plan_change<C: ClusterChange>(
 ) -> Result<ChangePlan> {
     let completed = resumed.and_then(|state| state.find_completed_plan(C::CARD.name, view));
     let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
+    // A member that the interrupted run has restarted may stay the leader.
+    let is_finished = |action: &&ChangeAction| {
+        matches!(action, ChangeAction::RestartMember { .. })
+            && resumed.is_some_and(|state| state.find_completion(action).is_some())
+    };
+    let restarted: Vec<_> =
+        plan.steps.iter().map(|step| &step.action).filter(is_finished).map(ChangeAction::target_member).collect();
+    plan.steps
+        .retain(|step| !matches!(step.action, ChangeAction::MoveLeader { from, .. } if restarted.contains(&from)));
     // An operation without a parameter for the file finds it in the interrupted plan.
     if !C::Args::PARAMS.iter().any(|param| param.name == "snapshot") {
         let saved = resumed.and_then(ResumeState::find_planned_snapshot);
@@ -319,54 +327,15 @@ pub(crate) async fn observe_member_hosts(
     let mut all: Vec<String> = members.chain(names).cloned().collect();
     all.sort();
     all.dedup();
-    ctx.run_cancellable(observe_hosts(ctx, &all)).await
-}
-
-/// The advice for a lost machine.
-const LOST_MACHINE_ADVICE: &str = "if that machine is lost, replace the member on another one: `member replace MEMBER --name NEW_NAME --peer-urls URL`";
-
-/// Checks, before anything is stopped, that the profile names the right hosts and that their members accept start settings.
-pub(crate) async fn check_hosts_ready(
-    ctx: &CallContext<'_>,
-    view: &ClusterView,
-    plan: &ChangePlan,
-    closures: HostClosures,
-) -> Result<()> {
-    let mut checks = Vec::new();
-    for step in plan.steps.iter().filter(|_| !closures.has_closure()) {
-        let flag = match &step.action {
-            ChangeAction::RestartMember { id, defragment: true, .. } => {
-                view.get(*id).and_then(view::MemberView::etcd_version).and_then(defragment_flag)
-            }
-            _ => None,
-        };
-        let (name, starts) = match &step.action {
-            ChangeAction::StartMember { name, .. } => (name, true),
-            ChangeAction::RestartMember { name, .. } => (name, false),
-            // The guards decide whether a process in an unknown state may be skipped.
-            ChangeAction::StopMember { name, .. } if view.hosting.knows_process(name) => (name, false),
-            _ => continue,
-        };
-        if let Some(host) = MemberDriver::find_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs(), name)? {
-            checks.push(async move {
-                let checked =
-                    if starts { host.check_preflight(ctx, None).await } else { host.check_profile_dirs(ctx).await };
-                let checked = match flag {
-                    Some(flag) if checked.is_ok() => host.check_defragmenting_start(ctx, flag).await,
-                    _ => checked,
-                };
-                checked.map_err(|error| {
-                    if starts && error.code() == "host_unreachable" {
-                        error.with_help(LOST_MACHINE_ADVICE)
-                    } else {
-                        error
-                    }
-                })
-            });
-        }
-    }
-    ctx.run_cancellable(try_join_all(checks)).await.map_err(Error::mark_not_sent)?;
-    Ok(())
+    // ssh would wait for a machine without power. It is asked if its member is named, or needed for a quorum.
+    let is_named = |m: &MemberView| {
+        names
+            .iter()
+            .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
+    };
+    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_machine_silent(m) && !is_named(m));
+    let silent: Vec<&str> = silent.map(|m| m.member.name.as_str()).collect();
+    ctx.run_cancellable(observe::observe_hosts_except(ctx, &all, &silent)).await
 }
 
 /// Completes a plan with the path and need of the snapshot, and with the arguments for a resumed run.

@@ -128,21 +128,34 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
 /// # Errors
 /// The host settings in the profile are invalid. A host that does not respond is no error, but a result.
 pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<HostAccess> {
+    observe_hosts_except(ctx, names, &[]).await
+}
+
+/// Does the same, but leaves the state of the `silent` ones unknown.
+pub(super) async fn observe_hosts_except(
+    ctx: &CallContext<'_>,
+    names: &[String],
+    silent: &[&str],
+) -> Result<HostAccess> {
     let profile = ctx.require_cluster()?.profile();
     let mut observations = Vec::new();
     for name in names {
         if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(observe_host(ctx, name.clone(), host));
+            observations.push(observe_host(ctx, name.clone(), host, silent.contains(&name.as_str())));
         }
     }
     Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
 }
 
-async fn observe_host(ctx: &CallContext<'_>, name: String, host: MemberDriver) -> HostObservation {
-    let view = host.inspect_member(ctx).await.unwrap_or_else(|error| HostView {
+async fn observe_host(ctx: &CallContext<'_>, name: String, host: MemberDriver, is_silent: bool) -> HostObservation {
+    let view = match is_silent {
+        true => Err("its machine does not answer".to_owned()),
+        false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
+    };
+    let view = view.unwrap_or_else(|why| HostView {
         name,
         process: HostProcessState::Unknown,
-        data: DataOwner::Unknown(error.to_single_line()),
+        data: DataOwner::Unknown(why),
         configured_name: None,
     });
     HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }

@@ -122,6 +122,7 @@ pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<Cluste
     let mut members: Vec<_> =
         name_members(newest, &hosts).into_iter().map(|m| build_member_view(m, &hosts, is_tls)).collect();
     members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+    join_all(members.iter_mut().map(|member| mark_crash_loop(ctx, &drivers, member))).await;
     Ok(Some(ClusterView {
         cluster_id,
         confirmed: false,
@@ -132,9 +133,21 @@ pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<Cluste
     }))
 }
 
+/// A placed manifest, or a unit between two starts, counts as running. Without a process, its member is down and not unresponsive.
+async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member: &mut MemberView) {
+    if member.has_failed_with(&["timeout"])
+        && let Some(host) = drivers.iter().find(|host| host.member_name() == member.member.name)
+        && let Ok(None) = host.process_id(ctx).await
+    {
+        let message = format!("{} is meant to run, but has no process", host.describe_driver());
+        member.status = Some(Err(MemberFailure::without_request("unreachable", &message)));
+    }
+}
+
 /// Returns whether enough voters run for a quorum. They may serve others, although none responds here.
 pub(crate) fn has_running_quorum(view: &ClusterView) -> bool {
-    view.voters().filter(|member| is_process_running(view, member)).count() >= view.quorum_size()
+    view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&["unreachable"])).count()
+        >= view.quorum_size()
 }
 
 /// Returns whether a member's process runs, according to its host.

@@ -54,6 +54,8 @@ pub(super) async fn start_stopped(
     let hosts = find_hosts(ctx, &plan)?;
     let fit = ctx.run_cancellable(try_join_all(hosts.iter().map(|host| host.check_profile_dirs(ctx)))).await;
     fit.map_err(Error::mark_not_sent)?;
+    let loaded = join_all(hosts.iter().map(|host| host.check_unit_loaded(ctx))).await;
+    plan.objections.extend(loaded.iter().filter_map(|checked| super::host_checks::to_refusal(checked.as_ref().err()?)));
     if options.dry_run {
         return Ok(report_dry_run(plan, &view, &options.allow));
     }
@@ -157,7 +159,7 @@ async fn start_all(
         ended = ended.and(result).and(written);
     }
     let served = match ended {
-        Ok(()) => wait_until_served(ctx, view, hosts, bound).await,
+        Ok(()) => super::lock::write_while(ctx, view, wait_until_served(ctx, view, hosts, bound)).await,
         Err(error) => Err(error),
     };
     // Every step is already in the journal, or the run ends with an error, so a missing last line loses nothing.

@@ -240,7 +240,10 @@ impl ChangeReport {
                 format!("{operation} stopped after {} of {planned} steps", self.steps.iter().filter(is_done).count())
             }
             (true, true) => {
-                let took: Duration = self.steps.iter().map(|step| step.took.to_duration()).sum();
+                // The members of a stopped cluster start at the same time.
+                let is_parallel = self.steps.iter().all(|step| step.step == "start_member");
+                let times = self.steps.iter().map(|step| step.took.to_duration());
+                let took: Duration = if is_parallel { times.max().unwrap_or_default() } else { times.sum() };
                 let QuorumReport { healthy_voters, voters, .. } = &self.after;
                 let took = ElapsedTime::from(took).to_words();
                 if let Some(writes) = self.describe_writes(allowed) {

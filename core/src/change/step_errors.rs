@@ -252,7 +252,7 @@ impl ErrorInfo for MemberExited {
     }
 
     fn help(&self) -> Option<String> {
-        Some("fix the cause shown in its log, then resume the run".to_owned())
+        Some("fix the cause shown in its log".to_owned())
     }
 }
 

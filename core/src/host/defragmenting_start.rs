@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::files::{read_text, replace_file, write_text};
+use super::files::{read_text, replace_file};
 use super::static_pod::StaticPodDriver;
 use super::systemd::SystemdDriver;
 use super::{HostDriver, HostError, MemberDriver, environment, manifest};
@@ -18,6 +18,8 @@ const FIRST_WITH_PRESENT_NAME: Version = Version::new(3, 6, 0);
 const THRESHOLD: &str = "1";
 /// The drop-in with the setting, in the unit's folder.
 const DROP_IN_FILE: &str = "~etcdsh-defragment.conf";
+/// etcd reports that it is ready only after the defragmentation, and systemd would kill it after 90 s.
+const NO_START_TIMEOUT: &str = "[Service]\nTimeoutStartSec=0\n";
 
 /// Returns the flag that makes this version of etcd defragment at its start; none before 3.5.
 pub(crate) fn defragment_flag(version: Version) -> Option<&'static str> {
@@ -64,15 +66,18 @@ impl MemberDriver {
 }
 
 impl SystemdDriver {
-    /// Returns why a variable of the unit would not reach etcd; none if it does, or if the setting is there already.
+    /// Returns why the setting would not reach etcd; none if it does, or if the setting is there already.
     async fn find_setting_problem(&self, ctx: &CallContext<'_>, flag: &str) -> Result<Option<String>> {
         let state = self.read_unit_state(ctx).await?;
         let texts = self.read_environments(ctx, &state).await;
         if self.has_setting(&state, &texts, flag) {
             return Ok(None);
         }
-        if texts.iter().any(|(place, _)| place == super::flags::CONFIG_FILE) {
-            return Ok(Some("etcd reads its config file, and ignores variables then".to_owned()));
+        if let Some((_, set)) = texts.iter().find(|(place, _)| place == super::flags::CONFIG_FILE) {
+            let has_lines = environment::find_in_env_file(set, "ETCD_NAME").is_some();
+            return Ok(
+                (!has_lines).then(|| "its config file is unreadable, or has not one setting per line".to_owned())
+            );
         }
         if !self.read_start_script(ctx, &state.command_line()).await?.is_empty() {
             return Ok(Some("a script or a container engine starts etcd, which may not pass on variables".to_owned()));
@@ -81,22 +86,32 @@ impl SystemdDriver {
     }
 
     async fn restart_with_setting(&self, ctx: &CallContext<'_>, flag: &str, bound: Duration) -> Result<()> {
-        let folder = self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit));
-        let file = format!("{folder}/{DROP_IN_FILE}");
-        let variable = environment::variable_for_flag(flag);
-        // etcd reports that it is ready only after the defragmentation, and systemd would kill it after 90 s.
-        let drop_in = format!("[Service]\nEnvironment={variable}={THRESHOLD}\nTimeoutStartSec=0\n");
+        let state = self.read_unit_state(ctx).await?;
+        // etcd does not start with both a flag and its variable.
+        let is_missing = !self.has_setting(&state, &self.read_environments(ctx, &state).await, flag);
+        let (file, mut drop_in) = (format!("{}/{DROP_IN_FILE}", self.drop_in_dir()), NO_START_TIMEOUT.to_owned());
+        let mut edited = None;
+        match self.locate_config_file(ctx).await? {
+            Some(config) if is_missing => {
+                let old = read_text(ctx, &self.machine, &config).await?;
+                let others = old.lines().filter(|line| !line.starts_with(&format!("{flag}:")));
+                let new = format!("{}\n{flag}: {THRESHOLD}\n", others.collect::<Vec<_>>().join("\n"));
+                replace_file(&self.machine, &config, Some(&old), &new).await?;
+                edited = Some((config, old, new));
+            }
+            None if is_missing => {
+                drop_in += &format!("Environment={}={THRESHOLD}\n", environment::variable_for_flag(flag))
+            }
+            _ => {}
+        }
         self.write_drop_in(&file, &drop_in).await?;
         let restarted = self.restart(ctx, bound).await;
-        // The next start is a usual one again.
-        self.write_drop_in(&file, "# etcdsh used this file for one start.\n").await?;
+        // The next start is a usual one again. This one may still be copying, so its time limit stays off.
+        if let Some((config, old, new)) = edited {
+            replace_file(&self.machine, &config, Some(&new), &old).await?;
+        }
+        self.write_drop_in(&file, NO_START_TIMEOUT).await?;
         restarted
-    }
-
-    async fn write_drop_in(&self, file: &str, text: &str) -> Result<()> {
-        write_text(&self.machine, file, text).await?;
-        self.machine.run_action(&["systemctl", "--no-ask-password", "daemon-reload"]).await?;
-        Ok(())
     }
 }
 
@@ -120,10 +135,12 @@ impl StaticPodDriver {
         self.stop(ctx, bound).await?;
         let parked = self.parked_path();
         let old = read_text(ctx, &self.machine, &parked).await?;
+        // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
+        let mut new = manifest::extend_startup_probe(&old);
         if manifest::flag_value(&old, flag).is_none_or(|value| value == "0") {
-            let new = manifest::set_flags(&old, vec![(flag, THRESHOLD.to_owned())]);
-            replace_file(&self.machine, &parked, Some(&old), &new).await?;
+            new = manifest::set_flags(&new, vec![(flag, THRESHOLD.to_owned())]);
         }
+        replace_file(&self.machine, &parked, Some(&old), &new).await?;
         self.start(ctx, None, bound).await
     }
 }

@@ -1,7 +1,7 @@
 //! etcd's environment variables, in environment files, in config files, and in the output of `systemctl show`.
 
 use super::env_file::parse_assignments;
-use super::{StartConfiguration, flags};
+use super::flags;
 
 /// Returns the environment variable for a flag of etcd.
 pub(super) fn variable_for_flag(flag: &str) -> String {
@@ -48,9 +48,8 @@ fn parse_scalar(value: &str) -> &str {
     quoted.map_or_else(plain, |(value, _)| value)
 }
 
-/// Sets the start configuration in an environment file, except for settings that are flags on the command line. All other lines stay.
-pub(super) fn set_in_env_file(text: &str, start: &StartConfiguration, command: &[&str]) -> String {
-    let variables = start.to_variables();
+/// Sets variables in an environment file, except for settings that are flags on the command line. All other lines stay.
+pub(super) fn set_in_env_file(text: &str, variables: &[(&str, String)], command: &[&str]) -> String {
     let mut other = text.to_owned();
     for old in
         parse_assignments(text).into_iter().rev().filter(|old| variables.iter().any(|(name, _)| *name == old.name))
@@ -63,9 +62,8 @@ pub(super) fn set_in_env_file(text: &str, start: &StartConfiguration, command: &
     kept.chain([format!("{MARK}\n")]).chain(set).collect()
 }
 
-/// Sets the start configuration in a config file of etcd. All other lines stay.
-pub(super) fn set_in_config_file(text: &str, start: &StartConfiguration) -> String {
-    let variables = start.to_variables();
+/// Sets what these variables say in a config file of etcd. All other lines stay.
+pub(super) fn set_in_config_file(text: &str, variables: &[(&str, String)]) -> String {
     let mut goes = false;
     let other = |line: &&str| {
         // Indented lines belong to the setting above.
@@ -76,9 +74,9 @@ pub(super) fn set_in_config_file(text: &str, start: &StartConfiguration) -> Stri
         *line != MARK && !goes
     };
     let kept = text.lines().filter(other).map(|line| format!("{line}\n"));
-    let set = variables.iter().filter_map(|(variable, value)| {
-        let (flag, _) = flags::START_FLAGS.iter().find(|(_, own)| own == variable)?;
-        Some(format!("{flag}: '{}'\n", value.replace('\'', "''")))
+    let set = variables.iter().map(|(variable, value)| {
+        let flag = variable.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
+        format!("{flag}: '{}'\n", value.replace('\'', "''"))
     });
     kept.chain([format!("{MARK}\n")]).chain(set).collect()
 }
@@ -147,6 +145,7 @@ fn quote_value(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::StartConfiguration;
     use rstest::rstest;
 
     #[rstest]
@@ -190,14 +189,14 @@ mod tests {
     #[test]
     fn multi_line_value_is_replaced_as_a_whole() {
         let text = "ETCD_INITIAL_CLUSTER=\"a=http://a:1,\\\nb=http://b:1\"\nETCD_LISTEN_CLIENT_URLS=c,\\\nd\n";
-        let set = set_in_env_file(text, &start(), &["etcd"]);
+        let set = set_in_env_file(text, &start().to_variables(), &["etcd"]);
         assert!(set.starts_with(&format!("ETCD_LISTEN_CLIENT_URLS=c,\\\nd\n{MARK}\n")), "{set}");
     }
 
     #[test]
     fn start_configuration_is_set_in_config_file() {
         let text = "# ours\nname: 'old'\ninitial-cluster: >-\n  a=http://a:1,\n  b=http://c:1\ndata-dir: /x\nclient-transport-security:\n  cert-file: /c\ninitial-cluster-state: new\n";
-        let once = set_in_config_file(text, &start());
+        let once = set_in_config_file(text, &start().to_variables());
         insta::assert_snapshot!(once, @"
         # ours
         data-dir: /x
@@ -209,7 +208,7 @@ mod tests {
         initial-advertise-peer-urls: 'http://a:1'
         initial-cluster-state: 'existing'
         ");
-        assert_eq!(set_in_config_file(&once, &start()), once);
+        assert_eq!(set_in_config_file(&once, &start().to_variables()), once);
     }
 
     #[rstest]
@@ -222,7 +221,7 @@ mod tests {
 
     #[test]
     fn other_variables_stay() {
-        let set_beside = |text: &str, command: &[&str]| set_in_env_file(text, &start(), command);
+        let set_beside = |text: &str, command: &[&str]| set_in_env_file(text, &start().to_variables(), command);
         let set = |text: &str| set_beside(text, &["etcd"]);
         let once = set("# ours\nETCD_DATA_DIR=/x\nETCD_NAME=old\nETCD_QUOTA_BACKEND_BYTES=8\n");
         insta::assert_snapshot!(once, @"

@@ -1,7 +1,7 @@
 //! The errors of host drivers.
 
 use crate::error::{CallInterrupted, ErrorInfo};
-use crate::units::ElapsedTime;
+use crate::units::{ByteSize, ElapsedTime};
 use crate::wait::WaitTimedOut;
 
 /// An error of a host driver.
@@ -82,6 +82,28 @@ pub enum HostError {
         what: String,
         /// The machine.
         place: String,
+    },
+    /// The unit is masked.
+    #[error("the unit {unit} on {place} is masked")]
+    UnitMasked {
+        /// The unit.
+        unit: String,
+        /// The machine.
+        place: String,
+    },
+    /// The files of a unit differ from what systemd has loaded.
+    #[error("{by} was edited, and systemd would start it with the old settings")]
+    UnitChanged {
+        /// The driver, in words.
+        by: String,
+    },
+    /// systemd refuses to stop or start the unit on request.
+    #[error("{by} has {setting}=yes")]
+    UnitRefuses {
+        /// The driver, in words.
+        by: String,
+        /// The setting of the unit.
+        setting: &'static str,
     },
     /// The member's process runs, and has to be stopped first.
     #[error("{member} is running ({by}), {consequence}")]
@@ -198,7 +220,7 @@ pub enum HostError {
         place: String,
     },
     /// There is not enough disk space.
-    #[error("not enough space for the new data in {path} on {place}: {needed} bytes needed, {free} free")]
+    #[error("not enough space for the new data in {path} on {place}: {} needed, {} free", ByteSize::new(*needed), ByteSize::new(*free))]
     DiskFull {
         /// The folder.
         path: String,
@@ -268,8 +290,10 @@ impl ErrorInfo for HostError {
             | HostError::OutputTooLarge { .. }
             | HostError::WalTooLarge { .. }
             | HostError::Io { .. }
+            | HostError::UnitRefuses { .. }
             | HostError::MoveFailed { .. } => "host_failed",
-            HostError::NotFound { .. } => "host_not_found",
+            HostError::NotFound { .. } | HostError::UnitMasked { .. } => "host_not_found",
+            HostError::UnitChanged { .. } => "unit_changed",
             HostError::ProcessRunning { .. } => "host_state",
             HostError::StartConfigIgnored { .. } | HostError::ForceNewCluster { .. } => "host_start_configuration",
             HostError::DuplicateManifest { .. } => "host_copy",
@@ -293,11 +317,17 @@ impl ErrorInfo for HostError {
                 format!("make sure that `ssh {host} true` works without a prompt, or correct `host` in the profile")
             }
             HostError::ProgramNotFound { .. } => "install it, or add its folder to PATH".to_owned(),
-            HostError::CommandFailed { said, .. } if is_permission_error(said) => {
+            HostError::UnitMasked { unit, .. } => format!("run `systemctl unmask {unit}` there"),
+            HostError::UnitChanged { .. } => "run `systemctl daemon-reload` there".to_owned(),
+            HostError::UnitRefuses { .. } => "remove that setting from the unit".to_owned(),
+            HostError::CommandFailed { command, said, .. } if command.starts_with("sudo ") && is_sudo_refusal(said) => {
+                "allow this command without a password in sudoers there; docs/hosts.md has the rules".to_owned()
+            }
+            HostError::CommandFailed { command, said, .. } if !command.starts_with("sudo ") && is_permission_error(said) => {
                 "make sure that the user may run it there: connect as root, or set `sudo = true` under `hosts`".to_owned()
             }
             HostError::CommandFailed { .. } => {
-                "fix the cause on that machine, then run this again, or continue with `change resume`".to_owned()
+                "fix the cause on that machine".to_owned()
             }
             HostError::CommandTimedOut { .. } => "check the load on that machine, then run this again".to_owned(),
             HostError::NotFound { .. } => "correct `hosts` in the profile".to_owned(),
@@ -328,10 +358,10 @@ impl ErrorInfo for HostError {
             }
             HostError::DatabaseDamaged { .. } => "run `snapshot verify` on that machine for details".to_owned(),
             HostError::TargetExists { .. } => "find out what created it, and rename it by hand".to_owned(),
-            HostError::DiskFull { .. } => "free some space there, for example by moving archived data to another disk".to_owned(),
+            HostError::DiskFull { .. } => "free some space there; `doctor` names old data that can go".to_owned(),
             HostError::MoveFailed { .. } => "move it by hand, and do not delete anything".to_owned(),
             HostError::StillPending { .. } => {
-                "check the member with `health`; if it is down, start it again with `change resume`".to_owned()
+                "check the member with `health`".to_owned()
             }
             _ => return None,
         })
@@ -371,6 +401,10 @@ fn is_permission_error(said: &str) -> bool {
     ["denied", "not permitted", "authentication", "authorized", "password is required"]
         .iter()
         .any(|word| said.contains(word))
+}
+
+fn is_sudo_refusal(said: &str) -> bool {
+    ["password is required", "not allowed to", "sudoers", "rules of sudo"].iter().any(|words| said.contains(words))
 }
 
 fn format_reason(said: &str) -> String {

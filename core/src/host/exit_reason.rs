@@ -1,10 +1,38 @@
-//! Reads from the end of a member's log why it does not serve: its data does not match the member list, or peers reject a
-//! certificate.
+//! Reads from the end of a member's log why it does not serve: a cause with a known remedy, or else its last error.
 
+use super::{HostDriver, MemberDriver, SHOWN_LOG_LINES};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::sandbox::{end_of_log, find_last_error};
 use crate::units::{escape_text, quote_argument};
 
+/// The most characters of a log line that are quoted.
+const MAX_QUOTE: usize = 400;
+
+impl MemberDriver {
+    /// Explains why the member does not serve. The last error of one that answers may be long over, so it is left out.
+    pub(crate) async fn explain_outage(&self, ctx: &CallContext<'_>, answers: bool) -> Result<Option<String>> {
+        let log = self.read_log(ctx).await?;
+        let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES), &self.member);
+        if known.is_some() || answers {
+            return Ok(known);
+        }
+        if let Some(error) = find_last_error(&log) {
+            let quote: String = error.chars().take(MAX_QUOTE).collect();
+            return Ok(Some(format!("the last error in its log: {}", escape_text(&quote.replace('`', "'")))));
+        }
+        // A program that was killed, or could not be started, logs nothing.
+        let HostDriver::Systemd(driver) = &self.driver else { return Ok(None) };
+        let state = driver.read_unit_state(ctx).await?;
+        let (result, status) = (state.get("Result"), state.get("ExecMainStatus"));
+        let last_line = end_of_log(&log, 1).pop().filter(|_| result == "exit-code").map(|line| format!(": {line}"));
+        let reason = format!("its unit has failed ({result}, status {status}){}", last_line.unwrap_or_default());
+        Ok((!["", "success"].contains(&result)).then(|| escape_text(&reason).to_string()))
+    }
+}
+
 /// Explains why the member does not serve and what to do, if the log shows one of these reasons.
-pub(crate) fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
+fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
     if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
         return Some(format!(
             "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \
@@ -32,6 +60,10 @@ fn find_cause(line: &str) -> Option<(&str, &'static str)> {
         let emptied = quote.contains("lastIndex(0)");
         let meaning = if emptied { "its data dir was lost after it joined" } else { "its data dir is an old copy" };
         return Some((quote, meaning));
+    }
+    let lost_snapshot = "failed to find database snapshot file";
+    if line.contains(lost_snapshot) {
+        return Some((lost_snapshot, "its database is older than its raft snapshot, as after a power cut"));
     }
     let bootstrapped = "has already been bootstrapped";
     let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;

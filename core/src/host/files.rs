@@ -91,14 +91,8 @@ impl MemberDirs {
         ctx: &CallContext<'_>,
         machine: &HostMachine,
     ) -> Result<Option<EtcdProcess>> {
-        let words = ["ps", "-ww", "-C", "etcd", "-o", "pid=", "-o", "etimes=", "-o", "args=", "e"];
-        let done = machine.run_query(ctx, &words).await?;
-        // ps exits with 1 and prints nothing if there is no such process.
-        if done.code != 0 && !(done.code == 1 && done.stderr.trim().is_empty()) {
-            return Err(machine.command_error(&words, &done).into());
-        }
         let mut all = Vec::new();
-        for line in done.stdout_text().lines() {
+        for line in list_processes(ctx, machine, "etcd").await? {
             let words: Vec<&str> = line.split_whitespace().collect();
             let said = |flag| {
                 let set =
@@ -185,8 +179,13 @@ impl MemberDirs {
     ) -> Result<Option<String>> {
         let stamp = chrono::Utc::now().format(TIMESTAMP_FORMAT);
         let mut moved = Vec::new();
-        // The database is moved first: a database without its WAL would look like that of a new member.
-        for path in [Some(self.member_dir()), self.wal.clone()].into_iter().flatten() {
+        // The database is moved first: without its WAL it would look like that of a new member. But a new database must never be
+        // beside the old WAL, and the new WAL comes last, because it says whose data these are.
+        let mut paths = [Some(self.member_dir()), self.wal.clone()];
+        if new.is_some() {
+            paths.reverse();
+        }
+        for path in paths.into_iter().flatten() {
             let Some(found) = list_dir(ctx, machine, &path).await?? else { continue };
             if self.wal.as_ref() == Some(&path) {
                 check_only_wal_files(machine, &path, &found)?;
@@ -195,16 +194,29 @@ impl MemberDirs {
             // A command that timed out here may still run later on the host, when the folder belongs to a new member. The inode
             // makes sure that only the folder that was checked is moved.
             let inode = machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
-            let part = new.and_then(|new| new.staged_path(&path));
+            let part = new.filter(|_| path == self.member_dir()).and_then(|new| new.staged_path(&path));
             let done = machine.run_action(&move_command(&path, inode.trim(), &aside, part)).await?;
             // `mv -n` reports no error if the target exists.
             if list_dir(ctx, machine, &aside).await??.is_none() {
                 return Err(HostError::MoveFailed { path, place: machine.machine_name(), said: done.stderr }.into());
             }
+            sync_paths(machine, &[split_path(&path).0]).await?;
             moved.push(aside);
         }
+        moved.sort_by_key(|aside| !aside.starts_with(&self.member_dir()));
         Ok((!moved.is_empty()).then(|| moved.join(" and ")))
     }
+}
+
+/// Lists the processes with one of these names, which commas separate. A line has the id, age, arguments and environment.
+pub(super) async fn list_processes(ctx: &CallContext<'_>, machine: &HostMachine, names: &str) -> Result<Vec<String>> {
+    let words = ["ps", "-ww", "-C", names, "-o", "pid,etimes,args", "e"];
+    let done = machine.run_query(ctx, &words).await?;
+    // ps exits with 1 if there is no such process, and so does a sudo that refuses it. Only ps prints the heading.
+    if done.code > 1 || !done.stdout_text().contains("PID") {
+        return Err(machine.command_error(&words, &done).into());
+    }
+    Ok(done.stdout_text().lines().skip(1).map(str::to_owned).collect())
 }
 
 /// Splits a path into its parent folder and its name.
@@ -228,7 +240,7 @@ fn not_movable_error(machine: &HostMachine, path: &str, why: &'static str) -> cr
 }
 
 /// Returns the command that renames a folder if it has this inode, and moves the new data into its place.
-fn move_command<'w>(path: &'w str, inode: &'w str, aside: &'w str, part: Option<&'w str>) -> Vec<&'w str> {
+pub(super) fn move_command<'w>(path: &'w str, inode: &'w str, aside: &'w str, part: Option<&'w str>) -> Vec<&'w str> {
     let moved = |from, to| ["-exec", "mv", "-n", "-T", "--", from, to, ";"];
     let comes = part.map(|part| moved(part, path));
     let found = ["find", path, "-maxdepth", "0", "-inum", inode].into_iter();
@@ -258,19 +270,26 @@ pub(super) async fn list_dir(
     folder: &str,
 ) -> Result<Result<Option<Vec<String>>, HostError>> {
     let words = ["ls", "-A1", "--", folder];
-    let done = machine.run_query(ctx, &words).await?;
-    Ok(match done.code {
-        0 => Ok(Some(done.stdout_text().lines().map(str::to_owned).collect())),
-        _ if done.stderr.contains("No such file or directory") => Ok(None),
-        _ => Err(machine.command_error(&words, &done)),
-    })
+    let mut done = machine.run_query(ctx, &words).await?;
+    if done.code != 0 {
+        // A failure does not say why. The name is missing if its parent is, or lacks it.
+        let (parent, name) = split_path(folder.trim_end_matches('/'));
+        if ["", "."].contains(&name) {
+            return Ok(Err(machine.command_error(&words, &done)));
+        }
+        match Box::pin(list_dir(ctx, machine, parent)).await? {
+            Ok(names) if !names.iter().flatten().any(|known| known == name) => return Ok(Ok(None)),
+            // It may have been created meanwhile.
+            Ok(_) => done = machine.run_query(ctx, &words).await?,
+            Err(_) => {}
+        }
+    }
+    Ok(machine.require_success(&words, done).map(|done| Some(done.stdout_text().lines().map(str::to_owned).collect())))
 }
 
 /// Reads a text file.
 pub(super) async fn read_text(ctx: &CallContext<'_>, machine: &HostMachine, path: &str) -> Result<String> {
-    let words = ["cat", "--", path];
-    let done = machine.run_query(ctx, &words).await?;
-    Ok(machine.require_success(&words, done)?.stdout_text())
+    machine.read_output(ctx, &["cat", "--", path]).await
 }
 
 /// Reads a config file of etcd as an environment file. A file that is missing or unreadable counts as empty.
@@ -316,15 +335,32 @@ pub(super) async fn replace_file(
 /// The time format in the names of archives and backups.
 pub(super) const TIMESTAMP_FORMAT: &str = "%Y%m%dT%H%M%S%.6f";
 
-/// Writes a file atomically: a reader sees the old content or the new content, never a part.
+/// Writes a file atomically: a reader sees the old content or the new content, never a part. It outlasts a power cut.
 pub(super) async fn write_text(machine: &HostMachine, path: &str, content: &str) -> Result<(), HostError> {
     let part = format!("{path}.part");
-    if let Some((folder, _)) = path.rsplit_once('/') {
-        machine.run_action(&["mkdir", "-p", "--", folder]).await?;
-    }
+    let (folder, _) = split_path(path);
+    machine.run_action(&["mkdir", "-p", "--", folder]).await?;
     machine.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
+    sync_paths(machine, &[&part]).await?;
     machine.run_action(&["mv", "-f", "-T", "--", &part, path]).await?;
-    Ok(())
+    sync_paths(machine, &[folder]).await
+}
+
+/// Writes files, or the names in folders, to the disk.
+pub(super) async fn sync_paths(machine: &HostMachine, paths: &[&str]) -> Result<(), HostError> {
+    machine.run_action(&[&["sync", "--"], paths].concat()).await.map(drop)
+}
+
+/// Returns a folder if it exists, or else the nearest one above it.
+pub(super) async fn find_existing<'p>(
+    ctx: &CallContext<'_>,
+    machine: &HostMachine,
+    mut folder: &'p str,
+) -> Result<&'p str> {
+    while list_dir(ctx, machine, folder).await??.is_none() {
+        folder = split_path(folder).0;
+    }
+    Ok(folder)
 }
 
 #[cfg(test)]

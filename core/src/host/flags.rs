@@ -11,6 +11,11 @@ pub(super) const START_FLAGS: [(&str, &str); 4] = [
     ("initial-cluster-state", "ETCD_INITIAL_CLUSTER_STATE"),
 ];
 
+/// Returns the variable with which an etcd without data joins a cluster or exits, and never founds one.
+pub(super) fn join_only_variable() -> [(&'static str, String); 1] {
+    [("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned())]
+}
+
 /// The flag that makes etcd ignore all other flags and variables.
 pub(super) const CONFIG_FILE: &str = "config-file";
 

@@ -1,6 +1,7 @@
 //! Free space and memory of a member's machine. Only commands that read are run there.
 
-use super::MemberDriver;
+use super::files::split_path;
+use super::{HostDriver, MemberDriver};
 use crate::context::CallContext;
 use crate::error::Result;
 
@@ -15,6 +16,10 @@ pub(crate) struct MachineFacts {
     pub(crate) available_memory: Option<i64>,
     /// The part of the member's process that is in swap.
     pub(crate) in_swap: Option<i64>,
+    /// The folders that replacements and restores have archived, with their sizes.
+    pub(crate) old_data: Vec<(String, i64)>,
+    /// True if its unit was edited, and systemd has not read it since.
+    pub(crate) is_unit_changed: bool,
 }
 
 /// The disk of a folder.
@@ -40,12 +45,34 @@ impl MemberDriver {
             Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
             None => String::new(),
         };
+        let mut old_data = Vec::new();
+        for path in [Some(format!("{}/member", dirs.data)), dirs.wal.clone()].iter().flatten() {
+            let (folder, name) = split_path(path);
+            let pattern = format!("{name}.aside-*");
+            let words =
+                ["find", "-H", folder, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
+            let parse = |line: &str| {
+                let (size, path) = line.split_once('\t')?;
+                Some((path.to_owned(), size.parse::<i64>().ok()?.checked_mul(1024)?))
+            };
+            old_data.extend(machine.run_query(ctx, &words).await?.stdout_text().lines().filter_map(parse));
+        }
+        old_data.sort();
         Ok(MachineFacts {
             disks: parse_disks(&disks),
             memory: find_kilobytes(&memory, "MemTotal:"),
             available_memory: find_kilobytes(&memory, "MemAvailable:"),
             in_swap: find_kilobytes(&status, "VmSwap:"),
+            old_data,
+            is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == "unit_changed"),
         })
+    }
+
+    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server lets the pod run on for now.
+    pub(crate) async fn find_parked_manifest(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        let HostDriver::StaticPod(driver) = &self.driver else { return Ok(None) };
+        let (is_placed, _) = driver.find_manifests(ctx).await?;
+        Ok((!is_placed).then(|| driver.parked_path()))
     }
 }
 

@@ -4,7 +4,7 @@
 use std::borrow::Borrow;
 use std::ops::Range;
 
-use super::{StartConfiguration, flags};
+use super::flags;
 
 /// A flag in a manifest: `- --name=value`, with optional quotes and an optional comment.
 struct ManifestFlag<'l> {
@@ -150,9 +150,9 @@ fn join_lines<L: Borrow<str>>(lines: &[L], from: &str) -> String {
     lines.join("\n") + if from.ends_with('\n') { "\n" } else { "" }
 }
 
-/// Sets the start configuration in a manifest.
-pub(super) fn set_start_flags(manifest: &str, start: &StartConfiguration) -> String {
-    let flags = start.to_variables().into_iter().filter_map(|(variable, value)| {
+/// Sets the flags for variables of a start configuration in a manifest.
+pub(super) fn set_start_flags(manifest: &str, variables: &[(&str, String)]) -> String {
+    let flags = variables.iter().cloned().filter_map(|(variable, value)| {
         flags::START_FLAGS.iter().find(|(_, own)| *own == variable).map(|(flag, _)| (*flag, value))
     });
     set_flags(manifest, flags.collect())
@@ -189,6 +189,7 @@ pub(super) fn set_flags(manifest: &str, mut missing: Vec<(&str, String)>) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::StartConfiguration;
 
     const MANIFEST: &str = "apiVersion: v1
 kind: Pod
@@ -231,7 +232,7 @@ spec:
 
     #[test]
     fn only_start_flags_are_changed() {
-        insta::assert_snapshot!(set_start_flags(MANIFEST, &start()), @r#"
+        insta::assert_snapshot!(set_start_flags(MANIFEST, &start().to_variables()), @r#"
         apiVersion: v1
         kind: Pod
         spec:
@@ -247,8 +248,8 @@ spec:
             image: etcd:3.6
           - name: --name=other
         "#);
-        let once = set_start_flags(MANIFEST, &start());
-        assert_eq!(set_start_flags(&once, &start()), once);
+        let once = set_start_flags(MANIFEST, &start().to_variables());
+        assert_eq!(set_start_flags(&once, &start().to_variables()), once);
         assert!(once.ends_with('\n'));
         assert_eq!(flag_value(&once, "data-dir"), Some("/var/lib/etcd"));
     }
@@ -282,7 +283,7 @@ spec:
             (value_of("data-dir"), value_of("name"), find_manifest_problem(pod)),
             ("/var/lib/etcd", "infra1", None)
         );
-        insta::assert_snapshot!(set_start_flags(pod, &start()), @r#"
+        insta::assert_snapshot!(set_start_flags(pod, &start().to_variables()), @r#"
         spec:
           hostNetwork: true
           initContainers:

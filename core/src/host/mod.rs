@@ -9,12 +9,13 @@ mod defragmenting_start;
 mod env_file;
 mod environment;
 mod error;
-pub(crate) mod exit_reason;
+mod exit_reason;
 mod files;
 mod flags;
 mod inspect;
 mod machine_facts;
 mod manifest;
+mod rehearsal;
 mod runner;
 mod sandbox;
 mod staged_data;
@@ -30,6 +31,7 @@ pub(crate) use defragmenting_start::defragment_flag;
 pub use error::HostError;
 pub(crate) use inspect::{StartSetting, parse_command_line};
 pub(crate) use machine_facts::{DiskFacts, MachineFacts};
+pub(crate) use rehearsal::HostWork;
 pub use staged_data::StagedData;
 pub use stored_state::StoredState;
 
@@ -39,7 +41,7 @@ use crate::error::Result;
 use crate::id::{ClusterId, MemberId};
 use crate::member::StartConfiguration;
 use crate::profile::{HostsConfig, ProcessManager, Profile};
-use crate::sandbox::Sandbox;
+use crate::sandbox::{Sandbox, end_of_log};
 use files::MemberDirs;
 use runner::HostMachine;
 
@@ -300,6 +302,50 @@ impl MemberDriver {
         self.start(ctx, None, bound).await
     }
 
+    /// Returns the driver of a unit. Only a unit starts by itself after it was stopped: a parked manifest stays parked.
+    fn as_unit(&self) -> Option<&systemd::SystemdDriver> {
+        if let HostDriver::Systemd(driver) = &self.driver { Some(driver) } else { None }
+    }
+
+    /// Makes sure that a start without data can only join a cluster, also after a reboot.
+    pub(crate) async fn set_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let Some(unit) = self.as_unit() else { return Ok(()) };
+        unit.set_join_guard(ctx).await
+    }
+
+    /// Removes that guard, once the member has joined.
+    pub(crate) async fn remove_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let Some(unit) = self.as_unit() else { return Ok(()) };
+        unit.remove_join_guard(ctx).await
+    }
+
+    /// Makes sure that the member does not start between its old data and the restored ones, also after a reboot.
+    pub(crate) async fn set_restore_guard(&self) -> Result<()> {
+        let Some(unit) = self.as_unit() else { return Ok(()) };
+        unit.set_restore_guard().await
+    }
+
+    /// Removes that guard, once the restored data are in place.
+    pub(crate) async fn remove_restore_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let Some(unit) = self.as_unit() else { return Ok(()) };
+        unit.remove_restore_guard(ctx).await
+    }
+
+    /// Checks that systemd has loaded the unit as its files have it.
+    pub(crate) async fn check_unit_loaded(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let Some(unit) = self.as_unit() else { return Ok(()) };
+        let is_changed = unit.read_unit_state(ctx).await?.get("NeedDaemonReload") == "yes";
+        if is_changed { Err(HostError::UnitChanged { by: self.describe_driver() }.into()) } else { Ok(()) }
+    }
+
+    /// Checks that the member's disks have room for this many more bytes of a database and of a WAL.
+    pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
+        self.resolve_dirs(ctx)
+            .await?
+            .check_free_space(ctx, &self.member_machine(ctx.caller_dirs()), size, wal_size)
+            .await
+    }
+
     /// Archives the member's data dir and WAL dir under new names, and returns these, or none if there was no data. Nothing is
     /// deleted. New data gets the old names in the same command, so that the member is never left without data.
     ///
@@ -370,10 +416,14 @@ impl MemberDriver {
     /// # Errors
     /// The host cannot be queried.
     pub async fn last_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        Ok(end_of_log(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
+    }
+
+    async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
         match &self.driver {
-            HostDriver::Sandbox(driver) => driver.last_log(),
-            HostDriver::Systemd(driver) => driver.last_log(ctx).await,
-            HostDriver::StaticPod(driver) => driver.last_log(ctx).await,
+            HostDriver::Sandbox(driver) => driver.read_log(),
+            HostDriver::Systemd(driver) => driver.read_log(ctx).await,
+            HostDriver::StaticPod(driver) => driver.read_log(ctx).await,
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Runs programs on a member's machine: on this one, or over the system's ssh. Commands are lists of words, never shell lines. sshd
 //! passes every command to a shell, so each word is quoted for it.
+//!
+//! Login scripts and sudo print what they like. So a command runs between two marks of our own, and only its exit code and the standard
+//! output between the marks count. Its error output is for messages.
 
 mod pipe;
 
@@ -26,14 +29,20 @@ const TIMEOUT_EXIT_CODES: [i32; 2] = [124, 137];
 const CONNECT: u32 = 10;
 /// The time in seconds that ssh keeps a connection for the next command.
 const PERSIST: u32 = 60;
-/// The most bytes that a command may print.
-const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
+/// The most bytes that a command may print: a MiB, and room for what a login prints.
+const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
 /// The time to wait for more output after a program has ended. A background process of it may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest path for a control socket: the system's limit, less the suffix that ssh adds while it creates one.
 const MAX_SOCKET_PATH: usize = 100 - 17;
 /// The exit code of ssh if it could not connect.
 const UNREACHABLE: i32 = 255;
+/// The exit code of sudo if it refuses a command.
+const SUDO_REFUSED: i32 = 1;
+/// sudo must fail instead of waiting for a password.
+const SUDO: [&str; 3] = ["sudo", "-n", "--"];
+/// The script that runs a command between two marks. `$0` is the mark, and `exec` keeps the shell from using a builtin.
+const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$0>$?""#;
 
 /// The machine that a member runs on.
 #[derive(Debug, Clone)]
@@ -48,6 +57,10 @@ pub(super) struct HostMachine {
     bound: Duration,
     /// True if this machine's ssh is older than 7.6 and lacks the option `RemoteCommand`.
     is_old_ssh: Arc<AtomicBool>,
+    /// True once sudo has refused a shell: its rules name single programs.
+    has_narrow_sudo: Arc<AtomicBool>,
+    /// The mark around the output of commands. It is random, so that no file has it.
+    mark: String,
 }
 
 /// The exit code and output of a command.
@@ -63,13 +76,20 @@ impl CommandOutput {
     pub(super) fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
-}
 
-/// Tells commands that only read from commands that change something.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CommandKind {
-    Read,
-    Write,
+    fn from_process((status, stdout, stderr): (ExitStatus, Vec<u8>, Vec<u8>)) -> Self {
+        CommandOutput { code: exit_code(status), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
+    }
+
+    /// Returns the part that belongs to the command between the marks, if it ran to its end.
+    fn find_marked(&self, mark: &str) -> Option<CommandOutput> {
+        let (begin, end) = (format!("{mark}<\n"), format!("{mark}>"));
+        let first = self.stdout.windows(begin.len()).position(|part| part == begin.as_bytes())? + begin.len();
+        let last = self.stdout.windows(end.len()).rposition(|part| part == end.as_bytes())?;
+        let code = String::from_utf8_lossy(self.stdout.get(last + end.len()..)?).split_once('\n')?.0.parse().ok()?;
+        let stderr = self.stderr.rsplit(&begin).next()?.to_owned();
+        Some(CommandOutput { code, stdout: self.stdout.get(first..last)?.to_vec(), stderr })
+    }
 }
 
 impl HostMachine {
@@ -84,6 +104,8 @@ impl HostMachine {
             sockets: places.state.join("ssh"),
             bound: COMMAND_TIMEOUT,
             is_old_ssh: Arc::default(),
+            has_narrow_sudo: Arc::default(),
+            mark: format!("etcdsh-{:016x}", crate::random::random_number()),
         }
     }
 
@@ -94,7 +116,7 @@ impl HostMachine {
 
     /// Runs a command that only reads. Ctrl-C cancels it. Any exit code is accepted.
     pub(super) async fn run_query(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<CommandOutput> {
-        ctx.run_cancellable(async { Ok(self.run(words, &[], CommandKind::Read).await?) }).await
+        ctx.run_cancellable(async { Ok(self.run(words, &[]).await?) }).await
     }
 
     /// Runs a command that changes something. Ctrl-C does not cancel it. An exit code other than 0 is an error.
@@ -104,7 +126,32 @@ impl HostMachine {
 
     /// Runs a command that changes something, with this standard input.
     pub(super) async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
-        self.require_success(words, self.run(words, input, CommandKind::Write).await?)
+        // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
+        let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.bound / 6).as_secs().to_string());
+        let is_limited = self.host.is_some() && words.first() != Some(&"systemctl");
+        let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
+        let limited = [limit, words].concat();
+        let done = self.run(&limited, input).await?;
+        if is_limited && TIMEOUT_EXIT_CODES.contains(&done.code) {
+            return Err(self.timeout_error(words, self.remote_timeout()));
+        }
+        self.require_success(&limited, done)
+    }
+
+    /// Runs a command that only reads and has to succeed, and returns its output.
+    pub(super) async fn read_output(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<String> {
+        Ok(self.require_success(words, self.run_query(ctx, words).await?)?.stdout_text())
+    }
+
+    /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.
+    pub(super) async fn check_sudo_rule(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<()> {
+        if !self.has_narrow_sudo.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let user = HostMachine { sudo: false, ..self.clone() };
+        let done = user.run_query(ctx, &[&["sudo", "-n", "-l", "--"], words].concat()).await?;
+        let stderr = "not permitted by the rules of sudo".to_owned();
+        Ok(self.require_success(words, CommandOutput { stderr, ..done }).map(drop)?)
     }
 
     /// Returns the output of a command, or an error if it failed.
@@ -116,11 +163,26 @@ impl HostMachine {
     pub(super) fn command_error(&self, words: &[&str], done: &CommandOutput) -> HostError {
         let said =
             if done.stderr.trim().is_empty() { "no error output".to_owned() } else { done.stderr.trim().to_owned() };
-        HostError::CommandFailed { place: self.machine_name(), command: words.join(" "), code: done.code, said }
+        let command = [self.sudo_prefix(), words].concat().join(" ");
+        HostError::CommandFailed { place: self.machine_name(), command, code: done.code, said }
     }
 
-    async fn run(&self, words: &[&str], input: &[u8], does: CommandKind) -> Result<CommandOutput, HostError> {
-        let mut command = self.build_command(words, does)?;
+    fn timeout_error(&self, words: &[&str], bound: Duration) -> HostError {
+        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), bound: bound.into() }
+    }
+
+    fn sudo_prefix(&self) -> &'static [&'static str] {
+        if self.sudo { &SUDO } else { &[] }
+    }
+
+    /// Tells whether programs are started by this process itself, with nothing in between that could print.
+    fn is_direct(&self) -> bool {
+        self.host.is_none() && !self.sudo
+    }
+
+    async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
+        let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
+        let mut command = self.build_command(words)?;
         let program = || words.first().copied().unwrap_or_default().to_owned();
         let io = |source| HostError::Io { program: program(), source };
         let mut child = command.spawn().map_err(io)?;
@@ -132,38 +194,48 @@ impl HostMachine {
             }
         };
         let done = timeout(self.bound, exchange_io(&mut child, give)).await;
-        let too_slow = |bound: Duration| HostError::CommandTimedOut {
-            place: self.machine_name(),
-            command: words.join(" "),
-            bound: bound.into(),
-        };
         let Ok(done) = done else {
             let _ = child.start_kill();
-            return Err(too_slow(self.bound));
+            return Err(self.timeout_error(words, self.bound));
         };
-        let (status, out, said) = done.map_err(io)?;
-        if out.len() > MAX_OUTPUT_BYTES {
+        let done = CommandOutput::from_process(done.map_err(io)?);
+        if done.stdout.len() > MAX_OUTPUT_BYTES {
             return Err(HostError::OutputTooLarge {
                 place: self.machine_name(),
                 command: words.join(" "),
                 limit: MAX_OUTPUT_BYTES,
             });
         }
-        let done =
-            CommandOutput { code: exit_code(status), stdout: out, stderr: String::from_utf8_lossy(&said).into_owned() };
-        match &self.host {
-            Some(_) if is_old_ssh(&done) && !self.is_old_ssh.swap(true, Ordering::Relaxed) => {
-                // ssh has exited before it connected, so nothing was run.
-                Box::pin(self.run(words, input, does)).await
-            }
-            Some(host) if done.code == UNREACHABLE => {
-                Err(HostError::Unreachable { host: host.clone(), said: last_line(&done.stderr) })
-            }
-            Some(_) if TIMEOUT_EXIT_CODES.contains(&done.code) && does == CommandKind::Write => {
-                Err(too_slow(self.remote_timeout()))
-            }
-            _ => Ok(done),
+        // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
+        if asks_for_shell && done.code == SUDO_REFUSED && !done.stdout_text().contains(&format!("{}<", self.mark)) {
+            self.has_narrow_sudo.store(true, Ordering::Relaxed);
+            return Box::pin(self.run(words, input)).await;
         }
+        if self.host.is_some() && is_old_ssh(&done) && !self.is_old_ssh.swap(true, Ordering::Relaxed) {
+            return Box::pin(self.run(words, input)).await;
+        }
+        self.extract_output(words, done)
+    }
+
+    /// Returns the command's own exit code and output. Without the marks it has none, whatever the exit code says.
+    fn extract_output(&self, words: &[&str], done: CommandOutput) -> Result<CommandOutput, HostError> {
+        if self.is_direct() {
+            return Ok(done);
+        }
+        done.find_marked(&self.mark).ok_or_else(|| {
+            let hide_mark = |text: &str| text.replace(&format!("{}<\n", self.mark), "");
+            let stderr = hide_mark(&done.stderr);
+            match &self.host {
+                Some(host) if done.code == UNREACHABLE => {
+                    HostError::Unreachable { host: host.clone(), said: last_line(&stderr) }
+                }
+                // The login was accepted, but a forced command or an expired account has answered.
+                Some(host) if !done.stdout_text().contains(&self.mark) => {
+                    HostError::Unreachable { host: host.clone(), said: last_line(&(done.stdout_text() + &stderr)) }
+                }
+                _ => self.command_error(words, &CommandOutput { stderr, ..done }),
+            }
+        })
     }
 
     /// Returns the time limit on the remote machine for a command that changes something. It is shorter than the local one: the
@@ -172,12 +244,15 @@ impl HostMachine {
         self.bound * 2 / 3
     }
 
-    fn build_command(&self, words: &[&str], does: CommandKind) -> Result<Command, HostError> {
-        // sudo must fail instead of waiting for a password.
-        let sudo: &[&str] = if self.sudo { &["sudo", "-n", "--"] } else { &[] };
+    fn build_command(&self, words: &[&str]) -> Result<Command, HostError> {
+        let marks: &[&str] = if self.is_direct() { &[] } else { &["sh", "-c", MARKING_SCRIPT, &self.mark] };
+        let words = if self.has_narrow_sudo.load(Ordering::Relaxed) {
+            [marks, self.sudo_prefix(), words].concat()
+        } else {
+            [self.sudo_prefix(), marks, words].concat()
+        };
         let mut command = match &self.host {
             None => {
-                let words = [sudo, words].concat();
                 let name = words.first().copied().unwrap_or_default();
                 let mut command = Command::new(self.find_program(name)?);
                 command.arg0(name).args(words.iter().skip(1));
@@ -185,16 +260,11 @@ impl HostMachine {
             }
             Some(host) => {
                 let mut command = Command::new(self.find_program("ssh")?);
-                let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.bound / 6).as_secs().to_string());
-                let cut: &[&str] = match does {
-                    CommandKind::Read => &[],
-                    CommandKind::Write => &["timeout", "-k", &kill, &act],
-                };
-                command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&[sudo, cut, words].concat()));
+                command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&words));
                 command
             }
         };
-        // Error messages are parsed here, so they must be in English. With its own process group, the command does not get Ctrl-C.
+        // Output is parsed here, so it must be in English. With its own process group, the command does not get Ctrl-C.
         command.env("LC_ALL", "C").process_group(0).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Ok(command)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::runner::HostMachine;
 use super::staged_data::StagedData;
-use super::{DataOwner, HostProcessState, SHOWN_LOG_LINES, StartConfiguration, data_owner};
+use super::{DataOwner, HostProcessState, StartConfiguration, data_owner};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::Result;
@@ -93,8 +93,8 @@ impl SandboxDriver {
         self.sandbox.data_dir_of(&self.member).to_string_lossy().into_owned()
     }
 
-    pub(super) fn last_log(&self) -> Result<Vec<String>> {
-        Ok(self.find_member()?.map(|member| member.last_log_messages(SHOWN_LOG_LINES)).transpose()?.unwrap_or_default())
+    pub(super) fn read_log(&self) -> Result<Vec<String>> {
+        Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
     }
 
     fn find_member(&self) -> Result<Option<MemberHandle>> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::HostError;
-use super::files::{MemberDirs, split_path};
+use super::files::{MemberDirs, find_existing, split_path};
 use super::runner::HostMachine;
 use crate::context::CallContext;
 use crate::error::Result;
@@ -30,12 +30,25 @@ impl MemberDirs {
     ) -> Result<()> {
         self.check_movable(ctx, machine).await?;
         read_owner_ids(ctx, machine, &self.data).await?;
-        let disks = match &self.wal {
-            None => vec![(&*self.data, size.saturating_add(WAL_SIZE))],
-            Some(wal) => vec![(&*self.data, size), (split_path(wal).0, WAL_SIZE)],
-        };
+        self.check_free_space(ctx, machine, size, WAL_SIZE).await
+    }
+
+    /// Checks that there is room for this many more bytes of a database and of a WAL.
+    pub(super) async fn check_free_space(
+        &self,
+        ctx: &CallContext<'_>,
+        machine: &HostMachine,
+        size: u64,
+        wal_size: u64,
+    ) -> Result<()> {
+        let wal = self.wal.as_ref().map_or(&*self.data, |wal| split_path(wal).0);
+        let (data, wal) = (find_existing(ctx, machine, &self.data).await?, find_existing(ctx, machine, wal).await?);
+        let devices = machine.read_output(ctx, &["stat", "-L", "-c", "%d", "--", data, wal]).await?;
+        let is_one_disk = devices.lines().next() == devices.lines().last();
+        let disks =
+            if is_one_disk { vec![(data, size.saturating_add(wal_size))] } else { vec![(data, size), (wal, wal_size)] };
         for (folder, needed) in disks {
-            let disk = machine.run_query(ctx, &["stat", "-f", "-c", "%b %a %S", "--", folder]).await?.stdout_text();
+            let disk = machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", folder]).await?;
             let figures: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
             let free = match *figures {
                 // A file system without a size limit reports 0 blocks.
@@ -166,8 +179,6 @@ impl StagedData {
                     said: moved.stderr,
                 });
             }
-        }
-        for (_, to) in &self.parts {
             self.sync_disk(split_path(to).0).await?;
         }
         Ok(())

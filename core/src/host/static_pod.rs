@@ -1,5 +1,8 @@
 //! The host driver for members that run as static pods. A kubelet runs the manifests in its manifests folder, so a member is
 //! stopped by moving its manifest out, and started by moving it back. After a crash, the manifest's location is the only state.
+//!
+//! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
+//! itself, and restarts the kubelet.
 
 mod mounts;
 mod paths;
@@ -9,13 +12,18 @@ use std::time::{Duration, Instant};
 
 use super::environment::{find_config_file_problem, set_in_config_file};
 use super::error::with_state_left;
-use super::files::{EtcdProcess, MemberDirs, TIMESTAMP_FORMAT, list_dir, read_config_file, read_text, replace_file};
+use super::files::{
+    EtcdProcess, MemberDirs, TIMESTAMP_FORMAT, list_dir, list_processes, read_config_file, read_text, replace_file,
+    sync_paths,
+};
 use super::runner::HostMachine;
 use super::{
-    DataOwner, HostError, HostProcessState, READ_LOG_LINES, SHOWN_LOG_LINES, StagedData, StartConfiguration, manifest,
+    DataOwner, HostError, HostProcessState, READ_LOG_LINES, SHOWN_LOG_LINES, StagedData, StartConfiguration, flags,
+    manifest,
 };
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::event::OperationEvent;
 use crate::sandbox::end_of_log;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 use mounts::EtcdMounts;
@@ -23,6 +31,13 @@ use paths::config_file_path;
 
 /// The time for which a started process must keep running.
 const STABLE_TIME: Duration = Duration::from_secs(1);
+/// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
+const KUBELET_DELAY: Duration = Duration::from_secs(3);
+/// The time that etcd gets to end after SIGTERM, as from a kubelet.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The command that restarts the kubelet. Its pods keep running.
+pub(super) const RESTART_KUBELET: [&str; 6] =
+    ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
 /// The folder next to the manifests folder for manifests of stopped members.
 const PARKED: &str = "etcdsh-parked";
 /// The folder where kubelets keep pod logs.
@@ -33,7 +48,7 @@ const POD_LOGS: &str = "/var/log/pods";
 pub(super) struct StaticPodDriver {
     member: String,
     pub(super) machine: HostMachine,
-    manifest: String,
+    pub(super) manifest: String,
     /// The longest time until the kubelet notices a moved manifest (`fileCheckFrequency`).
     file_check: Duration,
     /// The log file, if it is not in the kubelet's folder.
@@ -161,10 +176,15 @@ impl StaticPodDriver {
         let steady = pod.process.is_some_and(|process| process.age > self.file_check);
         let noticed = if pod.placed && !steady { self.file_check } else { Duration::ZERO };
         let (dirs, mut away_since) = (self.resolve_dirs(ctx).await?, None);
+        let (moved, overdue) = (Instant::now(), self.file_check + KUBELET_DELAY);
+        let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
         let ended = async || {
             Ok(match dirs.find_process(ctx, &self.machine).await? {
                 Some(EtcdProcess { pid, .. }) => {
                     away_since = None;
+                    if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
+                        self.end_process(ctx, &pid, signal).await?;
+                    }
                     WaitStatus::NotYet(format!("process {pid} is still running"))
                 }
                 None if away_since.get_or_insert_with(Instant::now).elapsed() >= noticed => WaitStatus::Ready(()),
@@ -172,7 +192,9 @@ impl StaticPodDriver {
             })
         };
         let left = || format!("the manifest was moved to {parked}, so the kubelet stops the pod");
-        match poll_until(ctx, &format!("{} has stopped", self.describe_driver()), bound + noticed, ended).await {
+        match poll_until(ctx, &format!("{} has stopped", self.describe_driver()), bound + overdue + noticed, ended)
+            .await
+        {
             Err(source) if source.code() == WaitTimedOut::CODE => {
                 // Without a working kubelet the member keeps serving, but it would stop for good once the kubelet is back.
                 self.move_manifest(ctx, &parked, &self.manifest).await?;
@@ -187,6 +209,65 @@ impl StaticPodDriver {
         }
     }
 
+    /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone: nobody would start it again.
+    async fn end_process(&self, ctx: &CallContext<'_>, pid: &str, signal: &str) -> Result<()> {
+        if self.is_kubelet_running(ctx).await? {
+            let outcome = match self.machine.run_action(&["kill", "-s", signal, pid]).await {
+                Ok(_) => format!("etcd got SIG{signal}"),
+                Err(error) => error.to_string(),
+            };
+            let message = format!(
+                "the kubelet has not stopped {}, as when it reaches no API server; {outcome}",
+                self.describe_driver()
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    /// Restarts a kubelet that runs but has not started the pod.
+    async fn restart_kubelet(&self, ctx: &CallContext<'_>) -> Result<()> {
+        if self.is_kubelet_running(ctx).await? {
+            // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
+            let is_unit =
+                self.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
+            let is_restarted = is_unit && self.machine.run_action(&RESTART_KUBELET).await.is_ok();
+            let outcome = if is_restarted { "it was restarted" } else { "restart the kubelet there" };
+            let message = format!(
+                "the kubelet has not started {}, as when it reaches no API server; {outcome}",
+                self.describe_driver()
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    pub(super) async fn is_kubelet_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        Ok(!list_processes(ctx, &self.machine, "kubelet,kubelite,hyperkube").await?.is_empty())
+    }
+
+    /// Returns the path of etcd's config file, if it has one.
+    pub(super) async fn locate_config_file(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        let text = self.read_manifest(ctx).await?;
+        Ok(config_file_path(&text, &EtcdMounts::parse_manifest(&text).unwrap_or_default()))
+    }
+
+    /// Writes variables of a start configuration into the parked manifest, or into its config file.
+    async fn write_variables(&self, ctx: &CallContext<'_>, variables: &[(&str, String)]) -> Result<()> {
+        let parked = self.parked_path();
+        let text = read_text(ctx, &self.machine, &parked).await?;
+        self.check_start_config(ctx, &text).await?;
+        let mut new = manifest::extend_startup_probe(&text);
+        if let Some(file) = self.locate_config_file(ctx).await? {
+            let old = read_text(ctx, &self.machine, &file).await?;
+            replace_file(&self.machine, &file, Some(&old), &set_in_config_file(&old, variables)).await?;
+        } else {
+            new = manifest::set_start_flags(&new, variables);
+        }
+        // A kubelet does not read this folder, so the backup may stay next to the manifest.
+        Ok(replace_file(&self.machine, &parked, Some(&text), &new).await?)
+    }
+
     pub(super) async fn start(
         &self,
         ctx: &CallContext<'_>,
@@ -198,31 +279,31 @@ impl StaticPodDriver {
             if pod.process_state() != HostProcessState::Stopped {
                 return Err(self.running_error("so it would ignore its start settings").into());
             }
-            let text = read_text(ctx, &self.machine, &parked).await?;
-            self.check_start_config(ctx, &text).await?;
-            let mut new = manifest::extend_startup_probe(&text);
-            if let Some(file) = config_file_path(&text, &EtcdMounts::parse_manifest(&text).unwrap_or_default()) {
-                let old = read_text(ctx, &self.machine, &file).await?;
-                replace_file(&self.machine, &file, Some(&old), &set_in_config_file(&old, with)).await?;
-            } else {
-                new = manifest::set_start_flags(&new, with);
-            }
-            // A kubelet does not read this folder, so the backup may stay next to the manifest.
-            replace_file(&self.machine, &parked, Some(&text), &new).await?;
+            self.write_variables(ctx, &with.to_variables()).await?;
         }
         if !pod.placed {
             self.move_manifest(ctx, &parked, &self.manifest).await?;
         }
         let left = || "the manifest is in place, so the kubelet starts the pod".to_owned();
-        self.wait_until_stable(ctx, bound).await.map_err(with_state_left(left))
+        self.wait_until_stable(ctx, bound).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
+            WaitTimedOut::CODE => {
+                error.with_help("restart the kubelet there: one that reaches no API server starts no changed manifest")
+            }
+            _ => error,
+        })
     }
 
     /// Waits until the same process has kept running for a second, or fails if it exits.
     async fn wait_until_stable(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
         let mut first: Option<(String, Instant)> = None;
         let (what, dirs) = (format!("{} stays running", self.describe_driver()), self.resolve_dirs(ctx).await?);
-        let ended = poll_until(ctx, &what, bound.max(STABLE_TIME), async || {
+        let overdue = self.file_check + KUBELET_DELAY;
+        let mut placed = Some(Instant::now());
+        let ended = poll_until(ctx, &what, bound + overdue, async || {
             let found = dirs.find_process(ctx, &self.machine).await?;
+            if found.is_none() && first.is_none() && placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
+                self.restart_kubelet(ctx).await?;
+            }
             Ok(match (found.map(|found| found.pid), &first) {
                 (pid, Some((known, _))) if pid.as_ref() != Some(known) => WaitStatus::Ready(true),
                 (_, Some((_, since))) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(false),
@@ -237,7 +318,7 @@ impl StaticPodDriver {
         if !ended.await? {
             return Ok(());
         }
-        let lines = self.last_log(ctx).await.unwrap_or_default();
+        let lines = end_of_log(&self.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
         Err(HostError::ExitedAfterStart { member: self.member.clone(), by: self.describe_driver(), lines }.into())
     }
 
@@ -245,15 +326,17 @@ impl StaticPodDriver {
         if self.read_pod_state(ctx).await?.process_state() != HostProcessState::Stopped {
             return Err(self.running_error("so its data dir was not changed").into());
         }
+        if new.is_none() {
+            // Somebody may put the manifest back while the data dir is empty.
+            self.write_variables(ctx, &flags::join_only_variable()).await?;
+        }
         self.resolve_dirs(ctx).await?.archive_data(ctx, &self.machine, new).await
     }
 
-    pub(super) async fn last_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+    pub(super) async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
         let Some(file) = self.find_log_file(ctx).await? else { return Ok(Vec::new()) };
-        let words = ["tail", "-n", READ_LOG_LINES, "--", &file];
-        let done = self.machine.run_query(ctx, &words).await?;
-        let text = self.machine.require_success(&words, done)?.stdout_text();
-        Ok(end_of_log(&text.lines().map(|line| strip_log_prefix(line).to_owned()).collect::<Vec<_>>(), SHOWN_LOG_LINES))
+        let text = self.machine.read_output(ctx, &["tail", "-n", READ_LOG_LINES, "--", &file]).await?;
+        Ok(text.lines().map(|line| strip_log_prefix(line).to_owned()).collect())
     }
 
     /// Finds the newest log of a container named etcd in a pod whose name begins with `etcd-`.
@@ -274,7 +357,7 @@ impl StaticPodDriver {
     }
 
     /// Tells whether the manifest is in the kubelet's folder, and whether one is in the folder for stopped members.
-    async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
+    pub(super) async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
         let there = async |path: &str| -> Result<bool> {
             let (folder, name) = split_path(path);
             Ok(list_dir(ctx, &self.machine, folder)
@@ -328,7 +411,8 @@ impl StaticPodDriver {
             let (path, place) = (from.to_owned(), self.machine.machine_name());
             return Err(HostError::MoveFailed { path, place, said: done.stderr }.into());
         }
-        Ok(())
+        // A power cut must not bring the manifest back to an empty data dir.
+        Ok(sync_paths(&self.machine, &[split_path(from).0, split_path(to).0]).await?)
     }
 
     pub(super) fn parked_path(&self) -> String {

@@ -22,7 +22,9 @@ const STABLE_TIME: Duration = Duration::from_secs(1);
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The unit properties that are read.
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,Result,ExecMainStatus";
+/// The command that makes systemd read changed units.
+pub(super) const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 
 /// The host driver of one systemd unit.
 #[derive(Debug, Clone)]
@@ -49,7 +51,7 @@ impl UnitState {
         self.fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 
-    fn get(&self, name: &'static str) -> &str {
+    pub(super) fn get(&self, name: &'static str) -> &str {
         self.property_values(name).next().unwrap_or_default()
     }
 
@@ -203,7 +205,7 @@ impl SystemdDriver {
             Some(_) if !stopped => return Err(self.running_error("so it would ignore its start settings").into()),
             Some(with) => {
                 self.check_start_config(ctx, &state, Some(with)).await?;
-                self.write_start_config(ctx, &state, with).await?;
+                self.write_start_config(ctx, with).await?;
             }
             None if !stopped => return Ok(()),
             None => {}
@@ -260,7 +262,7 @@ impl SystemdDriver {
         if !ended.await? {
             return Ok(());
         }
-        let lines = self.last_log(ctx).await.unwrap_or_default();
+        let lines = end_of_log(&self.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
         Err(HostError::ExitedAfterStart { member: self.member.clone(), by: self.describe_driver(), lines }.into())
     }
 
@@ -286,7 +288,7 @@ impl SystemdDriver {
         .into())
     }
 
-    pub(super) async fn last_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+    pub(super) async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
         let invocation;
         let words = if let Some(file) = &self.log {
             vec!["tail", "-n", READ_LOG_LINES, "--", file]
@@ -299,18 +301,18 @@ impl SystemdDriver {
             };
             vec!["journalctl", "--no-pager", "-q", "-o", "cat", "-n", READ_LOG_LINES, &invocation]
         };
-        let done = self.machine.run_query(ctx, &words).await?;
-        let text = self.machine.require_success(&words, done)?.stdout_text();
-        Ok(end_of_log(&text.lines().map(str::to_owned).collect::<Vec<_>>(), SHOWN_LOG_LINES))
+        Ok(self.machine.read_output(ctx, &words).await?.lines().map(str::to_owned).collect())
     }
 
     pub(super) async fn read_unit_state(&self, ctx: &CallContext<'_>) -> Result<UnitState> {
         let words = ["systemctl", "--no-pager", "show", "-p", UNIT_PROPERTIES, "--", &self.unit];
-        let done = self.machine.run_query(ctx, &words).await?;
-        let text = self.machine.require_success(&words, done)?.stdout_text();
+        let text = self.machine.read_output(ctx, &words).await?;
         let fields = text.lines().filter_map(|line| line.split_once('='));
         let state = UnitState { fields: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect() };
-        if matches!(state.get("LoadState"), "not-found" | "masked" | "") {
+        if state.get("LoadState") == "masked" {
+            return Err(HostError::UnitMasked { unit: self.unit.clone(), place: self.machine.machine_name() }.into());
+        }
+        if matches!(state.get("LoadState"), "not-found" | "") {
             return Err(HostError::NotFound {
                 what: format!("the unit {}", self.unit),
                 place: self.machine.machine_name(),
@@ -320,10 +322,12 @@ impl SystemdDriver {
         Ok(state)
     }
 
-    async fn run_systemctl(&self, words: &[&str]) -> Result<(), HostError> {
-        let all: Vec<&str> = ["systemctl", "--no-ask-password"].iter().chain(words).copied().collect();
-        let all: Vec<&str> = all.into_iter().chain(["--", &self.unit]).collect();
-        self.machine.run_action(&all).await.map(drop)
+    pub(super) fn systemctl_command<'w>(&'w self, words: &[&'w str]) -> Vec<&'w str> {
+        [&["systemctl", "--no-ask-password"], words, &["--", &self.unit]].concat()
+    }
+
+    pub(super) async fn run_systemctl(&self, words: &[&str]) -> Result<(), HostError> {
+        self.machine.run_action(&self.systemctl_command(words)).await.map(drop)
     }
 
     fn running_error(&self, consequence: &'static str) -> HostError {

@@ -5,11 +5,12 @@ use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, Oper
 use crate::change::differing_data::compare_statuses;
 use crate::change::etcd_rules;
 use crate::change::guard::{StepRefusal, approve_plan};
+use crate::change::host_checks::{check_hosts_ready, to_refusal};
 use crate::change::judge::refusals::add_objections;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::change::{
-    ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, ObserveDepth, check_hosts_ready,
-    observe_cluster, observe_member_hosts,
+    ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, ObserveDepth, observe_cluster,
+    observe_member_hosts,
 };
 use crate::context::CallContext;
 use crate::error::Result;
@@ -118,7 +119,9 @@ impl Operation for CanOperation {
         let mut plan = plan_change(&view, args.action, &args.member)?;
         add_objections(ctx, &view, &mut plan, true).await?;
         // The change itself also checks first what the hosts support.
-        check_hosts_ready(ctx, &view, &plan, HostClosures::default()).await?;
+        if let Err(error) = check_hosts_ready(ctx, &view, &mut plan, &[]).await {
+            plan.objections.push(to_refusal(&error).ok_or(error)?);
+        }
         Ok(check_plan(&view, args.action, plan))
     }
 }

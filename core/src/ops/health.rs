@@ -1,7 +1,6 @@
 //! The operation `health`.
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
@@ -10,14 +9,13 @@ use crate::change::differing_data::compare_statuses;
 use crate::change::judge::checks::run_checks;
 use crate::change::judge::facts::ClusterFacts;
 use crate::change::judge::finding::ClusterFinding;
-use crate::change::judge::gather::{add_quotas, ask_hosts_of_unreached, gather_ports};
-use crate::change::judge::verdicts::{describe_problem, judge_in_cluster};
+use crate::change::judge::gather::{add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports};
+use crate::change::judge::verdicts::{describe_problem, judge_with_findings};
 use crate::change::offline::{add_known_rows, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberRole, MemberVerdict, MemberView};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::Result;
-use crate::host::{MemberDriver, exit_reason};
 use crate::id::MemberId;
 use crate::operation::Operation;
 use crate::record;
@@ -102,35 +100,16 @@ impl Operation for HealthOperation {
         if !view.alarms.is_empty() {
             add_quotas(cluster, &mut facts).await;
         }
+        let hosts = view.members.iter().zip(&mut facts.members);
+        join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
         let findings = run_checks(&facts);
-        let rows = view.members.iter().map(async |member| {
-            build_health_row(&view, member, &findings, find_reason_in_log(ctx, &view, member).await)
-        });
-        let mut rows = join_all(rows).await;
+        let mut rows: Vec<_> = facts
+            .each_member()
+            .map(|(member, known)| build_health_row(&view, member, &findings, known.outage.clone()))
+            .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
         Ok(rows)
     }
-}
-
-/// Finds in its log why a member is down or has no leader, if the profile configures its host. An error while reading the log is
-/// returned as text. A log that takes longer than one request is ignored. Neither affects the other columns.
-async fn find_reason_in_log(ctx: &CallContext<'_>, view: &ClusterView, member: &MemberView) -> Option<String> {
-    let name = member.member.name.as_str();
-    let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
-    if has_leader
-        || name.is_empty()
-        || matches!(view.judge_member(member), MemberVerdict::Unstarted | MemberVerdict::NotReached)
-    {
-        return None;
-    }
-    let cluster = ctx.require_cluster().ok()?;
-    let profile = cluster.profile();
-    let read = async {
-        let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? else { return Ok(None) };
-        Ok(exit_reason::find_exit_reason(&host.last_log(ctx).await?, name))
-    };
-    let read: Result<Option<String>> = timeout(profile.timeout, read).await.unwrap_or(Ok(None));
-    read.unwrap_or_else(|error| Some(format!("its log cannot be read: {}", error.to_single_line())))
 }
 
 fn build_health_row(
@@ -144,7 +123,7 @@ fn build_health_row(
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
         endpoint: member.endpoint.clone(),
-        verdict: judge_in_cluster(view, member),
+        verdict: judge_with_findings(view, member, findings),
         reachable: member.known_status().is_some(),
         serializable: matches!(member.serializable, Some(Ok(()))),
         linearizable: matches!(member.linearizable, Some(Ok(()))),

@@ -88,6 +88,14 @@ impl LeaseLock<'_> {
         Ok(())
     }
 
+    /// Sends a write whose condition is never true. It goes through raft, and changes no key and no revision.
+    ///
+    /// # Errors
+    /// The server refused, or its response was lost.
+    pub async fn append_entry(&self, key: &str, deadline: Instant) -> Result<()> {
+        self.delete_stale_lock(key, &LeaseLockHolder { value: Vec::new(), revision: Revision(-1) }, deadline).await
+    }
+
     /// Renews a lease once.
     ///
     /// # Errors

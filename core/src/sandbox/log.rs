@@ -24,24 +24,59 @@ pub(super) fn read_log_lines(path: &Path, from: u64) -> Vec<String> {
 
 /// The messages that etcd's two loggers write at its start.
 const START_MESSAGES: [&str; 2] = ["starting an etcd server", "etcdmain: etcd Version:"];
+/// The same after a signal to stop.
+const STOP_MESSAGES: [&str; 2] = ["received signal; shutting down", "signal, shutting down"];
+/// Errors that are printed without a level.
+const FLAG_ERRORS: [&str; 2] = ["\" for flag -", "error verifying flags"];
 
 /// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the cause, without
 /// the stack trace.
 pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
-    // The file may have lines of earlier processes, which do not tell why this one exited.
-    let start =
-        lines.iter().rposition(|line| START_MESSAGES.iter().any(|mark| line.contains(mark))).unwrap_or_default();
-    let lines = lines.get(start..).unwrap_or_default();
-    // etcd often logs a fatal error and then panics with less detail. An unexpected panic has no log line.
-    let logged = lines.iter().rposition(|line| matches!(log_level(line).as_deref(), Some("fatal" | "panic")));
-    let why = logged.or_else(|| lines.iter().rposition(|line| line.starts_with("panic: ")));
+    let lines = select_last_process(lines);
+    let why = find_fatal_line(lines);
     let shown = lines.get(..why.map_or(lines.len(), |place| place + 1)).unwrap_or_default();
     shown.iter().skip(shown.len().saturating_sub(count)).map(|line| log_message(line)).collect()
 }
 
+/// Returns the message of the last line that is an error. A process that was told to stop has none: it logs each closed port as one.
+pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
+    let lines = select_last_process(lines);
+    let is_stopped = lines.iter().any(|line| STOP_MESSAGES.iter().any(|mark| line.contains(mark)));
+    let is_error = |line: &&String| {
+        log_level(line).as_deref() == Some("error") || FLAG_ERRORS.iter().any(|mark| line.contains(mark))
+    };
+    let fatal = find_fatal_line(lines).and_then(|at| lines.get(at));
+    fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
+}
+
+/// Leaves out the lines of earlier processes, which do not tell why this one exited.
+fn select_last_process(lines: &[String]) -> &[String] {
+    let start = lines.iter().rposition(|line| START_MESSAGES.iter().any(|mark| line.contains(mark)));
+    lines.get(start.unwrap_or_default()..).unwrap_or_default()
+}
+
+/// etcd often logs a fatal error and then panics with less detail. An unexpected panic has no log line.
+fn find_fatal_line(lines: &[String]) -> Option<usize> {
+    let logged = lines.iter().rposition(|line| {
+        let is_fatal = matches!(log_level(line).as_deref(), Some("fatal" | "panic"));
+        (is_fatal && !line.contains("execute job failed")) || line.contains("failed to verify flags")
+    });
+    let is_crash = |line: &String| {
+        ["panic: ", "fatal error: ", "flag provided but not defined"].iter().any(|mark| line.starts_with(mark))
+    };
+    logged.or_else(|| lines.iter().rposition(is_crash))
+}
+
+/// Reads the level of a line in JSON, in the format `console`, or of the logger of 3.4.
 fn log_level(line: &str) -> Option<String> {
-    let json: Json = serde_json::from_str(line).ok()?;
-    json.get("level")?.as_str().map(str::to_owned)
+    if let Ok(json) = serde_json::from_str::<Json>(line) {
+        return json.get("level")?.as_str().map(str::to_owned);
+    }
+    match line.split_once(" | ").and_then(|(head, _)| head.rsplit(' ').next()) {
+        Some("C") => Some("fatal".to_owned()),
+        Some("E") => Some("error".to_owned()),
+        _ => line.split('\t').nth(1).map(str::to_lowercase),
+    }
 }
 
 /// Returns the message and error of a JSON log line, or the line itself if it is not JSON.
@@ -71,6 +106,19 @@ mod tests {
     }
 
     use super::*;
+
+    #[rstest::rstest]
+    #[case(r#"{"level":"fatal","msg":"a","error":"b"}|{"level":"error","msg":"c"}"#, Some("a: b"))]
+    #[case(r#"{"level":"error","msg":"a"}|{"level":"error","msg":"b"}|{"level":"info","msg":"c"}"#, Some("b"))]
+    #[case(r#"{"level":"warn","msg":"failed to verify flags","error":"a"}"#, Some("failed to verify flags: a"))]
+    #[case("panic: failed to open database|goroutine 1", Some("panic: failed to open database"))]
+    #[case("flag provided but not defined: -a|Usage:", Some("flag provided but not defined: -a"))]
+    #[case("12:00\tFATAL\ta|b", Some("12:00\tFATAL\ta"))]
+    #[case(r#"received signal; shutting down|{"level":"error","msg":"closed"}"#, None)]
+    #[case("panic: old|starting an etcd server", None)]
+    fn last_error_is_found(#[case] log: &str, #[case] expected: Option<&str>) {
+        assert_eq!(find_last_error(&log.split('|').map(str::to_owned).collect::<Vec<_>>()).as_deref(), expected);
+    }
     use rstest::rstest;
 
     #[rstest]

@@ -113,11 +113,11 @@ impl MemberHandle {
         lines.iter().skip(lines.len().saturating_sub(count)).cloned().collect()
     }
 
-    /// Returns the last messages of the latest process, up to the one that tells why it exited.
-    pub(crate) fn last_log_messages(&self, count: usize) -> Result<Vec<String>> {
+    /// Returns the last lines that its last process has logged.
+    pub(crate) fn read_log(&self) -> Result<Vec<String>> {
         let state = self.sandbox.load_state()?;
         let from = self.sandbox.find_member(&state, &self.name)?.log_from;
-        Ok(log::last_messages(&log::read_log_lines(&self.log_path(), from), count))
+        Ok(log::read_log_lines(&self.log_path(), from))
     }
 
     /// Returns the current state of the member.

@@ -36,7 +36,7 @@ pub use breakage::Breakage;
 pub(crate) use ephemeral::EphemeralSandbox;
 pub use error::SandboxError;
 pub use guard::SandboxGuard;
-pub(crate) use log::last_messages as end_of_log;
+pub(crate) use log::{find_last_error, last_messages as end_of_log};
 pub use member::{MemberHandle, MemberRow, ProcessState};
 pub use names::{SandboxMemberName, SandboxName};
 pub use options::{DataSeed, MemberOptions, SandboxOptions, SeedFn, SeedTarget};

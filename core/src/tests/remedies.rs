@@ -17,7 +17,11 @@ use crate::rpc::{Alarm, AlarmKind, StatusResponse};
 use crate::text_commands::TextCommand;
 
 /// The refusals whose remedy is not carried out here, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 4] = [
+const NOT_CARRIED_OUT: [(&str, &str); 5] = [
+    (
+        "they need machines, which tests/it/hosts has",
+        "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered",
+    ),
     (
         "they come from findings, which tests/it/remedies.rs has",
         "peer_url_unreachable peer_cert_expired cert_name_mismatch force_new_cluster member_not_reached peer_scheme_differs",

@@ -21,7 +21,8 @@ use crate::doctor::{examine_quickly, find, replace_certificate};
 use crate::procedure_faults::{list_member_ids, start_cluster, wait_until_healthy};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 5] = [
+const NOT_CARRIED_OUT: [(&str, &str); 6] = [
+    ("it needs machines, so the tests in hosts/ carry it out", "old_data unit_changed manifest_parked"),
     (
         "it names what to look at or to edit, and has no command that changes something",
         "foreign_cluster endpoint_unreachable member_not_reached force_new_cluster peer_link_down server_cert_expiring \

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::run::{Executor, StepEffect};
 use crate::change::guard::RefusalCode;
-use crate::change::plan::ChangeAction;
+use crate::change::plan::{ChangeAction, MemberSelector};
 use crate::change::step_errors::{MemberExited, NoHostDriver, RestartNotSeen};
 use crate::change::view::{ClusterView, MemberRole, MemberView};
 use crate::error::{Error, Result, SendState};
@@ -126,6 +126,30 @@ impl Executor<'_, '_> {
             }
         }
         Ok(StepEffect::default())
+    }
+
+    /// Keeps the machine of a new member from founding a cluster. This comes before all steps: its data dir may be empty already.
+    pub(super) async fn set_join_guard(&self) -> Result<()> {
+        for step in self.plan().steps.iter().filter(|_| !self.closures.has_closure()) {
+            if let ChangeAction::StartMember { name, .. } = &step.action {
+                self.require_host(name)?.set_join_guard(self.ctx).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes that guard when the new member is healthy, also one of an interrupted run. One that stays does no harm.
+    pub(super) async fn remove_join_guard(&self) -> Result<()> {
+        for step in self.plan().steps.iter().filter(|_| !self.closures.has_closure()) {
+            if let ChangeAction::AwaitHealthy { who: MemberSelector::At { name, .. } } = &step.action
+                && let Err(error) = self.require_host(name)?.remove_join_guard(self.ctx).await
+            {
+                let message =
+                    format!("the drop-in ~etcdsh-until-joined.conf is no longer needed, and may have stayed: {error}");
+                self.ctx.send_event(&OperationEvent::Warning { message });
+            }
+        }
+        Ok(())
     }
 
     fn require_host(&self, name: &str) -> Result<MemberDriver> {

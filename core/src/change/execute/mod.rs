@@ -15,7 +15,7 @@ use tracing::Instrument;
 
 use crate::change::guard::ApprovedPlan;
 use crate::change::journal::{JournalEntry, RunJournal};
-use crate::change::lock::ChangeLock;
+use crate::change::lock::{ChangeLock, write_while};
 use crate::change::plan::{ChangeAction, ChangePlan, PlanStep};
 use crate::change::record::{RunRecord, list_runs};
 use crate::change::report::{ChangeReport, QuorumReport, StepReport};
@@ -26,6 +26,7 @@ use crate::change::view::ClusterView;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::event::{OperationEvent, StepOutcome};
+use crate::id::MemberId;
 use crate::value::{Value, to_value};
 use host::build_start_config;
 pub use host::{HostClosures, HostTask, RestartTask};
@@ -71,7 +72,9 @@ pub async fn execute_plan(
             run.check_members_unchanged().await?;
             check_not_resumed(ctx, journal.run_id())?;
         }
-        run_steps(&mut run, plan, before, &mut journal, &mut report).await
+        run.set_join_guard().await.map_err(Error::mark_not_sent)?;
+        run_steps(&mut run, plan, before, &mut journal, &mut report).await?;
+        run.remove_join_guard().await
     };
     let done = done.await;
     if let Some(lock) = lock {
@@ -150,7 +153,13 @@ async fn run_and_record_step(
     let start = Instant::now();
     run.last_endpoint = None;
     let span = tracing::info_span!("step", number, step = step.action.word());
-    let step_result = run.run_step(step, number, journal).instrument(span.clone()).await;
+    let (ctx, work) = (run.ctx, Box::pin(run.run_step(step, number, journal)).instrument(span.clone()));
+    let step_result = match step.action {
+        ChangeAction::StartMember { .. } | ChangeAction::RestartMember { .. } | ChangeAction::PromoteMember { .. } => {
+            write_while(ctx, before, work).await
+        }
+        _ => work.await,
+    };
     let StepResult { outcome, detail, result, error } = step_result.unwrap_or_else(StepResult::from_error);
     let entry = JournalEntry::Outcome { number, step, outcome: outcome.word(), detail: &detail, result: &result };
     let written = journal.write_entry(entry);
@@ -200,6 +209,14 @@ async fn build_stopped_error(run: &Executor<'_, '_>, mut report: ChangeReport, m
     let done = report.steps.iter().filter(|s| matches!(s.outcome, StepOutcome::Done | StepOutcome::Already)).count();
     let (operation, of) = (report.operation.clone(), report.plan.len());
     let done = done.min(of);
+    // A resumed run starts a learner with the data that it has.
+    if ["member_ended", "host_member_ended", "sandbox_member_ended", "wait_timeout"].contains(&error.code())
+        && let Some(learner) = find_failed_learner(run.plan(), &after).filter(|_| !run.closures.has_closure())
+    {
+        error = error.with_help(&format!(
+            "if its new data are damaged, as after a power cut, run `member remove {learner}` first"
+        ));
+    }
     // An error thrown by a closure keeps its original value.
     let native = error.take_native();
     Error::from(ChangeStopped {
@@ -212,6 +229,15 @@ async fn build_stopped_error(run: &Executor<'_, '_>, mut report: ChangeReport, m
         source: error,
     })
     .with_native(native)
+}
+
+/// Finds the learner that a plan starts, if it does not serve.
+fn find_failed_learner(plan: &ChangePlan, view: &ClusterView) -> Option<MemberId> {
+    let started = plan.steps.iter().find_map(|step| match &step.action {
+        ChangeAction::StartMember { peer_urls, .. } => view.find_by_peer_urls(peer_urls),
+        _ => None,
+    });
+    started.filter(|m| m.member.is_learner && !m.is_serving()).map(|m| m.member.id)
 }
 
 /// Returns why the lock cannot be written, if the cluster accepts no writes.

@@ -9,6 +9,7 @@ use super::host::HostClosures;
 use crate::change::access::error::CallerLockedOut;
 use crate::change::access::observe::observe_for;
 use crate::change::guard::{ApprovedPlan, MAX_OTHERS_LAG, PlanRefused, RefusalCode};
+use crate::change::host_checks::{check_room_to_defragment, to_refusal};
 use crate::change::journal::{JournalEntry, RunJournal};
 use crate::change::observe::{ObserveDepth, observe_cluster, observe_hosts};
 use crate::change::plan::{ChangeAction, ChangePlan, PlanStep, member_label};
@@ -127,6 +128,13 @@ impl<'r, 'c> Executor<'r, 'c> {
         self.ctx.check_cancelled().map_err(Error::mark_not_sent)?;
         if let Some(detail) = self.find_nothing_to_do(&step.action, &view) {
             return Ok(StepResult::already_done(detail));
+        }
+        if let ChangeAction::Defragment { id, .. } = step.action {
+            let has_room = check_room_to_defragment(self.ctx, &view, id, self.approved.allowed_codes()).await;
+            has_room.map_err(|error| match to_refusal(&error) {
+                Some(refusal) => PlanRefused { operation: self.plan().operation, refusals: vec![refusal] }.into(),
+                None => error.mark_not_sent(),
+            })?;
         }
         journal.write_entry(JournalEntry::Intent { number, step })?;
         let word = step.action.word().to_owned();

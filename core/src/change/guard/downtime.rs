@@ -111,7 +111,8 @@ fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, refusals: &
 fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<StepRefusal> {
     let DataOwner::Member { cluster, .. } = &host.data else { return None };
     let message = format!("the data dir of {} belongs to another cluster, {cluster}", host.name);
-    let remedy = "correct the host and data dir in the profile, or the endpoints";
+    let remedy = "check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of \
+                  its own: a replacement with `--allow data_in_use` keeps its data under another name";
     (*cluster != view.cluster_id).then(|| refusal(RefusalCode::DataInUse, message, remedy))
 }
 
@@ -266,11 +267,11 @@ pub(super) fn check_archive_data(view: &ClusterView, name: &str, refusals: &mut 
     refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
 }
 
-/// Returns whether the member list has this name, or the peer URLs of this host.
+/// Returns whether the member list has this name, or a started member with the peer URLs of this host.
 fn is_still_listed(view: &ClusterView, name: &str) -> bool {
     let urls = view.hosting.find_host(name).and_then(|host| host.peer_urls.as_ref());
     view.members.iter().any(|m| m.member.name == name)
-        || urls.is_some_and(|urls| view.find_by_peer_urls(urls).is_some())
+        || urls.is_some_and(|urls| view.find_by_peer_urls(urls).is_some_and(|m| m.member.has_started()))
 }
 
 /// Checks that a started member still has its data. Without it the member cannot rejoin (etcd issues 10254, 20269 and 21178): its log is

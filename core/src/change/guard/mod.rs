@@ -93,6 +93,24 @@ crate::choice! {
         ProcessRuns = "process_runs",
         /// The state of the process is unknown.
         ProcessUnknown = "process_unknown",
+        /// A member's disk has no room for the new data.
+        DiskFull = "disk_full",
+        /// A unit was edited, and systemd has not read it since.
+        UnitChanged = "unit_changed",
+        /// The member's machine does not answer. This code and the other ones of hosts cannot be overridden.
+        HostUnreachable = "host_unreachable",
+        /// A command fails on the member's machine.
+        HostFailed = "host_failed",
+        /// The unit or manifest is missing or masked.
+        HostNotFound = "host_not_found",
+        /// etcd would ignore its start settings.
+        HostStartConfiguration = "host_start_configuration",
+        /// The data dir is another one than in the profile, or cannot be renamed.
+        HostDataDir = "host_data_dir",
+        /// The kubelet would run a copy of the manifest.
+        HostCopy = "host_copy",
+        /// Another unit would start the member again.
+        HostTriggered = "host_triggered",
         /// The database is too close to its quota.
         SpaceNotFree = "space_not_free",
         /// The key is an object of Kubernetes.

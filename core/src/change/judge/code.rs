@@ -29,6 +29,8 @@ crate::choice! {
         MemberNotReached = "member_not_reached",
         /// The next restart makes a cluster of one member.
         ForceNewCluster = "force_new_cluster",
+        /// The manifest of a static pod is parked.
+        ManifestParked = "manifest_parked",
         /// The next power cut loses data.
         FsyncOff = "fsync_off",
         /// Members have different member lists.
@@ -51,6 +53,8 @@ crate::choice! {
         DbFullSoon = "db_full_soon",
         /// The disk of a member is almost full.
         DiskAlmostFull = "disk_almost_full",
+        /// Archived data dirs fill a disk.
+        OldData = "old_data",
         /// The disk of a member is slow.
         DiskSlow = "disk_slow",
         /// A voter was added and has never started.
@@ -105,6 +109,8 @@ crate::choice! {
         HistoryNotCompacted = "history_not_compacted",
         /// Much of a database file is free.
         DbFragmented = "db_fragmented",
+        /// A unit was edited, and systemd has not read it since.
+        UnitChanged = "unit_changed",
         /// Members have different settings.
         SettingsDiffer = "settings_differ",
         /// A setting does not fit.

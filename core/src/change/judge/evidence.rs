@@ -5,17 +5,19 @@ use std::time::{Duration, Instant};
 
 use super::metrics::MemberMetrics;
 use crate::change::offline::NO_ANSWER_CODES;
-use crate::change::view::{ClusterView, MemberView, PeerEvidence};
+use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::endpoint::Endpoint;
 use crate::host::HostProcessState;
 use crate::id::MemberId;
 use crate::rpc::Cluster;
-use crate::wait::sleep;
+use crate::wait::{MAX_PAUSE, sleep};
 
 /// Failures of a request that never got to its member. A member that hangs accepts the connection.
 const NO_ROUTE_CODES: [&str; 4] = ["unreachable", "dns", "connect_timeout", "wrong_member"];
 /// Time in which members notice that a process has ended. They dial it again every 100 ms.
 const LINK_LOSS_DELAY: Duration = Duration::from_millis(300);
+/// Time in which a member that runs has answered a heartbeat of the leader.
+const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 /// Time limit for reading the links.
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,6 +45,14 @@ impl ClusterView {
     pub(crate) fn is_not_reached(&self, member: &MemberView) -> bool {
         self.find_evidence(member) != PeerEvidence::None
             && (member.has_failed_with(&NO_ROUTE_CODES) || member.has_failed_with(&NO_ANSWER_CODES))
+    }
+
+    /// Returns whether a member's machine neither accepts nor refuses connections, as one without power. ssh would only wait for it.
+    pub(crate) fn is_machine_silent(&self, member: &MemberView) -> bool {
+        let no_route = std::io::Error::from(rustix::io::Errno::HOSTUNREACH).to_string();
+        let is_silent =
+            |failure: &MemberFailure| failure.code == "connect_timeout" || failure.message.contains(&no_route);
+        member.first_failure().is_some_and(is_silent) && !self.is_not_reached(member)
     }
 
     /// Returns the names of the members that are not reached from here.
@@ -126,13 +136,33 @@ pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
     }
 }
 
-/// Reads both ends of the open links of one member, at best the leader.
+/// Reads both ends of the open links of one member, at best the leader. A link to a machine without power stays open for minutes, so one
+/// of the leader counts only if answers to its heartbeats arrive. Followers send each other nothing that their metrics count.
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
     let leader = view.find_leader().map(|leader| leader.member.id);
     let witness = list_witnesses(view).min_by_key(|m| Some(m.member.id) != leader)?;
-    let deadline = cluster.call_deadline().min(Instant::now() + LINKS_TIMEOUT);
-    let page = super::gather::metrics_node(cluster, witness)?.read_http_page("/metrics", deadline).await.ok()?;
-    let metrics = MemberMetrics::parse(&page.text);
-    let open = metrics.samples("etcd_network_active_peers").iter().filter(|link| link.value > 0.0);
-    Some(open.flat_map(|link| ["Local", "Remote"].map(|end| link.label(end).parse().ok())).flatten().collect())
+    let node = super::gather::metrics_node(cluster, witness)?;
+    let read = async || {
+        let deadline = cluster.call_deadline().min(Instant::now() + LINKS_TIMEOUT);
+        Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))
+    };
+    let (first, start) = (read().await?, Instant::now());
+    let open = first.samples("etcd_network_active_peers").iter().filter(|link| link.value > 0.0);
+    let mut links: Vec<MemberId> =
+        open.flat_map(|link| ["Local", "Remote"].map(|end| link.label(end).parse().ok())).flatten().collect();
+    let is_leader = links.first() == leader.as_ref();
+    let doubted = view.members.iter().filter(|m| is_leader && is_in_doubt(view, m)).map(|m| m.member.id);
+    let mut quiet: Vec<_> = doubted.filter(|id| links.contains(id) && Some(*id) != leader).collect();
+    while !quiet.is_empty() && start.elapsed() < HEARTBEAT_WAIT {
+        sleep(MAX_PAUSE).await;
+        let later = read().await?;
+        quiet.retain(|id| count_received(&later, *id) == count_received(&first, *id));
+    }
+    links.retain(|id| !quiet.contains(id));
+    Some(links)
+}
+
+fn count_received(metrics: &MemberMetrics, from: MemberId) -> Option<f64> {
+    let mut senders = metrics.samples("etcd_network_peer_received_bytes_total").iter();
+    senders.find(|sender| sender.label("From").parse().ok() == Some(from)).map(|sender| sender.value)
 }

@@ -108,6 +108,10 @@ pub(crate) struct MemberFacts {
     pub(crate) lists: [Option<Vec<MemberId>>; 2],
     /// Its machine; none without `hosts`.
     pub(crate) machine: Option<Fact<MachineFacts>>,
+    /// The reason in its log why it does not serve.
+    pub(crate) outage: Option<String>,
+    /// The path of its manifest, if that is parked.
+    pub(crate) parked_manifest: Option<String>,
 }
 
 impl MemberFacts {
@@ -123,6 +127,8 @@ impl MemberFacts {
             has_metrics_address: false,
             clock_offset: None,
             lists: [None, None],
+            outage: None,
+            parked_manifest: None,
             machine: None,
         }
     }

@@ -28,7 +28,7 @@ use crate::wait::sleep_cancellable;
 
 /// Time limit of the second look. A member that does not answer by then is known from the first one.
 const SECOND_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for the commands on a member's machine, and that for a silent member, whose machine may be off.
+/// Time limit for the commands on a member's machine, and that for a member that this machine does not reach.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for a peer port, and that for a member which has already let a request wait.
@@ -68,7 +68,7 @@ pub(crate) async fn gather_ports(cluster: &Arc<Cluster>, view: &ClusterView) -> 
 /// The call has no cluster.
 pub(crate) async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     let cluster = ctx.require_cluster()?;
-    let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, member)));
+    let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, view, member)));
     let (mut facts, hosts) = join(gather_ports(cluster, view), hosts).await;
     facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_answers(known, host));
     add_quotas(cluster, &mut facts).await;
@@ -208,7 +208,7 @@ async fn look_first(
     // A member that hangs has already cost its time.
     let is_asked = matches!(view.judge_member(member), MemberVerdict::Healthy | MemberVerdict::Degraded);
     let port = read_port(cluster, client_port(cluster, member).filter(|_| is_asked));
-    let host = read_host(ctx, cluster, member);
+    let host = read_host(ctx, cluster, view, member);
     let is_answering = member.known_status().is_some();
     let node = metrics_node(cluster, member).filter(|_| is_answering || has_own_metrics(cluster, member));
     let mut facts = MemberFacts::unknown(id, "it does not answer");
@@ -227,6 +227,9 @@ async fn look_first(
     let (client_port, host, ()) = futures_util::join!(port, host, pages);
     (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
     add_host_answers(&mut facts, host);
+    if matches!(facts.machine, Some(Ok(_))) {
+        add_process_facts(ctx, view, member, &mut facts).await;
+    }
     facts.peer_port = read_peer_port(cluster, view, member, &facts).await;
     MemberLook { facts, node }
 }
@@ -380,6 +383,33 @@ fn find_other_address(
     (!is_listed).then_some(other)
 }
 
+/// Adds what a member's host knows against its process: why it does not serve, and a parked manifest. A host gets as long as one request.
+pub(crate) async fn add_process_facts(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    member: &MemberView,
+    known: &mut MemberFacts,
+) {
+    let is_asked = member.member.has_started() && !view.is_not_reached(member) && !view.is_machine_silent(member);
+    let Some(profile) = ctx.require_cluster().ok().filter(|_| is_asked).map(|cluster| cluster.profile()) else {
+        return;
+    };
+    let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
+    let read = async {
+        let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &member.member.name)? else {
+            return Ok(());
+        };
+        if !has_leader {
+            known.outage = host.explain_outage(ctx, member.known_status().is_some()).await?;
+        }
+        known.parked_manifest = host.find_parked_manifest(ctx).await.unwrap_or_default();
+        Ok::<_, crate::Error>(())
+    };
+    if let Ok(Err(error)) = timeout(profile.timeout, read).await {
+        known.outage = (!has_leader).then(|| format!("its log cannot be read: {}", error.to_single_line()));
+    }
+}
+
 type HostAnswers = (Fact<Vec<StartSetting>>, Fact<MachineFacts>);
 
 fn add_host_answers(facts: &mut MemberFacts, answers: Option<HostAnswers>) {
@@ -392,13 +422,22 @@ fn add_host_answers(facts: &mut MemberFacts, answers: Option<HostAnswers>) {
 }
 
 /// Asks the machine of a member, if the profile configures it.
-async fn read_host(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &MemberView) -> Option<HostAnswers> {
+async fn read_host(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    member: &MemberView,
+) -> Option<HostAnswers> {
     let name = Some(&member.member.name).filter(|name| !name.is_empty())?;
     let host = match MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), name) {
         Ok(host) => host?,
         Err(error) => return Some((Err(error.to_single_line()), Err(error.to_single_line()))),
     };
-    let limit = if member.known_status().is_some() { HOST_TIMEOUT } else { SILENT_HOST_TIMEOUT };
+    if view.is_machine_silent(member) {
+        let why = format!("{} does not answer", host.machine_name());
+        return Some((Err(why.clone()), Err(why)));
+    }
+    let limit = if view.is_not_reached(member) { SILENT_HOST_TIMEOUT } else { HOST_TIMEOUT };
     let late = || format!("{} did not answer within {} s", host.machine_name(), limit.as_secs());
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));

@@ -14,6 +14,7 @@ const FAMILIES: &[&str] = &[
     "etcd_disk_wal_fsync_duration_seconds",
     "etcd_mvcc_put_total",
     "etcd_network_active_peers",
+    "etcd_network_peer_received_bytes_total",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_server_feature_enabled",
     "etcd_server_heartbeat_send_failures_total",

@@ -101,6 +101,7 @@ fn healthy() -> ClusterFacts {
             memory: Some(8 * GIB),
             available_memory: Some(4 * GIB),
             in_swap: Some(0),
+            ..MachineFacts::default()
         })),
         ..MemberFacts::unknown(MemberId(id), "")
     };
@@ -387,4 +388,13 @@ fn every_code_is_documented() {
     let missing: Vec<_> =
         FindingCode::ALL.iter().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
     assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn visits_of_10ea7a7_are_read() {
+    let mut dirs = crate::caller_dirs::CallerDirs::from_env("/".into(), |_| None);
+    dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/10ea7a7/state").into();
+    let visits = super::visit::read_visits(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
+    let member = &visits[0].members["299c956c570afa7"];
+    assert_eq!((visits[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
 }

@@ -16,6 +16,20 @@ pub(crate) fn judge_in_cluster(view: &ClusterView, member: &MemberView) -> Membe
     }
 }
 
+/// Returns the same, with what its host knows: a member whose manifest is parked may be stopped at any time.
+pub(crate) fn judge_with_findings(
+    view: &ClusterView,
+    member: &MemberView,
+    findings: &[ClusterFinding],
+) -> MemberVerdict {
+    let is_parked =
+        |found: &ClusterFinding| found.code == FindingCode::ManifestParked && found.member_id == Some(member.member.id);
+    match judge_in_cluster(view, member) {
+        MemberVerdict::Healthy if findings.iter().any(is_parked) => MemberVerdict::Degraded,
+        verdict => verdict,
+    }
+}
+
 /// Describes the failed request to a member, and what it does not prove.
 pub(crate) fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<String> {
     let why = &member.first_failure()?.message;
@@ -28,13 +42,13 @@ pub(crate) fn describe_failure(view: &ClusterView, member: &MemberView) -> Optio
 
 /// Describes why a member is not healthy: its failure, and the causes with their remedies.
 pub(crate) fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> Option<String> {
-    use FindingCode::{AlarmRaised, DataDiffers, MemberUnstarted, MemberWaiting, OrphanAlarm};
-    if judge_in_cluster(view, member) == MemberVerdict::Healthy {
+    use FindingCode::{AlarmRaised, DataDiffers, ManifestParked, MemberUnstarted, MemberWaiting, OrphanAlarm};
+    if judge_with_findings(view, member, findings) == MemberVerdict::Healthy {
         return None;
     }
     let is_cause = |found: &&ClusterFinding| {
-        let explains =
-            found.refusal.is_some() || [AlarmRaised, DataDiffers, MemberUnstarted, MemberWaiting].contains(&found.code);
+        let explains = found.refusal.is_some()
+            || [AlarmRaised, DataDiffers, ManifestParked, MemberUnstarted, MemberWaiting].contains(&found.code);
         (found.code == OrphanAlarm && member.is_serving()) || (explains && found.member_id == Some(member.member.id))
     };
     let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::{CommandKind, CommandOutput, HostMachine, UNREACHABLE, exchange_io, exit_code, last_line};
+use super::{CommandOutput, HostMachine, exchange_io};
 use crate::host::HostError;
 use crate::wait::sleep;
 
@@ -28,8 +28,8 @@ impl HostMachine {
             let program = words.first().copied().unwrap_or_default().to_owned();
             move |source| HostError::Io { program, source }
         };
-        let mut source = here.build_command(from, CommandKind::Read)?.spawn().map_err(io(from))?;
-        let mut sink = self.build_command(words, CommandKind::Read)?.spawn().map_err(io(words))?;
+        let mut source = here.build_command(from)?.spawn().map_err(io(from))?;
+        let mut sink = self.build_command(words)?.spawn().map_err(io(words))?;
         drop(source.stdin.take());
         let (out, into) = (source.stdout.take(), sink.stdin.take());
         let (time_limit, moving_ended) = (Cell::new(self.bound * FINISH_FACTOR), Notify::new());
@@ -46,24 +46,11 @@ impl HostMachine {
         let both = async { tokio::join!(exchange_io(&mut sink, give), exchange_io(&mut source, async {})) };
         let (there, here_done) = tokio::select! {
             ended = both => ended,
-            () = too_long => {
-                let bound = time_limit.get().into();
-                return Err(HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), bound });
-            }
+            () = too_long => return Err(self.timeout_error(words, time_limit.get())),
         };
         for (machine, words, done) in [(self, words, there), (&here, from, here_done)] {
-            let (status, out, said) = done.map_err(io(words))?;
-            let done = CommandOutput {
-                code: exit_code(status),
-                stdout: out,
-                stderr: String::from_utf8_lossy(&said).into_owned(),
-            };
-            match &machine.host {
-                Some(host) if done.code == UNREACHABLE => {
-                    return Err(HostError::Unreachable { host: host.clone(), said: last_line(&done.stderr) });
-                }
-                _ => machine.require_success(words, done)?,
-            };
+            let done = CommandOutput::from_process(done.map_err(io(words))?);
+            machine.require_success(words, machine.extract_output(words, done)?)?;
         }
         Ok(())
     }

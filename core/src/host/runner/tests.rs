@@ -102,3 +102,19 @@ async fn remote_command_has_ended_when_it_times_out() {
         crate::wait::sleep(Duration::from_millis(10)).await;
     }
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+async fn only_the_output_between_the_marks_counts() {
+    use std::os::unix::fs::PermissionsExt;
+    let home = tempfile::tempdir().unwrap();
+    let script = "#!/bin/sh\nfor last; do :; done\ncase $last in *forced*) echo 'log in as ubuntu'; exit 0;; esac\n\
+                  printf 'hello %s' \"$last\"; echo 'No such file or directory' >&2; sh -c \"$last\"; echo bye; exit 3\n";
+    std::fs::write(home.path().join("ssh"), script).unwrap();
+    std::fs::set_permissions(home.path().join("ssh"), std::fs::Permissions::from_mode(0o755)).unwrap();
+    let there = HostMachine { programs: vec![home.path().to_owned()], ..machine(Some("member.test"), "/proc/none") };
+    let done = there.run(&["sh", "-c", "cat; echo own >&2; exit 255"], b"\xff\0\n1").await.unwrap();
+    assert_eq!((done.code, &*done.stdout, &*done.stderr), (255, &b"\xff\0\n1"[..], "own\n"));
+    let error = there.run_action(&["forced"]).await.unwrap_err();
+    assert!(matches!(&error, HostError::Unreachable { said, .. } if said == "log in as ubuntu"), "{error}");
+}

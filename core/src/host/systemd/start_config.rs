@@ -2,20 +2,24 @@
 //!
 //! The configuration is written to an environment file that the unit reads last, or into etcd's config file if there is one, because etcd
 //! ignores everything else then. Flags override variables, so a unit with conflicting flags is refused before anything is stopped.
+//!
+//! systemd starts an enabled unit at each boot, and an etcd without data founds a cluster. So two drop-ins outlast a reboot: one lets a
+//! member that is replaced only join, and one keeps a member that is restored from starting without a WAL.
 
-use super::super::files::{list_dir, read_config_file, read_text, replace_file, write_text};
+use super::super::files::{list_dir, read_config_file, read_text, replace_file, sync_paths, write_text};
 use super::super::flags::{self, EtcdConfig};
 use super::super::{HostError, StartConfiguration, environment};
 use super::container::{etcd_command, find_file_override, is_container_engine, parse_volumes};
-use super::{SystemdDriver, UnitState};
+use super::{DAEMON_RELOAD, SystemdDriver, UnitState};
 use crate::context::CallContext;
 use crate::error::Result;
 
 /// The property with the variables that are set in the unit itself.
 pub(super) const ENVIRONMENT: &str = "Environment";
 /// The names of our files in the unit's drop-in folder. Drop-ins are read in alphabetical order, and `~` sorts after all usual names.
-const DROP_IN_FILE: &str = "~etcdsh-start.conf";
-const VARIABLES: &str = "etcdsh-start.env";
+const START_FILES: [&str; 2] = ["~etcdsh-start.conf", "etcdsh-start.env"];
+const JOIN_FILES: [&str; 2] = ["~etcdsh-until-joined.conf", "etcdsh-until-joined.env"];
+const RESTORE_FILE: &str = "~etcdsh-until-restored.conf";
 /// The number of bytes of a program that are read to find out whether it is a script.
 const SCRIPT_READ_BYTES: &str = "16384";
 
@@ -127,19 +131,67 @@ impl SystemdDriver {
         effective_value(state, texts, flag).is_some_and(|value| value != "0")
     }
 
-    /// Writes the start configuration to the config file, the environment file in the profile, or a drop-in of the unit.
-    pub(super) async fn write_start_config(
+    /// Returns the folder for drop-ins that a reboot may remove.
+    pub(in crate::host) fn drop_in_dir(&self) -> String {
+        self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit))
+    }
+
+    /// Returns the folder for drop-ins that outlast a reboot.
+    pub(in crate::host) fn lasting_drop_in_dir(&self) -> String {
+        let own = self.drop_ins.clone().filter(|folder| !folder.trim_start_matches("/var").starts_with("/run/"));
+        own.unwrap_or_else(|| format!("/etc/systemd/system/{}.d", self.unit))
+    }
+
+    /// Returns the path of etcd's config file, if it has one.
+    pub(in crate::host) async fn locate_config_file(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        Ok(find_config_file(&state, &self.read_environments(ctx, &state).await))
+    }
+
+    /// Writes the start configuration of a new member.
+    pub(super) async fn write_start_config(&self, ctx: &CallContext<'_>, with: &StartConfiguration) -> Result<()> {
+        self.write_variables(ctx, &with.to_variables(), &self.drop_in_dir(), START_FILES).await?;
+        // A restore that was given up would keep it from starting.
+        self.remove_restore_guard(ctx).await
+    }
+
+    pub(in crate::host) async fn set_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.write_variables(ctx, &flags::join_only_variable(), &self.lasting_drop_in_dir(), JOIN_FILES).await
+    }
+
+    pub(in crate::host) async fn remove_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.remove_drop_in(ctx, &JOIN_FILES).await
+    }
+
+    pub(in crate::host) async fn set_restore_guard(&self) -> Result<()> {
+        // systemd expands words that begin with a percent sign.
+        let text = format!("[Unit]\nAssertDirectoryNotEmpty={}\n", self.dirs.wal_dir().replace('%', "%%"));
+        self.write_drop_in(&format!("{}/{RESTORE_FILE}", self.lasting_drop_in_dir()), &text).await
+    }
+
+    pub(in crate::host) async fn remove_restore_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.remove_drop_in(ctx, &[RESTORE_FILE]).await
+    }
+
+    /// Writes variables to the config file, the environment file in the profile, or else these files of a drop-in.
+    async fn write_variables(
         &self,
         ctx: &CallContext<'_>,
-        state: &UnitState,
-        with: &StartConfiguration,
+        variables: &[(&str, String)],
+        folder: &str,
+        [drop_in, env_file]: [&str; 2],
     ) -> Result<()> {
+        let state = self.read_unit_state(ctx).await?;
         let line = state.command_line();
-        if let Some(file) = find_config_file(state, &self.read_environments(ctx, state).await) {
+        if let Some(file) = find_config_file(&state, &self.read_environments(ctx, &state).await) {
             let old = read_text(ctx, &self.machine, &file).await?;
-            return Ok(
-                replace_file(&self.machine, &file, Some(&old), &environment::set_in_config_file(&old, with)).await?
-            );
+            return Ok(replace_file(
+                &self.machine,
+                &file,
+                Some(&old),
+                &environment::set_in_config_file(&old, variables),
+            )
+            .await?);
         }
         if let Some(file) = &self.env_file {
             // The file may also have other settings, which must stay.
@@ -147,17 +199,32 @@ impl SystemdDriver {
                 Some(_) => Some(read_text(ctx, &self.machine, file).await?),
                 None => None,
             };
-            let new = environment::set_in_env_file(old.as_deref().unwrap_or_default(), with, etcd_command(&line));
+            let new = environment::set_in_env_file(old.as_deref().unwrap_or_default(), variables, etcd_command(&line));
             return Ok(replace_file(&self.machine, file, old.as_deref(), &new).await?);
         }
-        let folder = self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit));
-        let file = format!("{folder}/{VARIABLES}");
-        write_text(&self.machine, &file, &environment::set_in_env_file("", with, &line)).await?;
+        let file = format!("{folder}/{env_file}");
+        write_text(&self.machine, &file, &environment::set_in_env_file("", variables, &line)).await?;
         // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd would kill it again
         // and again.
-        let drop_in = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
-        write_text(&self.machine, &format!("{folder}/{DROP_IN_FILE}"), &drop_in).await?;
-        self.machine.run_action(&["systemctl", "--no-ask-password", "daemon-reload"]).await?;
+        let text = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
+        self.write_drop_in(&format!("{folder}/{drop_in}"), &text).await
+    }
+
+    pub(in crate::host) async fn write_drop_in(&self, file: &str, text: &str) -> Result<()> {
+        write_text(&self.machine, file, text).await?;
+        self.machine.run_action(&DAEMON_RELOAD).await?;
+        Ok(())
+    }
+
+    /// Removes the files of a lasting drop-in. systemd forgets it before its environment file goes, without which the unit would fail.
+    async fn remove_drop_in(&self, ctx: &CallContext<'_>, names: &[&str]) -> Result<()> {
+        let folder = self.lasting_drop_in_dir();
+        let found = list_dir(ctx, &self.machine, &folder).await??.unwrap_or_default();
+        for name in names.iter().filter(|name| found.iter().any(|known| known == *name)) {
+            self.machine.run_action(&["rm", "-f", "--", &format!("{folder}/{name}")]).await?;
+            self.machine.run_action(&DAEMON_RELOAD).await?;
+            sync_paths(&self.machine, &[&folder]).await?;
+        }
         Ok(())
     }
 }

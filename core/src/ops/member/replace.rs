@@ -21,7 +21,7 @@ use crate::change::{
 use crate::context::CallContext;
 use crate::endpoint::parse_peer_urls;
 use crate::error::Result;
-use crate::host::{DataOwner, HostProcessState};
+use crate::host::{DataOwner, HostProcessState, MemberDriver};
 use crate::id::MemberId;
 use crate::member::{MemberRef, NoSuchMember, check_member_name};
 use crate::units::ClosureId;
@@ -88,7 +88,15 @@ impl ClusterChange for MemberReplace {
         Some(HostRequirements { closures, extra_members: names })
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+        if args.name.is_none()
+            && args.host.is_none()
+            && let Some(name) = find_host_of_unstarted(ctx, view, &args.member).await?
+        {
+            view.hosting =
+                observe_member_hosts(ctx, view, HostClosures::default(), std::slice::from_ref(&name)).await?;
+            args.name = Some(name);
+        }
         let (HostRequirements { closures, extra_members: names }, start) =
             (Self::host_requirements(&args).unwrap_or_default(), Instant::now());
         // A process that has just started may not have written its member ID yet.
@@ -346,6 +354,28 @@ fn has_own_data(view: &ClusterView, member: &MemberView, name: &str) -> bool {
         Some(DataOwner::Member { member: id, .. }) => *id == member.member.id,
         Some(DataOwner::Unknown(_)) | None => true,
     }
+}
+
+/// Finds the host of a member that never started: the profile, or the etcd that runs there, has its peer URLs.
+async fn find_host_of_unstarted(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    wanted: &MemberRef,
+) -> Result<Option<String>> {
+    let Some(target) = view.select_member(wanted).ok().filter(|m| !m.member.has_started()) else { return Ok(None) };
+    let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    for host in hosts.iter().filter(|host| view.members.iter().all(|m| m.member.name != host.member_name())) {
+        let mut urls = host.peer_urls();
+        if urls.is_none() {
+            let settings = host.start_settings(ctx).await.unwrap_or_default();
+            let setting = settings.iter().find(|setting| setting.name == "initial-advertise-peer-urls");
+            urls = setting.map(|setting| setting.value.split(',').map(str::to_owned).collect());
+        }
+        if urls.is_some_and(|urls| same_urls(&urls, &target.member.peer_urls)) {
+            return Ok(Some(host.member_name().to_owned()));
+        }
+    }
+    Ok(None)
 }
 
 /// Finds the name of a member. A member that never started has the name that is configured for its host.

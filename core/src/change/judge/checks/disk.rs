@@ -9,13 +9,15 @@ use crate::change::view::MemberView;
 use crate::host::DiskFacts;
 use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
-use crate::units::{ByteSize, ElapsedTime, ShareOfWhole};
+use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
 use crate::value::Value;
 
 pub(super) fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let speed = check_speed(facts, member, known);
-        let checks = speed.into_iter().chain(check_free_space(member, known)).chain(check_memory(known));
+        let space = check_free_space(member, known);
+        let old_data = space.as_ref().and_then(|_| check_old_data(known));
+        let checks = speed.into_iter().chain(space).chain(old_data).chain(check_memory(known));
         found.extend(checks.map(|finding| finding.for_member(member)));
     }
 }
@@ -147,6 +149,15 @@ fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterF
     let remedy = "remove other files from that disk, or enlarge it; do not run `defrag` before that";
     let finding = ClusterFinding::new(severity, FindingCode::DiskAlmostFull, message, remedy);
     Some(finding.with_evidence("available", Value::Size(disk.available)).with_evidence("size", Value::Size(disk.size)))
+}
+
+fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
+    let folders = Some(&known.machine.as_ref()?.as_ref().ok()?.old_data).filter(|folders| !folders.is_empty())?;
+    let size = folders.iter().fold(0_i64, |sum, (_, size)| sum.saturating_add(*size));
+    let paths: Vec<_> = folders.iter().map(|(path, _)| quote_argument(path)).collect();
+    let message = format!("old data of replacements and restores take {} on its machine", ByteSize(size));
+    let remedy = format!("if nothing in them is needed any more, run `rm -r -- {}` there as root", paths.join(" "));
+    Some(ClusterFinding::new(Warning, FindingCode::OldData, message, remedy).with_evidence("size", Value::Size(size)))
 }
 
 /// Size of etcd's memory in swap that does not matter: a system moves pages there that nobody reads.

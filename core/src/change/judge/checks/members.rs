@@ -1,24 +1,29 @@
 //! Quorum, health and progress of the members. A state that lasts only a moment has to be seen in both looks.
 
 use super::super::code::FindingCode;
-use super::super::facts::{ClusterFacts, has_refused_certificate};
+use super::super::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use super::super::finding::{ClusterFinding, RefusedPlans};
 use crate::change::guard::MAX_LAG;
 use crate::change::offline::has_running_quorum;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::rpc::CLUSTER_MISMATCH;
-use crate::units::quote_argument;
+use crate::units::{escape_text, quote_argument};
 
 pub(super) fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_quorum(facts, found);
     for (member, known) in facts.each_member() {
         // A refused certificate has its own finding, if the port was read.
         if !has_refused_certificate(member) || known.client_port.is_none() {
-            let health = check_health(facts, member, found);
+            let health = check_health(facts, member, known, found);
             found.extend(health.map(|finding| finding.for_member(member)));
         }
-        found.extend(check_progress(facts, member).map(|finding| finding.for_member(member)));
+        found.extend(
+            check_progress(facts, member)
+                .into_iter()
+                .chain(check_unit_or_pod(member, known))
+                .map(|finding| finding.for_member(member)),
+        );
     }
 }
 
@@ -72,7 +77,12 @@ fn may_serve_others(facts: &ClusterFacts) -> bool {
     facts.view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(&facts.view)
 }
 
-fn check_health(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> Option<ClusterFinding> {
+fn check_health(
+    facts: &ClusterFacts,
+    member: &MemberView,
+    known: &MemberFacts,
+    causes: &[ClusterFinding],
+) -> Option<ClusterFinding> {
     let (id, name) = (member.member.id, member.member.command_name());
     let later = facts.find_later(id).unwrap_or(member);
     let (first, verdict) = (facts.view.judge_member(member), facts.newest_view().judge_member(later));
@@ -107,8 +117,25 @@ fn check_health(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFind
     // The first look has the longer time limit, so its failure says more.
     let failure = member.first_failure().or_else(|| later.first_failure());
     let why = failure.map_or("it has no leader", |failure| failure.message.as_str());
+    let why = known.outage.as_ref().map_or_else(|| why.to_owned(), |outage| format!("{why}; {outage}"));
     let remedy = suggest_repair(facts, member, causes);
     Some(ClusterFinding::new(severity, FindingCode::MemberUnhealthy, format!("it is {first}: {why}"), remedy))
+}
+
+fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    if let Some(path) = &known.parked_manifest {
+        let message =
+            format!("its manifest is parked in {}, so the kubelet does not keep it running", escape_text(path));
+        let remedy = format!(
+            "unless a change or a restore is still to be resumed, put it back with `rolling-restart --members {}`",
+            member.member.command_name()
+        );
+        return Some(ClusterFinding::new(Error, FindingCode::ManifestParked, message, remedy));
+    }
+    known.machine.as_ref()?.as_ref().ok()?.is_unit_changed.then(|| {
+        let message = "its unit was edited, and a restart would use the old settings";
+        ClusterFinding::new(Warning, FindingCode::UnitChanged, message, "run `systemctl daemon-reload` on its machine")
+    })
 }
 
 /// Suggests how to start stopped members with their data.

@@ -12,7 +12,7 @@ use crate::change::ClusterView;
 use crate::change::view::{quorum_of, same_urls};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
-use crate::host::{DataOwner, HostView, MemberDriver};
+use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 use crate::ops::snapshot::drill;
@@ -221,8 +221,10 @@ pub(super) async fn check_host_can_restore(
     size: u64,
 ) -> Result<()> {
     let host = target.require_host()?;
+    host.check_unit_loaded(ctx).await?;
     host.check_profile_dirs(ctx).await?;
     host.check_can_receive_data(ctx, size).await?;
+    host.rehearse_work(ctx, HostWork::Restore).await?;
     let Some(etcd) = host.etcd_version(ctx).await?.or_else(|| target.etcd.clone()) else { return Ok(()) };
     match drill::find_target_version(&etcd, data) {
         Some(version) => {

@@ -318,6 +318,7 @@ async fn replace_data_dirs(
     answers_allowed: bool,
 ) -> Result<()> {
     let remaining = || targets.iter().zip(copies).filter(|(_, copied)| copied.is_some()).map(|(target, _)| target);
+    run_in_parallel(remaining(), async |target| guard_member(ctx, target.require_host()?).await).await?;
     report_step(ctx, 3, "stop the members");
     run_in_parallel(remaining(), async |target| target.require_host()?.stop(ctx, patience).await).await?;
     if copies.iter().all(Option::is_some) && !answers_allowed {
@@ -327,14 +328,31 @@ async fn replace_data_dirs(
     run_in_parallel(targets.iter().zip(copies), async |(target, copied)| {
         let Some(copied) = copied else { return Ok(()) };
         ctx.check_cancelled()?;
-        // A member that starts between the two steps has no data, and could start a cluster of its own.
+        // Ctrl-C must not leave a member without data.
         if let Some(renamed) = target.require_host()?.archive_data(&ctx.without_cancellation(), Some(copied)).await? {
             target.renamed_data.get_or_init(|| renamed);
         }
         Ok(copied.move_into_place().await?)
     })
-    .await
-    .map(drop)
+    .await?;
+    run_in_parallel(targets.iter(), async |target| target.require_host()?.remove_restore_guard(ctx).await)
+        .await
+        .map(drop)
+}
+
+/// Keeps a member from starting without data. A user who may not write units can still restore.
+async fn guard_member(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<()> {
+    match host.set_restore_guard().await {
+        Err(error) if !error.is_retryable() => {
+            let message = format!(
+                "do not reboot or start {} until the restore has finished, because nothing keeps it from starting without data: {error}",
+                host.member_name()
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+            Ok(())
+        }
+        guarded => guarded,
+    }
 }
 
 /// Returns true if all members have joined, even if some cannot be reached from here, as behind a load balancer. A member publishes its
