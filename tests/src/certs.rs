@@ -64,22 +64,33 @@ impl CertAuthority {
 
     /// Issues a client certificate.
     pub fn issue_client(&self, name: &str, validity: CertValidity) -> CertFiles {
-        self.issue(name, &[], ExtendedKeyUsagePurpose::ClientAuth, validity)
+        self.issue(name, &[], &[ExtendedKeyUsagePurpose::ClientAuth], validity)
     }
 
     /// Issues a server certificate for these DNS names and IP addresses.
     pub fn issue_server(&self, name: &str, names: &[&str], validity: CertValidity) -> CertFiles {
-        self.issue(name, names, ExtendedKeyUsagePurpose::ServerAuth, validity)
+        self.issue(name, names, &[ExtendedKeyUsagePurpose::ServerAuth], validity)
     }
 
-    fn issue(&self, name: &str, names: &[&str], usage: ExtendedKeyUsagePurpose, validity: CertValidity) -> CertFiles {
+    /// Issues a certificate that members show to clients and to each other.
+    pub fn issue_member(&self, name: &str, names: &[&str], validity: CertValidity) -> CertFiles {
+        self.issue(name, names, &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth], validity)
+    }
+
+    fn issue(
+        &self,
+        name: &str,
+        names: &[&str],
+        usages: &[ExtendedKeyUsagePurpose],
+        validity: CertValidity,
+    ) -> CertFiles {
         let mut params = with_common_name(name);
         validity.set_dates(&mut params);
         let names = names.iter().map(|name| (*name).to_owned());
         params.subject_alt_names =
             CertificateParams::new(names.collect::<Vec<_>>()).expect("valid names").subject_alt_names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![usage];
+        params.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let stem = format!("{}-{name}", self.name);

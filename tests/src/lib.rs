@@ -15,6 +15,7 @@ pub mod fake_etcd;
 mod home;
 mod hpack;
 pub mod load;
+pub mod machines;
 pub mod pages;
 pub mod ports;
 mod programs;

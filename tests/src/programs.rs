@@ -1,5 +1,6 @@
 //! Finds the real programs. `cargo xtask setup` installs them. If one is missing, the test fails and names that command.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -52,6 +53,18 @@ pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
     assert!(is_unavailable && std::env::var("CI").is_err(), "etcd {minor} is missing: run `cargo xtask setup`");
     eprintln!("NOT TESTED: etcd {minor} is not available on this machine");
     None
+}
+
+/// Returns the system that test machines boot. If setup has noted that they cannot run here, a message on stderr says so.
+pub(crate) fn find_debian() -> Option<PathBuf> {
+    if let Ok(reason) = std::fs::read_to_string(cache_folder().join("debian-12.missing")) {
+        // The test runner hides what `eprintln!` prints in a test that passes.
+        let _ = writeln!(std::io::stderr(), "NOT TESTED: {reason}");
+        return None;
+    }
+    let folder = cache_folder().join("debian-12");
+    assert!(folder.exists(), "the system of the test machines is missing: run `cargo xtask setup`");
+    Some(folder)
 }
 
 /// Returns the path of the real Nushell.

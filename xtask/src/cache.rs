@@ -5,6 +5,7 @@
 //! nu/0.115.1/nu
 //! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one folder per version
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
+//! debian-12/, debian-12.missing         the system of the test machines, or the reason why they cannot run
 //! ```
 
 use std::fs::{self, File, TryLockError};

@@ -3,6 +3,7 @@
 mod debian;
 pub(crate) mod etcd;
 mod go;
+pub(crate) mod machines;
 pub(crate) mod nu;
 
 use std::time::Instant;
@@ -16,7 +17,7 @@ use crate::settings::TaskSettings;
 pub(crate) enum SetupScope {
     /// Nushell and any one etcd.
     Try,
-    /// Nushell, every tested etcd version and, on Linux, strace.
+    /// Nushell, every tested etcd version and, on Linux, strace and the system of the test machines.
     Test,
 }
 
@@ -32,7 +33,7 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
         },
         match scope {
             SetupScope::Try => Ok(()),
-            SetupScope::Test => check_strace(settings),
+            SetupScope::Test => combine_errors([check_strace(settings), machines::install(settings, &cache)]),
         },
     ];
     cache.delete_staging_dirs()?;

@@ -65,6 +65,7 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
     eprintln!("\nall passed in {}", format_elapsed(started));
     // Repeats the message of the setup, because it has scrolled away.
     setup::etcd::report_unavailable(settings);
+    setup::machines::report_unavailable(settings);
     Ok(())
 }
 

@@ -1,10 +1,11 @@
 //! Runs one operation in its own process, and aborts at a given event, like a machine that loses power. If it does not abort, it
 //! prints the result as JSON.
 //!
-//! `crash_at [--kinds step,intent,acted,outcome --at N] [--SETTING VALUE …] OPERATION [ARGUMENTS]`
+//! `crash_at [--kinds step,intent,acted,outcome --at N] [--then wait] [--SETTING VALUE …] OPERATION [ARGUMENTS]`
 //!
 //! SETTING is a connection setting, such as `--profile sandbox`. ARGUMENTS is a JSON object. Directories come from the environment.
 //! `--kinds` takes the names of events in JSON, each alone or with a step: `outcome` or `outcome remove_member`.
+//! With `--then wait` it prints the counted events, and waits at that one: a line on standard input continues, and its end is `kill -9`.
 #![expect(clippy::disallowed_methods, reason = "it is a front end: it reads the environment and hands it to core")]
 
 use std::cell::RefCell;
@@ -27,6 +28,7 @@ struct CrashCommand {
     kinds: Vec<String>,
     /// The number of the event to abort at, counted among `kinds`; none to run to the end.
     at: Option<usize>,
+    waits: bool,
     settings: Record,
     operation: String,
     args: serde_json::Value,
@@ -46,7 +48,13 @@ fn main() -> ExitCode {
         let (kind, step) = describe_event(event);
         if command.kinds.iter().any(|wanted| *wanted == kind || *wanted == format!("{kind} {step}")) {
             counted.borrow_mut().push(kind);
-            if command.at == Some(counted.borrow().len()) {
+            let is_chosen = command.at == Some(counted.borrow().len());
+            if command.waits {
+                println!("{}", serde_json::to_string(event).unwrap_or_default());
+                if is_chosen && std::io::stdin().lines().next().is_none() {
+                    let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+                }
+            } else if is_chosen {
                 // Aborts without dropping or flushing anything.
                 std::process::abort();
             }
@@ -108,6 +116,7 @@ fn parse_command_line(mut words: impl Iterator<Item = String>) -> std::result::R
     let mut command = CrashCommand {
         kinds: ["step", "intent", "acted", "outcome"].map(str::to_owned).to_vec(),
         at: None,
+        waits: false,
         settings: Record::new(),
         operation: String::new(),
         args: json!({}),
@@ -121,6 +130,7 @@ fn parse_command_line(mut words: impl Iterator<Item = String>) -> std::result::R
         match flag {
             "kinds" => command.kinds = value.split(',').map(str::to_owned).collect(),
             "at" => command.at = Some(value.parse().map_err(|_| format!("--at must be a number, not {value}"))?),
+            "then" => command.waits = value == "wait",
             setting => command.settings.insert(setting.replace('-', "_"), Value::Text(value)),
         }
     }

@@ -2,14 +2,17 @@
 
 mod blocking_host;
 mod container_units;
+mod cut_off_kubelet;
 mod hosted_cluster;
 mod interrupted;
 mod kubelet;
+mod machine_faults;
+mod machine_interruptions;
 mod member_damage;
 mod operations;
-mod real_systemd;
 mod restore_on_hosts;
 mod ssh_failures;
+mod standins;
 mod stopped_clusters;
 mod systemd_unit;
 mod wrong_hosts;
@@ -311,6 +314,18 @@ fn a_static_pod_with_a_configuration_file_is_replaced() {
     assert_eq!(error.code(), "host_not_found", "{error:?}");
     let text = error.to_string();
     assert!(text.contains(home.join("manifests/etcd.yaml").to_str().unwrap()) && text.contains("data-dir"), "{text}");
+}
+
+/// From 3.6 on, a new member that has received a snapshot serves only after the next write.
+#[test]
+fn a_member_of_an_idle_cluster_is_replaced() {
+    let cluster = start_plain_cluster("3.7").unwrap();
+    // The leader keeps 5,000 entries, so it has to send a snapshot.
+    std::thread::scope(|scope| (0..22).for_each(|_| drop(scope.spawn(|| cluster.put_repeatedly("key", 250)))));
+    let args = json!({ "member": "infra2", "allow": ["member_healthy"] });
+    let report = cluster.call("member replace", args).unwrap();
+    // Only the lock was written and deleted.
+    assert_eq!(report["after"]["revision"], report["before"]["revision"].as_i64().unwrap() + 2, "{report}");
 }
 
 fn file_names_in(folder: &std::path::Path) -> Vec<String> {

@@ -123,8 +123,8 @@ fn install_from_packages(settings: &TaskSettings, cache: &LockedCache, version: 
     let started = Instant::now();
     print_progress(&piece, "downloading Debian packages, about 13 MB");
     let stage = cache.create_staging_dir("etcd")?;
-    let made = debian::unpack_packages(settings, version, &stage)
-        .and_then(|made| check_version(&made, version).map(|()| made));
+    let made =
+        debian::unpack_etcd(settings, version, &stage).and_then(|made| check_version(&made, version).map(|()| made));
     match made {
         Ok(made) => {
             cache.publish_entry(&made, &cache::etcd_dir(&cache.root, version))?;

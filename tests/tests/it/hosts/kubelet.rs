@@ -1,5 +1,8 @@
 //! A stand-in for a kubelet. It runs the command of each manifest in its folder, stops it when the manifest is removed, and restarts
 //! it when it has ended.
+//!
+//! One that is cut off has reached no API server since its start. It then stops no pod (`deletePod` in the kubelet's source), and starts
+//! no changed manifest of a pod that it knows (`allowStaticPodStart`) until it is restarted.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -96,6 +99,16 @@ pub(crate) fn etcd_manifest(words: &[String]) -> String {
     )
 }
 
+/// Cuts the kubelet of a machine off from its API server. It is a thread of the test, so `ps` there shows this process for it.
+pub(crate) fn cut_off_kubelet(machine: &Path) {
+    std::fs::write(machine.join("cut_off"), "").unwrap();
+    let ps = format!(
+        "#!/bin/sh\ncase $* in *kubelet*) exec /bin/ps -p {} ;; esac\nexec /bin/ps \"$@\"\n",
+        std::process::id()
+    );
+    write_program(&machine.join("ps"), &ps);
+}
+
 /// A running kubelet. Its pods end when this is dropped.
 pub(crate) struct KubeletLoop {
     ends: Arc<AtomicBool>,
@@ -124,21 +137,28 @@ impl Drop for KubeletLoop {
 struct PodProcess {
     process: Option<Child>,
     ended: Option<Instant>,
+    /// The manifest that the kubelet has last started.
+    known: Option<String>,
 }
 
 impl PodProcess {
     /// Starts or stops the process as its manifest requires.
     fn sync_with_manifest(&mut self, manifest: Option<&String>, place: &Path) {
         let over = self.process.as_mut().is_some_and(|child: &mut Child| child.try_wait().unwrap().is_some());
+        let is_cut_off = place.with_file_name("cut_off").exists();
+        if std::fs::remove_file(place.with_file_name("kubelet_restarted")).is_ok() {
+            self.known = None;
+        }
         match (manifest, &mut self.process) {
-            (None, Some(_)) => {
+            (Some(manifest), None) if is_cut_off && self.known.as_ref().is_some_and(|known| known != manifest) => {}
+            (None, Some(_)) if !is_cut_off => {
                 stop_pod(self.process.take());
                 self.ended = None;
             }
             (Some(manifest), None) if self.ended.is_none_or(|ended| ended.elapsed() > BACK_OFF) => {
                 let process = start_pod(manifest, &place.with_extension("log"));
                 std::fs::write(place.with_extension("pid"), process.id().to_string()).unwrap();
-                self.process = Some(process);
+                (self.process, self.known) = (Some(process), Some(manifest.clone()));
             }
             (_, Some(_)) if over => {
                 (self.process, self.ended) = (None, Some(Instant::now()));

@@ -153,7 +153,8 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     };
     // First the write fails, and then the check of the free space.
     let programs = fleet.machine_folder("infra2");
-    let tar = "#!/bin/sh\necho 'tar: ./snap/db: Cannot write: No space left on device' >&2\nexit 2\n";
+    let tar = "#!/bin/sh\ncase $* in *etcdsh-try*) exec /usr/bin/tar \"$@\" ;; esac\n\
+               echo 'tar: ./snap/db: Cannot write: No space left on device' >&2\nexit 2\n";
     write_program(&programs.join("tar"), tar);
     let error = refused(false);
     assert!(error.code() == "host_failed" && error.to_string().contains("No space left on device"), "{error:?}");
