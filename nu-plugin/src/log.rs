@@ -3,22 +3,24 @@
 
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Mutex;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::prelude::*;
 
-/// Starts logging if `ETCDSH_LOG` is set.
+/// Starts logging if one of the variables is set.
 pub fn start_logging() {
-    let Some(level) = read_env("ETCDSH_LOG") else { return };
+    let file = read_env("ETCDSH_LOG_FILE");
+    let Some(level) = read_env("ETCDSH_LOG").or_else(|| file.is_some().then(|| "debug".to_owned())) else { return };
     let Ok(level) = level.parse::<LevelFilter>() else {
         print_problem("ETCDSH_LOG should be error, warn, info, debug or trace; logging is off");
         return;
     };
-    let writer = match read_env("ETCDSH_LOG_FILE") {
+    let writer = match file.filter(|path| path != "-") {
         None => BoxMakeWriter::new(std::io::stderr),
-        Some(path) => match OpenOptions::new().create(true).append(true).open(&path) {
+        Some(path) => match OpenOptions::new().create(true).append(true).mode(0o600).open(&path) {
             Ok(file) => BoxMakeWriter::new(Mutex::new(file)),
             Err(error) => {
                 print_problem(&format!("cannot write to {path}: {error}; logging is off"));

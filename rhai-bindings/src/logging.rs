@@ -23,7 +23,7 @@ pub fn start_logging(var: impl Fn(&str) -> Option<String>) -> Result<(), String>
     }
     let filter = EnvFilter::new(format!("off,etcdsh_core={level},etcdsh={level}"));
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
-    let done = match file {
+    let done = match file.filter(|path| path != "-") {
         None => logs.with_writer(std::io::stderr).try_init(),
         Some(path) => {
             let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
