@@ -27,7 +27,9 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
         let is_shown = match column.role() {
             ColumnRole::Detail => continue,
             ColumnRole::Fallback => is_last_empty,
-            ColumnRole::Verdict => summary.is_none() || !matches!(value, Some(Value::Bool(_))),
+            ColumnRole::Verdict => {
+                summary.is_none() || !(matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into()))
+            }
             ColumnRole::Plain => true,
         };
         is_last_empty = value.is_none();

@@ -14,16 +14,17 @@ use crate::format::store::open_store;
 use crate::offline;
 
 /// Returns the older backups whose history the new one continues. Others are kept with a warning: they may be the last copy of their
-/// cluster.
+/// cluster. The flag is true if one has another history.
 pub(super) async fn filter_same_history(
     ctx: &CallContext<'_>,
     new: &BackupFile,
     older: Vec<BackupFile>,
-) -> Vec<BackupFile> {
-    let mut same = Vec::new();
+) -> (Vec<BackupFile>, bool) {
+    let (mut same, mut has_other) = (Vec::new(), false);
     for old in older {
         // A backup that was damaged when it was saved is not worth keeping.
         let comparison = if old.note.verified { has_diverged(ctx, new, &old).await } else { Ok(false) };
+        has_other |= matches!(comparison, Ok(true));
         let reason = match comparison {
             Ok(false) => {
                 same.push(old);
@@ -38,7 +39,7 @@ pub(super) async fn filter_same_history(
             message: format!("{} is kept until you delete it: {reason}", old.path.display()),
         });
     }
-    same
+    (same, has_other)
 }
 
 /// The reason to keep a backup with another history.

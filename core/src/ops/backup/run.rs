@@ -25,8 +25,8 @@ use crate::format::check::check_file;
 use crate::id::{ClusterId, Revision};
 use crate::member::MemberRef;
 use crate::operation::Operation;
-use crate::units::{ElapsedTime, escape_word};
-use crate::{args, offline, record};
+use crate::units::{ByteSize, ElapsedTime, escape_word};
+use crate::{args, choice, offline, record};
 
 args! {
     /// Parameters of `backup run`.
@@ -51,16 +51,36 @@ args! {
     }
 }
 
+choice! {
+    /// The verdict of `backup run`.
+    pub enum BackupVerdict {
+        /// No older backup shows a loss.
+        Done = "done",
+        /// An older backup has data that the cluster has lost.
+        Warning = "warning",
+    }
+}
+
 record! {
     /// The result of `backup run`.
     pub struct BackupReport {
+        /// The result in a few lines.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        summary: String,
+        /// Done, or warning if an older backup has a higher revision, or an expired one another history: the cluster has lost data.
+        #[role(Verdict)]
+        verdict: BackupVerdict,
         /// The new backup; null for a dry run.
+        #[role(Detail)]
         saved: Option<BackupRow>,
         /// The deleted backups, or those that would be deleted.
+        #[role(Detail)]
         removed: Vec<BackupRow>,
         /// The remaining backups of the cluster, newest first.
+        #[role(Detail)]
         kept: Vec<BackupRow>,
         /// The duration.
+        #[role(Detail)]
         took: ElapsedTime,
     }
 }
@@ -123,7 +143,7 @@ impl Operation for BackupRun {
         if lock.is_some() {
             record_folder(ctx.caller_dirs(), view.cluster_id, &folder);
         }
-        let (contents, mut removed) = apply_retention(ctx, (&folder, args.dry_run), rules, &newest)?;
+        let (contents, mut removed, mut has_lost) = apply_retention(ctx, (&folder, args.dry_run), rules, &newest)?;
         if lock.is_some() && contents.backups.len() == 1 {
             ctx.send_event(&warn_first_backup(&folder));
         }
@@ -131,7 +151,9 @@ impl Operation for BackupRun {
             // A damaged backup replaces no valid one. Older damaged ones are deleted, because they would fill the disk.
             removed.retain(|backup| !backup.note.verified);
         } else if lock.is_some() {
-            removed = filter_same_history(ctx, &newest, removed).await;
+            let (same, has_other_history) = filter_same_history(ctx, &newest, removed).await;
+            removed = same;
+            has_lost |= has_other_history;
         }
         let done = lock.iter().try_for_each(|lock| lock.remove_all(&removed));
         if !newest.note.verified {
@@ -140,13 +162,31 @@ impl Operation for BackupRun {
         done?;
         let gone: BTreeSet<&Path> = removed.iter().map(|backup| &*backup.path).collect();
         let kept = contents.backups.iter().filter(|backup| !gone.contains(&*backup.path)).map(build_row);
-        Ok(BackupReport {
+        let report = BackupReport {
+            summary: String::new(),
+            verdict: if has_lost { BackupVerdict::Warning } else { BackupVerdict::Done },
             saved: lock.is_some().then(|| build_row(&newest)),
             removed: removed.iter().map(build_row).collect(),
             kept: kept.chain(contents.invalid.iter().map(build_invalid_row)).collect(),
             took: start.elapsed().into(),
-        })
+        };
+        Ok(BackupReport { summary: summarize_run(&report, &newest.note), ..report })
     }
+}
+
+fn summarize_run(report: &BackupReport, note: &BackupNote) -> String {
+    let mut lines = vec![report.saved.as_ref().map_or_else(
+        || "dry run: nothing was saved or deleted".to_owned(),
+        |saved| {
+            let (size, took) = (ByteSize(note.size), report.took.to_words());
+            format!("saved {}\n{size}, revision {}, from {}, in {took}", saved.path, note.revision, note.member)
+        },
+    )];
+    let verb = if report.saved.is_some() { "deleted" } else { "would delete" };
+    lines.extend(report.removed.iter().map(|row| format!("{verb} {}", row.path)));
+    lines.extend(report.kept.iter().filter_map(|row| Some(format!("{}: {}", row.path, row.error.as_ref()?))));
+    lines.push(format!("backups kept: {}", report.kept.iter().filter(|row| row.error.is_none()).count()));
+    lines.join("\n")
 }
 
 /// Locks the folder, and removes what killed runs have left.
@@ -181,14 +221,15 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
     })
 }
 
-/// Returns the contents of the folder for this cluster, and the backups to delete. Renamed backups are ignored by the rules. The new backup
+/// Returns the contents of the folder for this cluster, the backups to delete, and whether revisions were lost.
+/// Renamed backups are ignored by the rules. The new backup
 /// is never deleted, even if the clock is wrong. A dry run counts the backup that it would save.
 fn apply_retention(
     ctx: &CallContext<'_>,
     (folder, dry_run): (&Path, bool),
     rules: RetentionRules,
     newest: &BackupFile,
-) -> Result<(FolderContents, Vec<BackupFile>)> {
+) -> Result<(FolderContents, Vec<BackupFile>, bool)> {
     let cluster_id = newest.note.cluster_id;
     BackupFolderError::check_folder(folder)?;
     let mut contents = if dry_run && !folder.exists() { FolderContents::default() } else { read_folder(folder)? };
@@ -203,10 +244,10 @@ fn apply_retention(
     if dry_run {
         all.insert(first_past, newest.clone());
     }
-    warn_lost_revisions(all.iter().skip(first_past)).iter().for_each(|warning| ctx.send_event(warning));
+    let loss = warn_lost_revisions(all.iter().skip(first_past)).inspect(|warning| ctx.send_event(warning));
     all.retain(|backup| has_backup_name(&backup.path) || backup == newest);
     let removed = rules.select_expired(&all, now).into_iter().filter(|backup| *backup != newest).cloned().collect();
-    Ok((contents, removed))
+    Ok((contents, removed, loss.is_some()))
 }
 
 /// Returns a warning if the newest valid backup has a lower revision than an older one. The backups must be sorted, newest first.
