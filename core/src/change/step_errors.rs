@@ -158,7 +158,8 @@ impl ErrorInfo for NoHostDriver {
     }
 
     fn help(&self) -> Option<String> {
-        let help = "add it under `hosts` in the profile, or pass a closure that stops and starts it. The `hosts` of a default profile \
+        let help = "add it under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and \
+                    starts it. The `hosts` of a default profile \
                     apply only to its own endpoints; for other endpoints, name the profile with `--profile`";
         Some(help.to_owned())
     }
@@ -200,6 +201,29 @@ impl ErrorInfo for RestartNotSeen {
             }
         };
         Some(help.to_owned())
+    }
+}
+
+/// A restarted member runs another version than the user expects.
+#[derive(Debug, thiserror::Error)]
+#[error("{member} runs etcd {found} after its restart, not {expected}")]
+pub(crate) struct VersionUnexpected {
+    pub(crate) member: String,
+    pub(crate) found: crate::version::Version,
+    pub(crate) expected: crate::version::VersionSpec,
+}
+
+impl ErrorInfo for VersionUnexpected {
+    fn code(&self) -> &'static str {
+        "unexpected_version"
+    }
+
+    fn member(&self) -> Option<String> {
+        Some(self.member.clone())
+    }
+
+    fn help(&self) -> Option<String> {
+        Some(format!("make the unit, manifest or script of {} start etcd {}", self.member, self.expected))
     }
 }
 

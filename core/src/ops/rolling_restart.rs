@@ -13,6 +13,7 @@ use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::member::MemberRef;
 use crate::units::{ClosureId, ElapsedTime};
+use crate::version::VersionSpec;
 
 args! {
     /// Arguments of `rolling-restart`.
@@ -24,6 +25,8 @@ args! {
         members: Option<Vec<MemberRef>>,
         /// Time for which a restarted member must serve before the next one is restarted.
         settle: ElapsedTime = "5s",
+        /// Stop at the first member that returns with another version than this, such as 3.6 or 3.6.16.
+        expect_version: Option<VersionSpec>,
     }
 }
 
@@ -65,8 +68,12 @@ impl ClusterChange for RollingRestart {
     type Args = Args;
 
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
-        let closures =
-            HostClosures { restart: args.restart, settle: args.settle.to_duration(), ..HostClosures::default() };
+        let closures = HostClosures {
+            restart: args.restart,
+            settle: args.settle.to_duration(),
+            version: args.expect_version,
+            ..HostClosures::default()
+        };
         Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 

@@ -224,6 +224,16 @@ impl Sandbox {
         names.iter().map(|name| self.member(name)?.to_row()).collect()
     }
 
+    /// Sets the etcd for the next start of one member, or of all.
+    pub(crate) async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
+        let program = etcd::find_etcd(Some(wanted), &self.places)?;
+        let mut session = self.lock_and_load().await?;
+        for name in member.map_or_else(|| session.member_names(), |name| vec![name.to_owned()]) {
+            session.update_member(&name, |member| member.etcd = program.clone())?;
+        }
+        Ok(())
+    }
+
     /// Wraps the cluster in a guard that kills its processes when it is dropped.
     pub fn into_guard(self) -> SandboxGuard {
         SandboxGuard::new(self)

@@ -69,7 +69,11 @@ impl<'a> LockedSandbox<'a> {
         self.sandbox.find_member(&self.state, name)
     }
 
-    fn update_member(&mut self, name: &str, change: impl FnOnce(&mut StoredMember)) -> Result<(), SandboxError> {
+    pub(super) fn update_member(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut StoredMember),
+    ) -> Result<(), SandboxError> {
         self.member(name)?;
         if let Some(member) = self.state.members.iter_mut().find(|member| member.name == name) {
             change(member);

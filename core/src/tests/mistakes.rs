@@ -172,7 +172,12 @@ fn stopped_member_is_started_without_quorum() {
         (view.members[0], view.members[1]) = (build_member(1, TestMemberState::Cut, false, None, 0), two.0);
         view.confirmed = false;
         let members = members.iter().map(|name| crate::member::MemberRef((*name).to_owned())).collect();
-        let args = rolling_restart::Args { restart: None, members: Some(members), settle: ElapsedTime(0) };
+        let args = rolling_restart::Args {
+            restart: None,
+            members: Some(members),
+            settle: ElapsedTime(0),
+            expect_version: None,
+        };
         let plan = RollingRestart::plan(&view, args).unwrap();
         let reason = plan.steps[0].reason.clone();
         let consent = [RefusalCode::NoQuorum];
@@ -204,7 +209,7 @@ fn interrupted_restart_is_finished_first() {
         )
     };
     let restart = |view: &ClusterView| {
-        let args = rolling_restart::Args { restart: None, members: None, settle: ElapsedTime(0) };
+        let args = rolling_restart::Args { restart: None, members: None, settle: ElapsedTime(0), expect_version: None };
         let plan = RollingRestart::plan(view, args).unwrap();
         let first = plan.steps[0].action.target_member().unwrap().0;
         approve_plan(plan, view, &[]).map(|_| first)
@@ -234,7 +239,12 @@ fn invalid_numbers_are_refused() {
         let args = compact::Args { revision: Some(revision), keep: None, age: None, physical: false, at: None };
         CompactOperation::plan(&view, args).map(drop).unwrap_err()
     };
-    let no_members = rolling_restart::Args { restart: None, members: Some(Vec::new()), settle: ElapsedTime(0) };
+    let no_members = rolling_restart::Args {
+        restart: None,
+        members: Some(Vec::new()),
+        settle: ElapsedTime(0),
+        expect_version: None,
+    };
     let errors = [
         recover(-1, None, 1),
         recover(0, Some(1_000_000), 1),

@@ -27,6 +27,8 @@ pub struct HostClosures {
     pub restart: Option<ClosureId>,
     /// The time for which a restarted member must serve before the next one is restarted.
     pub settle: Duration,
+    /// The version that a restarted member must run.
+    pub version: Option<crate::version::VersionSpec>,
 }
 
 impl HostClosures {

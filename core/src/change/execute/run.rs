@@ -13,7 +13,9 @@ use crate::change::host_checks::{check_room_to_defragment, to_refusal};
 use crate::change::journal::{JournalEntry, RunJournal};
 use crate::change::observe::{ObserveDepth, observe_cluster, observe_hosts};
 use crate::change::plan::{ChangeAction, ChangePlan, PlanStep, member_label};
-use crate::change::step_errors::{ClusterChanged, MemberHasAlarm, OutcomeUnknown, StartNotSeen, StepNotReady};
+use crate::change::step_errors::{
+    ClusterChanged, MemberHasAlarm, OutcomeUnknown, StartNotSeen, StepNotReady, VersionUnexpected,
+};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, same_urls};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -152,7 +154,7 @@ impl<'r, 'c> Executor<'r, 'c> {
         }
         // The action is done, even if its effect cannot be confirmed.
         let (confirmation, error) = match self.wait_until_applied(&step.action).await {
-            Ok(confirmation) => (confirmation, None),
+            Ok(confirmation) => (confirmation, self.find_wrong_version(&step.action)),
             Err(error) => (format!("applied, but not confirmed: {}", error.to_single_line()), Some(error)),
         };
         self.has_applied_step = true;
@@ -161,6 +163,14 @@ impl<'r, 'c> Executor<'r, 'c> {
         // A resumed run repeats a step that was not confirmed.
         let outcome = if error.is_some() { StepOutcome::Unseen } else { StepOutcome::Done };
         Ok(StepResult { outcome, detail, result: effect.result, error })
+    }
+
+    fn find_wrong_version(&self, action: &ChangeAction) -> Option<Error> {
+        let ChangeAction::RestartMember { id, .. } = action else { return None };
+        let (expected, member) = (self.closures.version?, self.last_view.get(*id)?);
+        let found = member.etcd_version()?;
+        let fits = expected.version == if expected.exact { found } else { found.first_of_minor() };
+        (!fits).then(|| VersionUnexpected { member: member.member.display_name(), found, expected }.into())
     }
 
     /// Returns that an earlier run did the action, if the cluster cannot show it.

@@ -18,6 +18,8 @@ args! {
         name: SandboxName = "sandbox",
         /// Time limit for the members to serve; 0sec does not wait.
         wait: ElapsedTime = "60s",
+        /// Another etcd to run from now on: a version such as 3.6, or the path of the program.
+        etcd: Option<String>,
     }
 }
 
@@ -45,7 +47,12 @@ impl Operation for SandboxRestart {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<Vec<MemberRow>> {
         let member = args.member.as_deref().map(String::as_str);
-        super::run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.restart(member, args.wait.to_duration()).await)
-            .await
+        super::run_on_sandbox(ctx, &args.name, async |sandbox| {
+            if let Some(etcd) = &args.etcd {
+                sandbox.set_etcd(member, etcd).await?;
+            }
+            sandbox.restart(member, args.wait.to_duration()).await
+        })
+        .await
     }
 }

@@ -31,8 +31,8 @@ use crate::{args, record};
 args! {
     /// Arguments of `cluster upgrade-check`.
     pub struct Args(
-        /// Target version: a minor version such as 3.6, or a release such as 3.6.16.
-        version: VersionSpec,
+        /// Target version: a minor version such as 3.6, or a release such as 3.6.16; by default the next minor version.
+        version: Option<VersionSpec>,
     ) {}
 }
 
@@ -69,10 +69,7 @@ impl Operation for UpgradeCheck {
         capability: Capability::Read,
         target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Check before the next minor version",
-                args: &[("version", ExampleValue::Text("3.7"))],
-            },
+            OperationExample { about: "Check before the next minor version", args: &[] },
             OperationExample {
                 about: "Check before a certain release",
                 args: &[("version", ExampleValue::Text("3.6.16"))],
@@ -86,6 +83,10 @@ impl Operation for UpgradeCheck {
         let cluster = ctx.require_cluster()?;
         let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?.require_access()?;
         view.inputs.comparison = compare_statuses(cluster, &view).await;
+        let version = version.unwrap_or_else(|| {
+            let from = view.oldest_version().unwrap_or(NEWEST_KNOWN_VERSION);
+            VersionSpec { version: Version::new(from.major, from.minor.saturating_add(1), 0), exact: false }
+        });
         let is_new_minor = view.oldest_version().is_some_and(|from| from.first_of_minor() < version.cluster_version());
         let inspection = if is_new_minor {
             inspect_cluster(ctx, &view, version.cluster_version()).await?
