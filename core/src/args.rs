@@ -113,6 +113,15 @@ fn resolve_value(
             if path.is_empty() {
                 return Err(BadArgument::invalid(param.name, "is an empty path", "give a file or folder"));
             }
+            if path == "-" {
+                let help =
+                    "give a path, such as ./- for a file of that name, or run the program etcdsh with a plain command";
+                return Err(BadArgument::invalid(
+                    param.name,
+                    "is -, but there is no standard input or output here",
+                    help,
+                ));
+            }
             Ok(Value::Text(absolute(&path).to_string_lossy().into_owned()))
         }
         Some(value) => Ok(value),

@@ -1,7 +1,7 @@
 //! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
 //! plugin would also end all other calls of that plugin.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -62,6 +62,8 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
 pub struct OperationRunner {
     runtime: Runtime,
     clusters: Mutex<HashMap<String, Arc<Cluster>>>,
+    /// Warnings about settings, each of which is sent once.
+    warnings: Mutex<HashSet<String>>,
 }
 
 /// A call of an operation.
@@ -80,6 +82,8 @@ pub struct OperationCall<'a> {
     pub events: &'a dyn Fn(&OperationEvent),
     /// Reads standard input. Only a plain command has one.
     pub input: Option<InputFn<'a>>,
+    /// Standard output, if it takes the place of the file that the operation writes.
+    pub output: Option<&'a std::fs::File>,
     /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
     pub secrets: SecretFn<'a>,
     /// Cancelled by Ctrl-C.
@@ -95,7 +99,7 @@ impl OperationRunner {
         // Two workers are enough: calls mostly wait, and decode while they read.
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().map_err(Error::internal)?;
-        Ok(OperationRunner { runtime, clusters: Mutex::default() })
+        Ok(OperationRunner { runtime, clusters: Mutex::default(), warnings: Mutex::default() })
     }
 
     /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
@@ -104,7 +108,7 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
-        let OperationCall { entry, args, subject, places, hooks, events, input, secrets, cancel } = call;
+        let OperationCall { entry, args, subject, places, hooks, events, input, output, secrets, cancel } = call;
         let subject = subject.filter(|_| entry.card.target.needs_source(&args));
         subject.iter().try_for_each(|subject| subject.check_supported(&entry.card))?;
         let (cluster, settings, file) = match subject {
@@ -112,8 +116,10 @@ impl OperationRunner {
                 (None, Some(Arc::new(profile)), None)
             }
             Some(DataSource::Cluster(profile)) => {
-                let (cluster, is_new) = self.get_or_create_cluster(profile)?;
-                if let Some(message) = cluster.profile().describe_plaintext().filter(|_| is_new) {
+                let cluster = self.get_or_connect(profile)?;
+                if let Some(message) =
+                    cluster.profile().describe_plaintext().filter(|message| self.is_new_warning(message))
+                {
                     events(&OperationEvent::Warning { message });
                 }
                 (Some(cluster), None, None)
@@ -132,6 +138,7 @@ impl OperationRunner {
                 hooks,
                 events,
                 input,
+                output,
                 secrets,
                 new_password: OnceLock::new(),
                 memory: None,
@@ -174,22 +181,21 @@ impl OperationRunner {
     /// # Errors
     /// The profile has an invalid endpoint or certificate.
     pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
-        self.get_or_create_cluster(profile).map(|(cluster, _)| cluster)
-    }
-
-    /// Returns the connections to a cluster, and true if they are new.
-    fn get_or_create_cluster(&self, profile: Profile) -> Result<(Arc<Cluster>, bool)> {
         let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
         let identity = profile.cache_key();
         let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = clusters.get(&identity) {
-            return Ok((Arc::clone(known), false));
+            return Ok(Arc::clone(known));
         }
         // Channels register with the runtime when they are created.
         let _entered = self.runtime.enter();
         let cluster = Arc::new(Cluster::new(profile)?);
         clusters.insert(identity, Arc::clone(&cluster));
-        Ok((cluster, true))
+        Ok(cluster)
+    }
+
+    fn is_new_warning(&self, message: &str) -> bool {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message.to_owned())
     }
 
     /// Runs a future to its end for other work of a front end, such as completion.

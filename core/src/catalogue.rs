@@ -59,6 +59,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::snapshot::diff::keys::SnapshotDiffKeys>(),
     make_entry::<ops::snapshot::restore::SnapshotRestore>(),
     make_entry::<ops::snapshot::restore::plan::SnapshotRestorePlan>(),
+    make_entry::<ops::snapshot::restore::cluster::RestoreCluster>(),
     make_entry::<ops::snapshot::drill::SnapshotDrill>(),
     make_entry::<ops::backup::run::BackupRun>(),
     make_entry::<ops::backup::list::BackupList>(),

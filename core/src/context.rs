@@ -92,6 +92,8 @@ pub struct CallContext<'a> {
     pub(crate) events: &'a dyn Fn(&OperationEvent),
     /// Standard input, if the caller has one for this call.
     pub(crate) input: Option<InputFn<'a>>,
+    /// Standard output, if it takes the place of the file that the call writes.
+    pub(crate) output: Option<&'a std::fs::File>,
     pub(crate) secrets: SecretFn<'a>,
     /// New password of a user. Only the request that sets it gets it.
     pub(crate) new_password: OnceLock<SecretText>,
@@ -112,6 +114,7 @@ impl<'a> CallContext<'a> {
             hooks: &[],
             events,
             input: None,
+            output: None,
             secrets: &refuse_secret,
             new_password: OnceLock::new(),
             memory: None,
@@ -193,6 +196,7 @@ impl CallContext<'_> {
             hooks: self.hooks,
             events: self.events,
             input: self.input,
+            output: self.output,
             secrets: self.secrets,
             new_password: OnceLock::new(),
             memory: None,

@@ -88,6 +88,7 @@ struct ErrorDetails {
     changes: bool,
     native: Option<NativeError>,
     report: Option<crate::value::Value>,
+    refused_plan: Option<crate::value::Value>,
 }
 
 /// An error of a front end's own language.
@@ -104,6 +105,7 @@ impl<F: ErrorInfo> From<F> for Error {
             changes: false,
             native: None,
             report: None,
+            refused_plan: None,
         }))
     }
 }
@@ -223,6 +225,18 @@ impl Error {
     pub(crate) fn with_rows(mut self, rows: Option<crate::value::Value>) -> Self {
         self.0.report = rows;
         self
+    }
+
+    /// Adds the plan of the dry run that this error refuses.
+    #[must_use]
+    pub(crate) fn with_refused_plan(mut self, plan: Option<crate::value::Value>) -> Self {
+        self.0.refused_plan = plan;
+        self
+    }
+
+    /// Returns the plan of the dry run that this error refuses.
+    pub fn refused_plan(&self) -> Option<&crate::value::Value> {
+        self.0.refused_plan.as_ref()
     }
 
     /// Returns the messages of the causes, outermost first, without the error itself.

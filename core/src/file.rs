@@ -16,6 +16,7 @@ use rustix::fs::{AtFlags, CWD, RenameFlags};
 
 pub(crate) use staging_dir::StagingDir;
 pub use write_error::FileWriteError;
+use write_error::OutputFailed;
 pub(crate) use write_error::io_error_code;
 
 use crate::error::Result;
@@ -26,6 +27,9 @@ const TRAILER_LEN: usize = 32;
 pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// The page size of etcd's database, and so its length, is a multiple of this.
 const PAGE_SIZE_FACTOR: u64 = 512;
+
+/// Name of the temporary copy of standard input.
+pub(crate) const INPUT_COPY: &str = "standard-input";
 
 /// A file that is being written.
 pub struct NewFile {
@@ -38,6 +42,8 @@ pub struct NewFile {
     whole: Digest,
     data: Digest,
     tail: Vec<u8>,
+    /// For a stream, the last bytes: they are written once all is checked.
+    held: Option<Vec<u8>>,
 }
 
 /// Size and checksums of a finished file.
@@ -76,7 +82,19 @@ impl NewFile {
         let opened = options.write(true).create_new(true).mode(0o600).open(&part);
         let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
         delete_abandoned_part_files(parent_folder(path));
-        Ok(NewFile {
+        Ok(NewFile::from_open(file, path, part, force))
+    }
+
+    /// Writes to a stream, which has neither a name nor a part file.
+    pub(crate) fn for_stream(stream: &File) -> Result<Self> {
+        let file = stream.try_clone().map_err(OutputFailed)?;
+        let mut new = NewFile::from_open(file, Path::new("standard output"), PathBuf::new(), false);
+        new.held = Some(Vec::new());
+        Ok(new)
+    }
+
+    fn from_open(file: File, path: &Path, part: PathBuf, force: bool) -> Self {
+        NewFile {
             path: path.to_owned(),
             part,
             file,
@@ -86,7 +104,8 @@ impl NewFile {
             whole: Digest::new(&SHA256),
             data: Digest::new(&SHA256),
             tail: Vec::with_capacity(TRAILER_LEN),
-        })
+            held: None,
+        }
     }
 
     /// Returns a guard that deletes the part file when it is dropped.
@@ -99,7 +118,9 @@ impl NewFile {
     /// # Errors
     /// The disk has less free space.
     pub fn check_free_space(&self, size: u64) -> Result<()> {
-        check_free_space(&self.file, &self.path, size)
+        // A device reports the space of /dev.
+        let is_on_disk = self.file.metadata().is_ok_and(|meta| meta.is_file());
+        if is_on_disk { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
     }
 
     /// Writes the next bytes.
@@ -107,8 +128,15 @@ impl NewFile {
     /// # Errors
     /// The disk is full or failed.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.file.write_all(bytes).map_err(|source| FileWriteError::from_io("write", &self.part, source))?;
         self.size = self.size.saturating_add(bytes.len() as u64);
+        if let Some(held) = &mut self.held {
+            // Whole pages without a checksum would pass for a member's database. So the length stays odd until the end.
+            held.extend_from_slice(bytes);
+            let free = held.len().saturating_sub(TRAILER_LEN + usize::from(self.size.is_multiple_of(2)));
+            self.file.write_all(held.drain(..free).as_slice()).map_err(OutputFailed)?;
+        } else {
+            self.file.write_all(bytes).map_err(|source| FileWriteError::from_io("write", &self.part, source))?;
+        }
         self.whole.update(bytes);
         // The last bytes may be the trailer, which is not part of the data's digest.
         self.tail.extend_from_slice(bytes);
@@ -133,8 +161,12 @@ impl NewFile {
         if data.as_ref() != self.tail.as_slice() {
             return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
         }
-        self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
-        self.rename_part_file()?;
+        if let Some(held) = &self.held {
+            self.file.write_all(held).map_err(OutputFailed)?;
+        } else {
+            self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
+            self.rename_part_file()?;
+        }
         let whole = std::mem::replace(&mut self.whole, Digest::new(&SHA256)).finish();
         Ok(SavedFileInfo { size: self.size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()) })
     }
@@ -263,6 +295,22 @@ pub(crate) fn to_hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stream_has_an_odd_length_until_its_checksum_is_checked() {
+        let data = [7; 4096];
+        let right = aws_lc_rs::digest::digest(&SHA256, &data);
+        for (checksum, length) in [(right.as_ref(), 4128), (&[0; 32][..], 4095)] {
+            let stream = tempfile::tempfile().unwrap();
+            let mut file = NewFile::for_stream(&stream).unwrap();
+            for chunk in data.chunks(333).chain([checksum]) {
+                file.write(chunk).unwrap();
+                assert_eq!(stream.metadata().unwrap().len() % 2, 1);
+            }
+            assert_eq!(file.finish_snapshot(4128).is_ok(), length == 4128);
+            assert_eq!(stream.metadata().unwrap().len(), length);
+        }
+    }
     use std::os::unix::fs::PermissionsExt;
 
     fn snapshot() -> Vec<u8> {

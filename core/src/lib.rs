@@ -27,6 +27,7 @@ pub mod endpoint;
 pub mod error;
 pub mod event;
 pub mod file;
+pub mod foreign_words;
 pub mod format;
 pub mod host;
 pub mod id;
@@ -45,6 +46,7 @@ pub mod restore;
 pub mod rpc;
 pub mod rule;
 pub mod sandbox;
+pub mod standard_streams;
 pub mod stream;
 #[cfg(test)]
 mod tests;

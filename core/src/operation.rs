@@ -15,6 +15,8 @@ use crate::value::{Record, Value};
 pub trait Operation: 'static {
     /// Description of the operation.
     const CARD: OperationCard;
+    /// Shortens the result for a table that people read.
+    const CONDENSE: fn(Value) -> Value = std::convert::identity;
     /// Arguments.
     type Args: Args;
     /// Result.
@@ -34,6 +36,8 @@ pub struct CatalogueEntry {
     pub param_list: ParamList,
     /// Columns of its result.
     pub shape: ReportShape,
+    /// Shortens its result for a table that people read.
+    pub condense: fn(Value) -> Value,
     run: RunFn,
 }
 
@@ -43,6 +47,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
         card: O::CARD,
         param_list: ParamList::for_args::<O::Args>(),
         shape: O::Report::SHAPE,
+        condense: O::CONDENSE,
         run: |ctx, record| {
             Box::pin(async move {
                 let args = O::Args::read(record)?;

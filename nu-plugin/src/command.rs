@@ -83,6 +83,7 @@ impl OperationCommand {
             hooks: &hooks,
             events: &|event| notices.show_event(event),
             input: None,
+            output: None,
             secrets: &|what| {
                 notices.clear_line();
                 read_secret(engine, &input, what, call.head)

@@ -10,18 +10,21 @@ use std::sync::Arc;
 use clap::FromArgMatches;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
 
-use crate::cli::{self, AllowFlag, CliArgs, CliCommand, ConnectionFlags, merge_settings};
+use crate::cli::{AllowFlag, CliArgs, CliCommand, ConnectionFlags, merge_settings};
 use crate::commands::call::{PlainCall, check_dry_run};
 use crate::commands::complete;
 use crate::commands::execute::{PlainFailure, PlainRunner};
 use crate::commands::grammar::build_grammar;
 use crate::commands::params::GrammarOptions;
+use crate::commands::parse::parse_words;
 use crate::engine::{Interpreter, run_on_deep_stack};
 use crate::interrupt::InterruptState;
 use crate::language::CommandLanguage;
 use crate::output::OutputStreams;
+use crate::plain_syntax::translate_text;
 use crate::result_output::OutputFormat;
 use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
 use crate::signals::{self, ExitFn, ReceivedSignals};
@@ -71,7 +74,8 @@ pub fn run(leave: ExitFn) -> i32 {
         Err(CommandLineError::Syntax(error)) => return exit_with_syntax_error(&error),
         Err(CommandLineError::Argument(error)) => {
             let output = OutputStreams::new(no_colour, dumb, false);
-            return output.write_core_error(&error.into(), EXIT_USAGE);
+            output.write_core_error(&error.into(), &translate_text);
+            return EXIT_USAGE;
         }
     };
     let json_events = match &command {
@@ -94,14 +98,9 @@ fn exit_with_syntax_error(error: &clap::Error) -> i32 {
     error.exit_code()
 }
 
-/// Parses the command line. Help texts are built only if they are asked for.
+/// Parses the command line.
 fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> {
-    let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
-    let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
-    let typed = || words.iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>();
-    let matches = build_grammar(&options)
-        .try_get_matches_from(words)
-        .map_err(|error| CommandLineError::Syntax(cli::with_suggestion(error, &typed())))?;
+    let matches = parse_words(words).map_err(CommandLineError::Syntax)?;
     let Some(mut call) = PlainCall::from_matches(&matches).map_err(CommandLineError::Argument)? else {
         return CliArgs::from_arg_matches(&matches).map(ParsedCommand::Program).map_err(CommandLineError::Syntax);
     };
@@ -145,7 +144,7 @@ fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, 
     let received = received.map_err(|error| format!("cannot listen for signals: {error}"))?;
     let app = CommandRunner { output: Arc::clone(output), interrupt, received };
     match command {
-        ParsedCommand::Operation(call) => Ok(app.run_operation(&call)),
+        ParsedCommand::Operation(call) => Ok(app.run_operation(call)),
         ParsedCommand::Program(cli) => app.run_program(cli, shell),
     }
 }
@@ -207,14 +206,24 @@ impl CommandRunner {
     }
 
     /// Runs an operation and returns the exit code.
-    fn run_operation(&self, call: &PlainCall) -> i32 {
+    fn run_operation(&self, mut call: PlainCall) -> i32 {
         let setup = self.session_setup(call.connection.clone(), GrantedCapabilities::all());
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
         let runner = PlainRunner { session: &session, output: &self.output, has_input: true };
         let running = self.interrupt.begin_evaluation();
-        let answer = runner.run(call, || session.resolve_default_subject());
-        let answer = answer.inspect_err(|error| runner.write_known_rows(call, error)).map_err(PlainFailure::Operation);
-        let done = answer.and_then(|answer| runner.write(call, answer));
+        let subject = |call: &PlainCall| session.resolve_with_environment(call.connection.clone());
+        let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || subject(&call))) {
+            Ok(answer) => runner.write(&call, answer),
+            Err(error) => match error.refused_plan() {
+                Some(plan) => runner
+                    .write(&call, OperationOutput::Value(plan.clone()))
+                    .inspect(|_| runner.report_error(&call, &error)),
+                None => {
+                    runner.write_known_rows(&call, &error);
+                    Err(PlainFailure::Operation(error))
+                }
+            },
+        };
         drop(running);
         let code = match done {
             // Ctrl-C is the usual end of a live stream, and no error.
@@ -224,6 +233,7 @@ impl CommandRunner {
             }
             Ok(code) => code,
             Err(PlainFailure::Output(error)) => self.report_write_error(&error),
+            Err(PlainFailure::Operation(error)) if error.code() == "output_closed" => EXIT_BROKEN_PIPE,
             Err(PlainFailure::Unsuitable(problem)) => {
                 self.output.write_problem(problem);
                 EXIT_USAGE
@@ -237,7 +247,8 @@ impl CommandRunner {
                     "invalid_argument" => EXIT_USAGE,
                     _ => EXIT_FAILURE,
                 };
-                self.output.write_core_error(&error, code)
+                runner.report_error(&call, &error);
+                code
             }
         };
         // The process ends now. Dropping the runtime would take longer than many operations.
@@ -248,6 +259,9 @@ impl CommandRunner {
 
 /// Writes the manual pages of all commands.
 fn write_manual(folder: &Path) -> Result<i32, String> {
+    if folder == Path::new("-") {
+        return Err("the manual pages need a folder, and - is standard output".to_owned());
+    }
     let grammar = build_grammar(&GrammarOptions { documented: true, values: None });
     let written = std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(grammar, folder));
     written.map(|()| 0).map_err(|error| format!("cannot write the manual pages to {}: {error}", folder.display()))

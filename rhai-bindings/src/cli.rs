@@ -1,11 +1,10 @@
 //! Command-line arguments. The connection flags are generated from the settings of core.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use etcdsh_core::card::{Capability, OperationTarget};
-use etcdsh_core::catalogue::{CATALOGUE, suggest_operation};
 use etcdsh_core::error::find_similar_name;
 use etcdsh_core::value::Record;
 
@@ -148,43 +147,6 @@ impl CompletionShell {
             CompletionShell::Fish => "fish",
         }
     }
-}
-
-/// Adds a suggestion to the error for an unknown command: `run` for a script, or the operation for a word of etcdctl. A value without
-/// its option gets the option.
-pub fn with_suggestion(mut error: clap::Error, words: &[String]) -> clap::Error {
-    if let Some(tip) = suggest_option(&error, words) {
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
-    // The next word is part of the command, as in `endpoint status`, or its first argument.
-    let typed = words.iter().skip_while(|known| *known != word).take(2).cloned().collect::<Vec<_>>().join(" ");
-    let tip = if Path::new(word).is_file() {
-        Some(format!("to run a script, use 'etcdsh run {word}'"))
-    } else {
-        let card = suggest_operation(&typed).or_else(|| suggest_operation(word));
-        card.map(|card| format!("did you mean 'etcdsh {}'?", card.name))
-    };
-    if let Some(tip) = tip {
-        error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    error
-}
-
-/// Returns the option for a value that stands alone, as in `keys /registry/`.
-fn suggest_option(error: &clap::Error, words: &[String]) -> Option<String> {
-    let Some(ContextValue::String(given)) = error.get(ContextKind::InvalidArg) else { return None };
-    if error.kind() != ErrorKind::UnknownArgument || given.starts_with('-') {
-        return None;
-    }
-    let is_called = |name: &str| {
-        let name: Vec<_> = name.split(' ').collect();
-        words.windows(name.len()).any(|part| *part == *name)
-    };
-    let called = CATALOGUE.iter().filter(|entry| is_called(entry.card.name));
-    let option = called.max_by_key(|entry| entry.card.name.len())?.param_list.find_main_option()?;
-    Some(format!("did you mean '--{} {given}'?", option.name.replace('_', "-")))
 }
 
 /// Reports whether an option belongs to `run`. Users often write such options after the script.

@@ -68,7 +68,7 @@ pub fn fault_to_engine_error(
 /// Converts an error into a map. The map contains the position, because `throw;` in a script replaces that of the
 /// engine.
 fn to_error_map(error: &Error, place: Option<&NativeCallContext<'_>>) -> Map {
-    let mut map = describe_error(error, CommandLanguage::Rhai);
+    let mut map = describe_error(error, &|text| CommandLanguage::Rhai.translate(text));
     if let Some((line, column)) = place.and_then(|place| {
         let position = place.call_position();
         Some((position.line()?, position.position()?))
@@ -83,9 +83,9 @@ fn to_error_map(error: &Error, place: Option<&NativeCallContext<'_>>) -> Map {
 }
 
 /// Converts an error into a map, without a position.
-pub fn describe_error(error: &Error, language: CommandLanguage) -> Map {
+pub fn describe_error(error: &Error, translate: &dyn Fn(&str) -> String) -> Map {
     let optional = |text: Option<String>| text.map_or(Dynamic::UNIT, Dynamic::from);
-    let message = |text: String| language.translate(&text);
+    let message = |text: String| translate(&text);
     let mut map = Map::new();
     let mut set = |name: &str, value: Dynamic| drop(map.insert(name.into(), value));
     set("error", ETCD_ERROR.into());

@@ -85,6 +85,7 @@ fn run_operation(
         hooks: &hooks,
         events: &*session.setup.events,
         input: None,
+        output: None,
         secrets: &|what| read_secret(&session.interrupt, what),
         cancel: session.interrupt.stop_token(),
     })?;

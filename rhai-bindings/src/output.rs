@@ -105,6 +105,10 @@ impl OutputStreams {
                     let text = out.lock_progress().render_event(&event, terminal_width().into());
                     write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text })
                 }
+                OperationEvent::Step { .. } if language == CommandLanguage::Plain => {
+                    let now = UtcTimestamp::now().0;
+                    out.write_line(&format!("{} ({})", event.to_line(), format_rfc3339(now - now % 1_000_000_000)))
+                }
                 event if event.is_permanent() => out.write_line(&event.to_line()),
                 _ => Ok(()),
             };
@@ -138,13 +142,12 @@ impl OutputStreams {
         let _ = self.write_failure(&FailureReport::from_message(problem), &format!("error: {problem}"));
     }
 
-    /// Writes an error of core for a plain command, and returns the exit code.
-    pub fn write_core_error(&self, error: &Error, code: i32) -> i32 {
-        let report = FailureReport::from_core_error(error, CommandLanguage::Plain);
+    /// Writes an error of core for a plain command. `translate` gets each of its texts.
+    pub fn write_core_error(&self, error: &Error, translate: &dyn Fn(&str) -> String) {
+        let report = FailureReport::from_core_error(error, translate);
         // Write errors are ignored, because they could not be reported.
         let _ =
             self.write_failure(&report, &format_report(&report, &SourceTexts::default(), self.has_coloured_errors()));
-        code
     }
 
     /// Writes an event of the shell in the JSON format of core's events.

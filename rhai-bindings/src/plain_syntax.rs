@@ -6,9 +6,24 @@ use etcdsh_core::value::Value;
 /// Command line in examples, where other languages have a closure.
 const EXAMPLE_TEMPLATE: &str = "ssh {name} sudo systemctl restart etcd";
 
+/// Core's words for a closure, and those for a command line. The word alone stays: it may be a key or a name.
+const CLOSURE_PHRASES: [(&str, &str); 6] = [
+    ("pass a closure that stops", "pass `--host` with a command that stops"),
+    ("a closure", "a command"),
+    ("A closure", "A command"),
+    ("he closure", "he command"),
+    ("same closure", "same command"),
+    ("Closure that", "Command that"),
+];
+
 /// Returns a text of core with its commands as command lines. Options that stand alone are the same in core's texts.
 pub fn translate_text(text: &str) -> String {
-    rewrite_commands(text, |command| command.entry.map(|_| format_command(command)))
+    let text = rewrite_commands(text, |command| command.entry.map(|_| format_command(command)));
+    let reword =
+        |prose: &str| CLOSURE_PHRASES.iter().fold(prose.to_owned(), |text, (core, own)| text.replace(core, own));
+    // Odd parts stand between backticks.
+    let parts = text.split('`').enumerate().map(|(at, part)| if at % 2 == 0 { reword(part) } else { part.to_owned() });
+    parts.collect::<Vec<_>>().join("`")
 }
 
 /// Formats a command as a command line.
@@ -38,6 +53,7 @@ fn format_value(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etcdsh_core::catalogue::CATALOGUE;
     use rstest::rstest;
 
     #[rstest]
@@ -49,6 +65,33 @@ mod tests {
     #[case("see `hosts` in the profile", "see `hosts` in the profile")]
     fn commands_in_texts_are_command_lines(#[case] text: &str, #[case] expected: &str) {
         assert_eq!(translate_text(text), expected);
+    }
+
+    /// Checks the string literals of core's operations and changes, and so their errors, refusals and findings.
+    #[test]
+    fn messages_have_no_words_of_other_languages() {
+        let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
+        let mut paths = ["ops", "change", "host", "profile", "rpc"].map(|folder| core.join(folder)).to_vec();
+        let mut reworded = 0;
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+                continue;
+            }
+            let source =
+                String::from_utf8_lossy(&std::fs::read(&path).unwrap()).replace("\\\"", "").replace("'\"'", "");
+            let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().map(str::trim);
+            let code: String =
+                code.filter(|line| !line.starts_with("//")).map(|line| line.trim_end_matches('\\')).collect();
+            for text in code.split('"').skip(1).step_by(2) {
+                let plain = translate_text(text);
+                let has_call =
+                    CATALOGUE.iter().any(|entry| plain.contains(&format!("etcd.{}(", entry.card.to_identifier())));
+                assert!(!plain.contains(" closure") && !plain.contains("#{") && !has_call, "{path:?}: {plain}");
+                reworded += usize::from(text.contains(" closure"));
+            }
+        }
+        assert!(reworded > 5, "{reworded}");
     }
 
     #[test]

@@ -66,9 +66,9 @@ impl FailureReport {
     }
 
     /// Creates the report of an error of core.
-    pub fn from_core_error(error: &Error, language: CommandLanguage) -> Self {
+    pub fn from_core_error(error: &Error, translate: &dyn Fn(&str) -> String) -> Self {
         let mut report = FailureReport::default();
-        describe_thrown_map(&mut report, &describe_error(error, language));
+        describe_thrown_map(&mut report, &describe_error(error, translate));
         report
     }
 

@@ -4,6 +4,8 @@
 mod csv_output;
 mod markdown;
 mod raw;
+mod sheet;
+mod yaml;
 
 use std::io::{self, Write};
 
@@ -22,16 +24,25 @@ const SAMPLE_ROWS: usize = 1000;
 pub enum OutputFormat {
     /// For people: tables that fit the terminal.
     Table,
+    /// Tables at any width, with nothing cut or summed up.
+    Wide,
     /// One JSON document.
     Json,
     /// One JSON document per line, for each list item or streamed row.
     Jsonl,
     /// Comma-separated values with a header. Text that a spreadsheet would calculate begins with an apostrophe.
     Csv,
+    /// Flat CSV for spreadsheets: milliseconds, whole seconds, and a row for each row of an inner table.
+    Sheet,
+    /// One YAML document.
+    Yaml,
     /// A Markdown table.
     Md,
-    /// The bytes of one value, without a line end.
+    /// The bytes of one value, without a line end. With --columns or --keys-only, a line for each row.
     Raw,
+    /// What `Raw` is with chosen columns.
+    #[value(skip)]
+    Lines,
 }
 
 /// A result to write.
@@ -84,6 +95,13 @@ impl ResultWriter {
     /// A stream failed, the output could not be written, or the result does not fit the format.
     pub fn write<E>(self, out: &mut dyn Write, data: ResultData<E>) -> Result<(), WriteResultError<E>> {
         match (self.format, data) {
+            (OutputFormat::Wide, data) => {
+                let layout = TextLayout { width: None, ..self.layout };
+                ResultWriter { format: OutputFormat::Table, layout, ..self }.write(out, data)?;
+            }
+            (OutputFormat::Yaml, ResultData::Value(value)) => {
+                writeln!(out, "{}", yaml::format_yaml(&self.language.translate_value(value)))?;
+            }
             (OutputFormat::Table, ResultData::Value(value)) => {
                 let text = display::format_result(&self.language.translate_value(value), self.columns, self.layout);
                 if !text.is_empty() {
@@ -111,7 +129,22 @@ impl ResultWriter {
             Ok(if needs_translation { self.language.translate_value(row) } else { row })
         });
         match self.format {
-            OutputFormat::Table => self.write_table(out, rows),
+            OutputFormat::Table | OutputFormat::Wide => self.write_table(out, rows),
+            OutputFormat::Yaml => {
+                let mut rows = rows.peekable();
+                if rows.peek().is_none() {
+                    writeln!(out, "[]")?;
+                }
+                rows.try_for_each(|row| Ok(writeln!(out, "{}", yaml::format_yaml(&Value::List(vec![row?])))?))
+            }
+            OutputFormat::Sheet => {
+                let flat = rows.flat_map(|row| match row {
+                    Ok(row) => sheet::flatten_row(row, self.fixed_columns()).into_iter().map(Ok).collect(),
+                    failed => vec![failed],
+                });
+                csv_output::write_csv(out, None, flat, is_live)
+            }
+            OutputFormat::Lines => raw::write_lines(out, rows),
             OutputFormat::Json => self.write_json_list(out, rows),
             OutputFormat::Jsonl => {
                 for row in rows {

@@ -1,6 +1,7 @@
 //! Reads a secret that an operation asks for: from the terminal without an echo, or from the standard input. It is never an argument, which
 //! would stand in the history and in the process list.
 
+use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read, Write};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -63,20 +64,57 @@ pub fn read_secret(interrupt: &InterruptState, what: &str) -> Result<SecretText>
 
 /// Reads the standard input to its end.
 fn read_stdin(interrupt: &InterruptState) -> Result<SecretText> {
-    let (sender, received) = mpsc::channel();
-    // Nothing can interrupt a read, so it has a thread of its own.
-    std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        let done = io::stdin().lock().read_to_end(&mut bytes).and_then(|_| decode_secret(&bytes));
-        let _ = sender.send(done.map(SecretText::new));
-    });
-    loop {
-        match received.recv_timeout(CHECK_INTERVAL) {
-            Ok(done) => return done.map_err(|error| SecretInputError::Unreadable(error).into()),
-            Err(mpsc::RecvTimeoutError::Timeout) if !interrupt.is_cancelled() => {}
-            Err(_) => return Err(CallInterrupted.into()),
-        }
+    let mut bytes = Vec::new();
+    match InterruptibleInput::new(interrupt).read_to_end(&mut bytes).and_then(|_| decode_secret(&bytes)) {
+        Ok(secret) => Ok(SecretText::new(secret)),
+        Err(_) if interrupt.is_cancelled() => Err(CallInterrupted.into()),
+        Err(error) => Err(SecretInputError::Unreadable(error).into()),
     }
+}
+
+/// Standard input whose reads fail at Ctrl-C.
+pub struct InterruptibleInput<'i> {
+    interrupt: &'i InterruptState,
+    chunks: Option<mpsc::Receiver<io::Result<Vec<u8>>>>,
+    unread: VecDeque<u8>,
+}
+
+impl<'i> InterruptibleInput<'i> {
+    /// Creates the reader. It leaves standard input alone until the first read.
+    pub fn new(interrupt: &'i InterruptState) -> Self {
+        InterruptibleInput { interrupt, chunks: None, unread: VecDeque::new() }
+    }
+}
+
+impl Read for InterruptibleInput<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            match self.chunks.get_or_insert_with(start_reading).recv_timeout(CHECK_INTERVAL) {
+                _ if self.interrupt.is_cancelled() => return Err(io::Error::other(CallInterrupted)),
+                Ok(chunk) => self.unread = chunk?.into(),
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        self.unread.read(buffer)
+    }
+}
+
+/// Reads standard input on a thread of its own, because nothing can interrupt a read.
+fn start_reading() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+    const CHUNK_SIZE: usize = 1 << 18;
+    let (sender, chunks) = mpsc::sync_channel(2);
+    std::thread::spawn(move || {
+        loop {
+            let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+            let read = io::stdin().take(CHUNK_SIZE as u64).read_to_end(&mut chunk);
+            let is_last = chunk.len() < CHUNK_SIZE;
+            if sender.send(read.map(|_| chunk)).is_err() || is_last {
+                break;
+            }
+        }
+    });
+    chunks
 }
 
 /// Terminal without echo, until dropped.

@@ -89,6 +89,7 @@ impl TestCaller {
             hooks: closures,
             events,
             input: None,
+            output: None,
             secrets: &refuse_secret,
             cancel,
         })
@@ -110,6 +111,7 @@ impl TestCaller {
             hooks: &[],
             events: &|_| {},
             input: None,
+            output: None,
             secrets: &refuse_secret,
             cancel,
         });

@@ -215,7 +215,12 @@ async fn run_change<C: ClusterChange>(
         comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
-    let mut plan = plan_change::<C>(&view, args, given, &options, ctx.resume_state(), ctx.caller_dirs())?;
+    let mut plan = match plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs()) {
+        Err(error) if options.dry_run && error.code() == guard::RefusalCode::NoHost.word() => {
+            return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
+        }
+        plan => plan?,
+    };
     let judged = judge::refusals::add_objections(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
@@ -237,6 +242,23 @@ async fn run_change<C: ClusterChange>(
         let _ = ctx.new_password.set(request.read(ctx)?);
     }
     execute::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures).await
+}
+
+/// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
+async fn report_without_hosts<C: ClusterChange>(
+    ctx: &CallContext<'_>,
+    mut view: ClusterView,
+    given: Record,
+    options: &ChangeOptions,
+    lack: &Error,
+) -> Result<ChangeReport> {
+    view.hosting = HostAccess::Closure;
+    let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, C::Args::read(given.clone())?)).await?;
+    let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
+    let mut report = report_dry_run(plan, &view, &options.allow);
+    let (message, remedy) = (lack.to_string(), lack.help().unwrap_or_default());
+    report.refusals.insert(0, guard::StepRefusal { code: guard::RefusalCode::NoHost, message, remedy });
+    Ok(ChangeReport { ok: false, ..report })
 }
 
 /// Returns whether the cluster shows that all steps are done.

@@ -4,6 +4,9 @@ use crate::change::guard::RefusalCode;
 use crate::error::{CallInterrupted, Error, ErrorInfo, SendState};
 use crate::value::{Record, Value};
 
+/// Follows the command that resumes a run. A plain command writes its command line in place of it.
+pub const SAME_CLOSURE: &str = " with the same closure";
+
 /// A change stopped before its last step.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} stopped after {done} of {of} steps")]
@@ -40,7 +43,7 @@ impl ErrorInfo for ChangeStopped {
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let full = self.source.code() == RefusalCode::SpaceNotFree.word();
         let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full);
-        let closure = if self.by_closure { " with the same closure" } else { "" };
+        let closure = if self.by_closure { SAME_CLOSURE } else { "" };
         let profile = self.profile.as_ref().map(|name| format!(" --profile {}", crate::units::quote_argument(name)));
         let profile = profile.unwrap_or_default();
         let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));

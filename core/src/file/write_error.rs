@@ -109,7 +109,9 @@ impl ErrorInfo for FileWriteError {
 
     fn help(&self) -> Option<String> {
         let help = match self {
-            FileWriteError::NotAFile { .. } => "give the path of a file in an existing folder",
+            FileWriteError::NotAFile { .. } => {
+                "give the path of a file in an existing folder; for a pipe, the plain command takes - as its path"
+            }
             FileWriteError::Exists { .. } => "choose another name, or pass `--force` to replace it",
             FileWriteError::Full { .. } => "no file was saved; free some disk space, or choose another disk",
             FileWriteError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
@@ -129,5 +131,19 @@ impl ErrorInfo for FileWriteError {
 
     fn is_retryable(&self) -> bool {
         matches!(self, FileWriteError::Short { .. })
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write the snapshot to standard output")]
+pub(super) struct OutputFailed(#[source] pub(super) io::Error);
+
+impl ErrorInfo for OutputFailed {
+    fn code(&self) -> &'static str {
+        if self.0.kind() == io::ErrorKind::BrokenPipe { "output_closed" } else { io_error_code(&self.0) }
+    }
+
+    fn help(&self) -> Option<String> {
+        Some("what was written is no snapshot; check the program or the disk that takes it".to_owned())
     }
 }

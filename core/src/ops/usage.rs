@@ -16,6 +16,7 @@ use crate::operation::Operation;
 use crate::ops::keys::build_prefix_query;
 use crate::rpc::{KeySink, KeyValue, read_keys};
 use crate::units::{ByteSize, KeyBytes, ShareOfWhole, UtcTimestamp};
+use crate::value::{Record, Value};
 use crate::{args, offline, record};
 
 args! {
@@ -33,7 +34,7 @@ args! {
 record! {
     /// Disk usage of the keys with one prefix.
     pub struct UsageRow {
-        /// Key prefix; null for the keys beyond the first 100000 prefixes.
+        /// Key prefix; null for the keys beyond the first 100000 prefixes. A key counts in the row of its longest prefix only.
         prefix: Option<KeyBytes>,
         /// Number of existing keys.
         keys: i64,
@@ -87,6 +88,7 @@ impl Operation for UsageOperation {
             },
         ],
     };
+    const CONDENSE: fn(Value) -> Value = condense_rows;
     type Args = Args;
     type Report = Vec<UsageRow>;
 
@@ -115,6 +117,46 @@ impl Operation for UsageOperation {
         }
         Ok(rows)
     }
+}
+
+/// The number of prefixes that a table for people shows by themselves.
+const SHOWN_PREFIXES: usize = 15;
+
+/// Sums up the small prefixes, adds the total, and marks a prefix that has further keys in other rows.
+fn condense_rows(result: Value) -> Value {
+    fn read_prefix(row: &Record) -> Option<&str> {
+        row.get("prefix")?.as_text()
+    }
+    let rows: Vec<&Record> = result.as_list().unwrap_or_default().iter().filter_map(Value::as_record).collect();
+    if rows.len() < 2 {
+        return result;
+    }
+    let (large, small) = rows.split_at(if rows.len() > SHOWN_PREFIXES + 1 { SHOWN_PREFIXES } else { rows.len() });
+    let has_longer =
+        |own: &&str| rows.iter().filter_map(|row| read_prefix(row)).any(|p| p != *own && p.starts_with(own));
+    let marked = large.iter().map(|row| {
+        let mut shown = (*row).clone();
+        match read_prefix(row).filter(has_longer) {
+            Some("") => shown.insert("prefix", "without a prefix"),
+            Some(prefix) => shown.insert("prefix", format!("directly in {prefix}")),
+            None => {}
+        }
+        shown
+    });
+    let others = (!small.is_empty()).then(|| sum_rows(&format!("{} others", small.len()), small));
+    Value::List(marked.chain(others).chain([sum_rows("total", &rows)]).map(Value::Record).collect())
+}
+
+fn sum_rows(label: &str, rows: &[&Record]) -> Record {
+    let sum = |name: &'static str| {
+        let numbers = rows.iter().filter_map(|row| match row.get(name)? {
+            Value::Int(number) | Value::Size(number) => Some(*number),
+            _ => None,
+        });
+        (name, numbers.reduce(i64::saturating_add).map_or(Value::Null, Value::Int))
+    };
+    let sums = ["keys", "size", "growth", "old_revisions", "old_size", "tombstones"].map(sum);
+    sums.into_iter().chain([("prefix", label.into())]).collect()
 }
 
 /// Checks the depth and the separator for grouping keys.

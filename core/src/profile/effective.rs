@@ -54,6 +54,7 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
     let endpoints = profile.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let defaults = [
         ("endpoints", endpoints, profile.assumed),
+        ("password", "(missing)".to_owned(), profile.lacks_password),
         ("timeout", ElapsedTime::from(DEFAULT_TIMEOUT).to_string(), true),
         ("connect_timeout", ElapsedTime::from(DEFAULT_CONNECT_TIMEOUT).to_string(), true),
     ];

@@ -349,6 +349,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         token,
         allow_plaintext_credentials: settings.allow_plaintext_credentials,
         wants_no_verify: switches.skips_verify,
+        lacks_password: user.is_some() && password.is_none() && password_file.is_none(),
         user: user::read_credentials(user, password, password_file.as_deref())?,
         tls,
         cluster_id,

@@ -25,6 +25,7 @@ pub(crate) use layers::is_valid_sandbox_name;
 pub use layers::{SANDBOX_PROFILE, SettingLayers, profile_names, resolve_profile};
 pub use summary::{ProfileSummary, describe_profiles};
 
+use crate::args::BadArgument;
 use crate::endpoint::Endpoint;
 use crate::units::ElapsedTime;
 
@@ -154,6 +155,8 @@ pub struct Profile {
     pub tls: TlsSettings,
     /// User to authenticate as.
     pub user: Option<UserCredentials>,
+    /// A user is named, but no password. The settings can be shown, but not used.
+    pub lacks_password: bool,
     /// Ready-made JWT, used instead of a user.
     pub token: Option<SecretText>,
     /// Allows sending the password or the token to other machines without TLS.
@@ -193,6 +196,7 @@ impl Default for Profile {
             discovery: None,
             tls: TlsSettings::default(),
             user: None,
+            lacks_password: false,
             token: None,
             allow_plaintext_credentials: false,
             wants_no_verify: false,
@@ -210,6 +214,12 @@ impl Default for Profile {
 }
 
 impl Profile {
+    /// Checks that the user has a password.
+    pub(crate) fn check_password(&self) -> Result<(), BadArgument> {
+        let help = "pass `--user` as NAME:PASSWORD, pass `--password-file`, or set ETCDCTL_PASSWORD";
+        if self.lacks_password { Err(BadArgument::invalid("user", "has no password", help)) } else { Ok(()) }
+    }
+
     /// Returns a warning if plain text crosses the network, although the settings have a secret or a certificate.
     pub fn describe_plaintext(&self) -> Option<String> {
         let endpoint = self.endpoints.iter().find(|endpoint| !endpoint.uses_tls() && !endpoint.is_loopback())?;

@@ -99,10 +99,7 @@ pub(super) fn read_credentials(
             read_secret(file).map_err(|source| Error::from(unreadable(source)).for_argument("password_file"))?
         }
         (None, Some(Value::Text(password))) => password,
-        (None, _) => {
-            let help = "pass `--user` as NAME:PASSWORD, pass `--password-file`, or set ETCDCTL_PASSWORD";
-            return Err(BadArgument::invalid("user", "has no password", help).into());
-        }
+        (None, _) => return Ok(None),
     };
     Ok(Some(UserCredentials { name, password: SecretText::new(password) }))
 }
@@ -159,7 +156,7 @@ mod tests {
         assert_eq!(user(&[("user", "ann")], &ann[1..], &of_root), is("ann", "hers"));
         assert_eq!(user(&[("profile", "prod"), ("user", "ann")], &ann[1..], &of_root), is("ann", "hers"));
         for flags in [&[("user", "ann")][..], &[("profile", "prod"), ("user", "ann")]] {
-            let lacking = resolved(flags, &[], &of_root).unwrap_err();
+            let lacking = crate::Error::from(resolved(flags, &[], &of_root).unwrap().check_password().unwrap_err());
             assert_eq!(lacking.argument_name(), Some("user"));
         }
         // The password of the same user applies; a more local one wins.

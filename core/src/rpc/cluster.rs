@@ -54,6 +54,7 @@ impl Cluster {
     /// # Errors
     /// A TLS file or an endpoint cannot be used.
     pub fn new(profile: Profile) -> Result<Self> {
+        profile.check_password()?;
         let tls = TlsSetup::new(&profile.tls)?;
         for endpoint in &profile.endpoints {
             check_endpoint(endpoint, &profile)?;

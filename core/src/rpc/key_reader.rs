@@ -44,6 +44,30 @@ pub(crate) async fn find_reader(cluster: &Arc<Cluster>, consistency: ReadConsist
     cluster.read_any(deadline, serves).await
 }
 
+/// Returns the keys that begin with a text, each up to its next slash, for completion. It returns what it has at the deadline.
+pub async fn list_next_level(cluster: &Cluster, begun: &[u8], deadline: Instant) -> Vec<Vec<u8>> {
+    let consistency = ReadConsistency::Serializable;
+    let (key, end) = (begun.max(&[0]).to_vec(), prefix_end(begun));
+    let mut query = RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
+    let mut found: Vec<Vec<u8>> = Vec::new();
+    while let Ok(page) =
+        cluster.read_any(deadline, async |node: Arc<Node>| node.read_range(&query, deadline).await).await
+    {
+        for KeyValue { mut key, .. } in page.items {
+            let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
+            key.truncate(slash.map_or(key.len(), |at| begun.len() + at + 1));
+            // The next page begins behind this level.
+            query.key = if slash.is_some() { prefix_end(&key) } else { [key.as_slice(), &[0]].concat() };
+            found.push(key);
+        }
+        found.dedup();
+        if !page.more || Instant::now() >= deadline {
+            break;
+        }
+    }
+    found
+}
+
 /// Destination of the keys that are read.
 pub(crate) trait KeySink: Send {
     /// Accepts the next keys.

@@ -48,6 +48,7 @@ pub use cluster::Cluster;
 pub use cluster_choice::StrayServer;
 pub use error::{CLUSTER_MISMATCH, RpcError, RpcFailure};
 pub use failover::AllEndpointsFailed;
+pub use key_reader::list_next_level;
 pub(crate) use key_reader::{KeySink, NO_RANGE_END, find_reader, prefix_end, read_keys};
 pub use key_writer::CreatedKeys;
 pub use lease_lock::{LeaseLock, LeaseLockHolder};

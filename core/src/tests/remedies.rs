@@ -29,7 +29,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 5] = [
     (
         "it says what to look at, wait for or pass, and has no command that changes something",
         "last_voter learner_lagging bad_transferee peer_url_in_use name_in_use update_promotes_learner stale_plan no_snapshot \
-         member_healthy others_lagging known_corruption data_in_use not_serving not_restarted process_runs process_unknown",
+         member_healthy others_lagging known_corruption data_in_use not_serving not_restarted process_runs process_unknown no_host",
     ),
     ("the user has to choose a member or an address", "peer_url_local not_a_member not_a_voter"),
     (

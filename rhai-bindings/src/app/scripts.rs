@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use etcdsh_core::foreign_words::find_advice;
 use etcdsh_core::text_file::{decode_text, read_text};
 use rhai::{AST, Dynamic, Scope, Stmt};
 
@@ -11,6 +12,9 @@ use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
 use crate::cli::ReferenceFormat;
 use crate::engine::{Interpreter, ScriptFailure};
 use crate::language::CommandLanguage;
+use crate::plain_syntax::translate_text;
+use crate::repl::plain_line::find_command;
+use crate::report::FailureReport;
 use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::session::{GrantedCapabilities, ScriptSession};
 use crate::stop_reason::StopReason;
@@ -53,7 +57,7 @@ impl CommandRunner {
         let code = match done {
             Ok((value, Some(format))) => self.write_result(&interpreter, &job.source, value, format),
             Ok((_, None)) => 0,
-            Err(failure) => self.report_failure(&interpreter, failure),
+            Err(failure) => self.report_failure(&interpreter, failure, explain_language(&job.text)),
         };
         // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
         std::mem::forget(interpreter);
@@ -78,7 +82,7 @@ impl CommandRunner {
         match done {
             Ok(()) => 0,
             Err(WriteResultError::Failed(error)) => {
-                self.report_failure(interpreter, ScriptFailure::from_engine_error(source, error))
+                self.report_failure(interpreter, ScriptFailure::from_engine_error(source, error), None)
             }
             Err(WriteResultError::Io(error)) => self.report_write_error(&error),
             Err(WriteResultError::Unsuitable(problem)) => {
@@ -89,7 +93,7 @@ impl CommandRunner {
     }
 
     /// Reports a failure and returns the exit code.
-    fn report_failure(&self, interpreter: &Interpreter, failure: ScriptFailure) -> i32 {
+    fn report_failure(&self, interpreter: &Interpreter, failure: ScriptFailure, help: Option<String>) -> i32 {
         let code = match &failure {
             ScriptFailure::Syntax { .. } => EXIT_USAGE,
             ScriptFailure::Thrown { .. } => EXIT_FAILURE,
@@ -102,6 +106,7 @@ impl CommandRunner {
             ScriptFailure::Stopped(StopReason::OutputFailed(_) | StopReason::MemoryExceeded) => EXIT_FAILURE,
         };
         if let Some(report) = interpreter.describe_failure(failure) {
+            let report = help.into_iter().fold(report, FailureReport::with_help);
             let _ = self
                 .output
                 .write_failure(&report, &interpreter.format_report(&report, self.output.has_coloured_errors()));
@@ -121,6 +126,8 @@ impl CommandRunner {
                 Ok(found) => found,
                 Err(problem) => {
                     worst = EXIT_USAGE;
+                    let advice = find_advice(&["check".to_owned(), file.display().to_string()]);
+                    let problem = advice.map_or(problem, translate_text);
                     let _ = self.output.write_message(&format!("error: {problem}"));
                     continue;
                 }
@@ -147,6 +154,13 @@ impl CommandRunner {
         };
         Ok(writeln!(io::stdout(), "{text}").map_or_else(|error| self.report_write_error(&error), |()| 0))
     }
+}
+
+/// Returns help for a script that begins with a plain command.
+fn explain_language(script: &str) -> Option<String> {
+    let first = script.lines().find(|line| !line.trim().is_empty() && !line.starts_with(['#', '/']))?;
+    let command = find_command(first, &Scope::new())?;
+    Some(format!("this is read as a Rhai script; a plain command goes on the command line: `etcdsh {command}`"))
 }
 
 /// Reports whether a script is a single expression.

@@ -6,9 +6,11 @@ use clap::{ArgMatches, ValueEnum};
 use etcdsh_core::args::{BadArgument, is_dry_run_flag};
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::report::{Column, ColumnRole};
+use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Record;
 
-use super::grammar::{EVENTS, FAIL_ON, OUTPUT};
+use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, QUIET};
 use super::params::ParamGroup;
 use super::template::CommandTemplate;
 use crate::result_output::OutputFormat;
@@ -41,9 +43,22 @@ pub struct PlainCall {
     pub json_events: bool,
     /// The verdict from which on the exit code is not 0.
     pub fail_on: FailLevel,
+    /// The columns that the user has chosen.
+    pub columns: Option<&'static [Column]>,
+    /// True if the names of the columns are left out.
+    pub no_header: bool,
+    /// True if only what is wrong is written.
+    pub quiet: bool,
+    /// The streams that stand in place of files.
+    pub streams: StandardStreams,
 }
 
 impl PlainCall {
+    /// Returns true if the result is the usual text for people, which may leave things out.
+    pub fn is_for_people(&self) -> bool {
+        self.output == OutputFormat::Table && self.columns.is_none() && !self.no_header
+    }
+
     /// Reads the call of an operation. Returns `None` for a command of `etcdsh` itself.
     ///
     /// # Errors
@@ -55,12 +70,26 @@ impl PlainCall {
         let args = ParamGroup::Operation.read_arguments(matches, entry.all_params(), &mut templates)?;
         let source = entry.card.target.source_params();
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
+        let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
+        let is_on = |id: &str| matches!(matches.try_get_one(id), Ok(Some(true)));
+        let names = match matches.try_get_many::<String>(COLUMNS) {
+            Ok(Some(names)) => names.map(String::as_str).collect(),
+            _ if output == OutputFormat::Raw && args.get("keys_only").is_some() => vec!["key"],
+            _ => Vec::new(),
+        };
+        let chosen = names.iter().filter_map(|name| entry.shape.columns().iter().find(|column| column.name == *name));
+        let chosen: Vec<_> = chosen.map(|column| Column { role: ColumnRole::Plain, ..*column }).collect();
         Ok(Some(PlainCall {
             entry,
             args,
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
             connection,
-            output: matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table),
+            output,
+            // Columns are static. A call leaks a few, once.
+            columns: (!chosen.is_empty()).then(|| &*chosen.leak()),
+            no_header: is_on(NO_HEADER),
+            quiet: is_on(QUIET),
+            streams: StandardStreams::default(),
             json_events: matches.get_flag(EVENTS),
             // Only operations with a verdict have this option.
             fail_on: matches.try_get_one(FAIL_ON).ok().flatten().copied().unwrap_or_default(),

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
-use etcdsh_core::args::{Args, Kind};
+use etcdsh_core::args::Kind;
+use etcdsh_core::card::OperationTarget;
 use etcdsh_core::change::record::list_selectable;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::member::Member;
-use etcdsh_core::profile::{self, ConnectionSettings};
-use etcdsh_core::rpc::ReadConsistency;
+use etcdsh_core::profile;
+use etcdsh_core::rpc::{ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::Sandbox;
 use etcdsh_core::value::Record;
 
@@ -23,8 +24,8 @@ use crate::session::ScriptSession;
 
 /// Variable in which the shell's script asks for completions.
 const REQUEST_VARIABLE: &str = "ETCDSH_COMPLETE";
-/// Time limit for reading the member list. Typing should not stop for a cluster that does not answer.
-const MEMBER_LIST_TIMEOUT: Duration = Duration::from_millis(350);
+/// Time limit for reading members or keys. Typing should not stop for a cluster that does not answer.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// Answers a request of a shell. Returns false if there is none.
 ///
@@ -38,7 +39,12 @@ pub fn answer_request(
     let typed = words.clone();
     let grammar = move || {
         let (session, typed) = (session(), typed_settings(&typed));
-        let values: ValueSource = Arc::new(move |kind| list_values(&session, kind, &typed));
+        let values: ValueSource = Arc::new(move |kind, begun| match kind {
+            Kind::KeyBytes => {
+                list_keys(&session, session.resolve_with_environment(typed.clone()).ok(), begun).unwrap_or_default()
+            }
+            kind => list_values(&session, kind, &typed),
+        });
         build_grammar(&GrammarOptions { documented: true, values: Some(values) })
     };
     CompleteEnv::with_factory(grammar).var(REQUEST_VARIABLE).try_complete(words, Some(folder))
@@ -58,7 +64,7 @@ pub fn write_script(shell: &str, out: &mut dyn io::Write) -> io::Result<()> {
 fn typed_settings(words: &[OsString]) -> Record {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     let mut settings = Record::new();
-    for param in ConnectionSettings::PARAMS {
+    for param in OperationTarget::ClusterOrFile.source_params() {
         let flag = format!("--{}", param.name.replace('_', "-"));
         let joined = words.iter().find_map(|word| word.strip_prefix(&flag)?.strip_prefix('='));
         let next = || words.iter().position(|word| *word == flag).and_then(|at| words.get(at + 1)).copied();
@@ -91,9 +97,20 @@ pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Ve
     }
 }
 
+/// Returns the next level of the keys of a cluster. Keys with special characters are left out: a shell would run them.
+pub fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -> Option<Vec<SuggestedValue>> {
+    let DataSource::Cluster(profile) = source? else { return None };
+    let driver = session.driver().ok()?;
+    let cluster = driver.get_or_connect(profile).ok()?;
+    let keys = driver.block_on(list_next_level(&cluster, begun.as_bytes(), Instant::now() + LOOKUP_TIMEOUT));
+    let is_plain =
+        |key: &String| !key.starts_with('-') && key.chars().all(|c| c.is_alphanumeric() || "/-_.:@+,".contains(c));
+    Some(keys.into_iter().flat_map(String::from_utf8).filter(is_plain).map(|key| (key, String::new())).collect())
+}
+
 /// Returns the members by name. One whose name has special characters is suggested by its ID: a shell would run them.
 fn list_members(session: &ScriptSession, settings: &Record) -> Option<Vec<SuggestedValue>> {
-    let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let DataSource::Cluster(profile) = session.resolve_with_environment(settings.clone()).ok()? else { return None };
     let driver = session.driver().ok()?;
     let cluster = driver.get_or_connect(profile).ok()?;

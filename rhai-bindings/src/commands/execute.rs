@@ -1,26 +1,35 @@
 //! Runs a plain command, and writes its result.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use etcdsh_core::args::{BadArgument, Column, Kind};
 use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::change::stopped::SAME_CLOSURE;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
-use etcdsh_core::error::{Error, Result};
+use etcdsh_core::error::{CallInterrupted, Error, Result};
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::judgement::Judgement;
 use etcdsh_core::report::{OperationOutput, ReportShape};
+use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
 
 use super::call::{FailLevel, PlainCall};
 use crate::language::CommandLanguage;
 use crate::output::OutputStreams;
+use crate::plain_syntax::translate_text;
 use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
-use crate::secret_input::read_secret;
+use crate::secret_input::{InterruptibleInput, read_secret};
 use crate::session::ScriptSession;
 
 /// Exit codes of results that are no failure of the command, but say that something is wrong.
 const EXIT_WARNING: i32 = 3;
 const EXIT_ERROR: i32 = 4;
+/// Width of a text for people in a file, a pager or a mail.
+const PIPE_WIDTH: u16 = 120;
 
 /// Runs plain commands in a session.
 pub struct PlainRunner<'s> {
@@ -43,6 +52,34 @@ pub enum PlainFailure {
 }
 
 impl PlainRunner<'_> {
+    /// Puts standard input and output in place of `-`.
+    ///
+    /// # Errors
+    /// An argument cannot be a stream, or standard input cannot be read.
+    pub fn resolve_streams(&self, call: &mut PlainCall) -> Result<()> {
+        let (given, mut input) =
+            ((&mut call.args, &mut call.connection), InterruptibleInput::new(&self.session.interrupt));
+        call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.places, &mut input)
+            .map_err(|error| if self.session.interrupt.is_cancelled() { CallInterrupted.into() } else { error })?;
+        if call.streams.writes_output && io::stdout().is_terminal() {
+            let help = "send it into a pipe or a file, or give a path";
+            return Err(BadArgument::invalid("path", "is standard output, which is a terminal", help).into());
+        }
+        Ok(())
+    }
+
+    /// Writes the error of a call. A command that resumes it has the command line of this call, so that it can be pasted.
+    pub fn report_error(&self, call: &PlainCall, error: &Error) {
+        self.output.write_core_error(error, &|text| {
+            let text = call.streams.hide_copy(text);
+            let (Some((before, after)), [template]) = (text.split_once(SAME_CLOSURE), call.templates.as_slice()) else {
+                return translate_text(&text);
+            };
+            let (before, line) = (translate_text(before), shell_words::quote(&template.text));
+            format!("{} --host {line}`{}", before.trim_end_matches('`'), translate_text(after))
+        });
+    }
+
     /// Runs an operation. Whoever types a command may use everything.
     ///
     /// # Errors
@@ -53,14 +90,22 @@ impl PlainRunner<'_> {
             .templates
             .iter()
             .map(|template| -> ClosureFn<'_> { Box::new(move |record| template.run(self.session, record)) });
+        let output = call.streams.writes_output.then(|| io::stdout().as_fd().try_clone_to_owned().map(File::from));
+        let output = output.transpose().map_err(Error::internal)?;
+        let show_event = self.output.event_handler(CommandLanguage::Plain);
         self.session.driver()?.run_call(OperationCall {
             entry: call.entry,
             args: call.args.clone(),
             subject: call.entry.card.target.needs_source(&call.args).then(subject).transpose()?,
             places: &self.session.setup.places,
             hooks: &hooks.collect::<Vec<_>>(),
-            events: &*self.output.event_handler(CommandLanguage::Plain),
-            input: self.has_input.then_some(&read_input),
+            events: &|event| {
+                if !call.quiet || matches!(event, OperationEvent::Warning { .. }) {
+                    show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
+                }
+            },
+            output: output.as_ref(),
+            input: self.has_input.then_some(&|limit| read_input(self.session, limit)),
             secrets: &|what| read_secret(&self.session.interrupt, what),
             cancel: self.session.interrupt.stop_token(),
         })
@@ -71,20 +116,34 @@ impl PlainRunner<'_> {
     /// # Errors
     /// A stream failed, the output cannot be written, or the result does not fit the format.
     pub fn write(&self, call: &PlainCall, answer: OperationOutput) -> std::result::Result<i32, PlainFailure> {
-        let columns = call.entry.shape.columns();
+        let (chosen, is_table) = (call.columns, matches!(call.output, OutputFormat::Table | OutputFormat::Wide));
+        let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
+        let mut layout = self.output.text_layout(usize::MAX);
         let (data, code) = match answer {
             OperationOutput::Value(value) => {
                 let code = choose_exit_code(call.entry.shape, &value, call.fail_on);
-                if call.output == OutputFormat::Table && is_nothing(&value) {
+                if call.quiet && code < EXIT_WARNING {
+                    return Ok(code);
+                }
+                if is_table && is_nothing(&value) {
                     self.report_nothing();
                     return Ok(code);
                 }
+                // Keys and values are cut on a terminal only.
+                if call.is_for_people() && !has_keys(call.entry.shape.columns()) {
+                    layout.width = layout.width.or(Some(PIPE_WIDTH));
+                }
+                let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
+                    value if call.is_for_people() => (call.entry.condense)(value),
+                    row @ Value::Record(_) if is_table && call.no_header => Value::List(vec![row]),
+                    value => value,
+                };
                 (ResultData::Value(value), code)
             }
-            OperationOutput::Stream(rows) if rows.is_live() => (ResultData::LiveRows(Box::new(rows)), 0),
+            OperationOutput::Stream(rows) if rows.is_live() => (ResultData::LiveRows(Box::new(rows.map(select))), 0),
             OperationOutput::Stream(rows) => {
-                let mut rows = rows.peekable();
-                if call.output == OutputFormat::Table && rows.peek().is_none() {
+                let mut rows = rows.map(select).peekable();
+                if is_table && rows.peek().is_none() {
                     self.report_nothing();
                     return Ok(0);
                 }
@@ -92,13 +151,21 @@ impl PlainRunner<'_> {
             }
         };
         self.output.erase_progress();
+        let has_header = matches!(call.output, OutputFormat::Csv | OutputFormat::Sheet)
+            || (is_table && !matches!(data, ResultData::LiveRows(_)));
         let writer = ResultWriter {
-            format: call.output,
-            layout: self.output.text_layout(usize::MAX),
-            columns: Some(columns),
+            format: if call.output == OutputFormat::Raw && chosen.is_some() {
+                OutputFormat::Lines
+            } else {
+                call.output
+            },
+            layout,
+            columns: chosen.or(Some(call.entry.shape.columns())),
             language: CommandLanguage::Plain,
         };
-        let mut out = io::BufWriter::new(io::stdout().lock());
+        let out: Box<dyn Write> =
+            if call.streams.writes_output { Box::new(io::stderr()) } else { Box::new(io::stdout().lock()) };
+        let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let flushed = out.flush();
@@ -127,10 +194,50 @@ impl PlainRunner<'_> {
     }
 }
 
+/// Leaves out the first line of an output, if asked to.
+struct HeaderFilter {
+    out: Box<dyn Write>,
+    skips_line: bool,
+}
+
+impl Write for HeaderFilter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.skips_line {
+            return self.out.write(bytes);
+        }
+        let end = bytes.iter().position(|byte| *byte == b'\n');
+        self.skips_line = end.is_none();
+        Ok(end.map_or(bytes.len(), |end| end + 1))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+fn select_columns(value: Value, chosen: Option<&'static [Column]>) -> Value {
+    match (value, chosen) {
+        (Value::List(rows), Some(_)) => Value::List(rows.into_iter().map(|row| select_columns(row, chosen)).collect()),
+        (Value::Record(mut row), Some(chosen)) => {
+            Value::Record(chosen.iter().filter_map(|column| Some((column.name, row.remove(column.name)?))).collect())
+        }
+        (value, _) => value,
+    }
+}
+
+fn has_keys(columns: &[Column]) -> bool {
+    columns.iter().any(|column| match column.kind {
+        Kind::Record(inner) | Kind::List(&Kind::Record(inner)) => has_keys(inner),
+        kind => kind == Kind::KeyBytes,
+    })
+}
+
 /// Reads standard input up to a number of bytes.
-fn read_input(limit: usize) -> io::Result<Vec<u8>> {
+fn read_input(session: &ScriptSession, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    io::stdin().lock().take(u64::try_from(limit).unwrap_or(u64::MAX)).read_to_end(&mut bytes)?;
+    InterruptibleInput::new(&session.interrupt)
+        .take(u64::try_from(limit).unwrap_or(u64::MAX))
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -1,13 +1,14 @@
 //! The grammar of the command line: the commands of `etcdsh` itself, and those of all operations.
 
+use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::ColumnRole;
+use etcdsh_core::report::{ColumnRole, ReportShape};
 use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
-use super::params::{GrammarOptions, ParamGroup};
+use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::cli::CliArgs;
 use crate::plain_syntax::{format_command, translate_text};
 use crate::result_output::OutputFormat;
@@ -15,6 +16,10 @@ use crate::result_output::OutputFormat;
 /// IDs of the options that all operations have.
 pub(super) const OUTPUT: &str = "output";
 pub(super) const EVENTS: &str = "events";
+/// IDs of the options that leave out parts of a result.
+pub(super) const COLUMNS: &str = "columns";
+pub(super) const NO_HEADER: &str = "no-header";
+pub(super) const QUIET: &str = "quiet";
 /// ID of the option of operations whose result is a verdict.
 pub(super) const FAIL_ON: &str = "fail-on";
 
@@ -54,7 +59,9 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let source = source.map(|param| ParamGroup::Connection.build_argument(param, options));
     let has_verdict = entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict);
     let fail_on = has_verdict.then(build_fail_option);
-    let command = command.args(own).args(build_output_options()).args(fail_on).args(source);
+    let command = command.args(own).args(entry.all_params().find_map(build_host_option));
+    let command =
+        command.args(build_output_options()).args(build_choice_options(entry.shape)).args(fail_on).args(source);
     let about = entry.card.summary.trim_end_matches('.');
     if !options.documented {
         return command.about(about);
@@ -92,10 +99,31 @@ fn build_output_options() -> [Arg; 2] {
     [output, events]
 }
 
+/// Builds the options that leave out parts of a result.
+fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
+    let option = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).help_heading("Output");
+    let mut options = Vec::new();
+    if !shape.columns().is_empty() {
+        let names = PossibleValuesParser::new(shape.columns().iter().map(|column| column.name));
+        let columns = option(COLUMNS, "Write only these columns, in this order").value_name("NAME,…");
+        options.push(columns.value_delimiter(',').value_parser(names).hide_possible_values(true));
+        options
+            .push(option(NO_HEADER, "Leave out the names of the columns in a table or CSV").action(ArgAction::SetTrue));
+    }
+    if !matches!(shape, ReportShape::Stream(_)) {
+        options.push(option(QUIET, "Write nothing unless something is wrong").short('q').action(ArgAction::SetTrue));
+    }
+    options
+}
+
 /// Describes examples and columns, for the long help and the manual page.
 fn describe_result(entry: &CatalogueEntry) -> String {
     let examples = entry.card.examples.iter().map(|example| {
-        format!("  {}\n      {}", example.about, format_command(&TextCommand::from_example(entry, example)))
+        format!(
+            "  {}\n      {}",
+            translate_text(example.about),
+            format_command(&TextCommand::from_example(entry, example))
+        )
     });
     let columns = entry.shape.columns();
     let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();

@@ -6,6 +6,7 @@ pub mod complete;
 pub mod execute;
 pub mod grammar;
 pub mod params;
+pub mod parse;
 pub mod template;
 
 /// Words of a call that cannot be wrong in another place: `etcdsh` itself.

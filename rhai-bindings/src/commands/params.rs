@@ -16,8 +16,8 @@ use crate::plain_syntax::translate_text;
 /// A suggested value and its description.
 pub type SuggestedValue = (String, String);
 
-/// Suggests the values of a kind, such as the members of the cluster.
-pub type ValueSource = Arc<dyn Fn(Kind) -> Vec<SuggestedValue> + Send + Sync>;
+/// Suggests the values of a kind, such as the members of the cluster. It also gets what is typed so far.
+pub type ValueSource = Arc<dyn Fn(Kind, &str) -> Vec<SuggestedValue> + Send + Sync>;
 
 /// Parts of the grammar that only help and completion need. Building them takes longer than many commands run.
 #[derive(Clone, Default)]
@@ -61,7 +61,7 @@ impl ParamGroup {
         };
         let arg = if options.documented { arg.help(describe(param)) } else { arg };
         match &options.values {
-            Some(values) if param.kind != Kind::Bool => add_completer(arg, param.kind, values),
+            Some(values) if param.kind != Kind::Bool && param.name != "value" => add_completer(arg, param.kind, values),
             _ => arg,
         }
     }
@@ -85,7 +85,8 @@ impl ParamGroup {
                 }
                 continue;
             }
-            let Some(texts) = matches.get_many::<OsString>(&id) else { continue };
+            let as_host = || matches.try_get_many(HOST).ok().flatten().filter(|_| param.kind == Kind::Closure);
+            let Some(texts) = matches.get_many::<OsString>(&id).or_else(as_host) else { continue };
             let values = texts.map(|text| read_value(param, text, templates)).collect::<Result<Vec<_>, _>>()?;
             let is_list = matches!(param.kind, Kind::List(_));
             let value = if is_list { flatten(values) } else { values.into_iter().next_back().unwrap_or_default() };
@@ -93,6 +94,17 @@ impl ParamGroup {
         }
         Ok(given)
     }
+}
+
+/// The option that takes the command line in every operation that has one.
+const HOST: &str = "host";
+
+/// Builds that option for an operation that takes its command line by position.
+pub(super) fn build_host_option(param: &Param) -> Option<Arg> {
+    (param.positional && param.kind == Kind::Closure).then(|| {
+        let option = Arg::new(HOST).long(HOST).value_name("COMMAND").value_parser(ValueParser::os_string());
+        option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("The same as the argument COMMAND")
+    })
 }
 
 /// Returns the values of a repeated option as one list. Each may be a list itself: `--members infra1,infra2`.
@@ -119,6 +131,7 @@ fn read_value(param: &Param, text: &OsStr, templates: &mut Vec<String>) -> Resul
 
 fn placeholder(param: &Param) -> String {
     let text = match param.kind {
+        Kind::Closure => "COMMAND",
         _ if param.positional => return param.name.replace('_', "-").to_uppercase(),
         Kind::Path | Kind::SecretFile => "FILE",
         Kind::Elapsed => "DURATION",
@@ -128,7 +141,6 @@ fn placeholder(param: &Param) -> String {
         Kind::Member | Kind::SandboxMember => "MEMBER",
         Kind::List(Kind::Member) => "MEMBER,…",
         Kind::Profile | Kind::Sandbox => "NAME",
-        Kind::Closure => "COMMAND",
         Kind::List(Kind::Choice(_)) => "CODE,…",
         Kind::List(Kind::KeyBytes) => "KEY",
         Kind::List(_) => "TEXT,…",
@@ -172,7 +184,7 @@ fn complete_list(kind: Kind, begun: &OsStr, values: &ValueSource) -> Vec<Complet
     };
     let suggested = match kind {
         Kind::Choice(words) => words.iter().map(|word| ((*word).to_owned(), String::new())).collect(),
-        kind => values(kind),
+        kind => values(kind, item),
     };
     let fitting = suggested.into_iter().filter(|(value, _)| value.starts_with(item));
     let candidate = |(value, about): SuggestedValue| {

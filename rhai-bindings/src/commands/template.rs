@@ -13,6 +13,8 @@ use crate::session::ScriptSession;
 /// A command line with fields such as `{name}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandTemplate {
+    /// The line as it was typed.
+    pub text: String,
     words: Vec<String>,
 }
 
@@ -52,7 +54,7 @@ impl CommandTemplate {
                 return Err(BadArgument::invalid("command", format!("has the unknown field {{{field}}}"), help));
             }
         }
-        Ok(CommandTemplate { words })
+        Ok(CommandTemplate { text: text.to_owned(), words })
     }
 
     /// Returns the words with the fields of a record.

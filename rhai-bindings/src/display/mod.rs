@@ -9,7 +9,7 @@ mod table;
 mod text;
 
 pub(crate) use cell::format_cell;
-pub(crate) use columns::{find_columns, list_columns, record_types};
+pub(crate) use columns::{ShownColumn, find_columns, list_columns, record_types};
 pub(crate) use live_rows::LiveRows;
 pub(crate) use table::TextTable;
 pub(crate) use text::wrap_text;

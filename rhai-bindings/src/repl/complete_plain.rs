@@ -13,7 +13,7 @@ use super::complete::{CompletionItem, CompletionState};
 use super::member_lookup::LookupResult;
 use super::plain_line::find_command;
 use crate::commands::PROGRAM;
-use crate::commands::complete::list_values;
+use crate::commands::complete::{list_keys, list_values};
 use crate::commands::grammar::build_grammar;
 use crate::commands::params::{GrammarOptions, ValueSource};
 use crate::syntax::translate_text;
@@ -30,7 +30,7 @@ impl CompletionState {
         let words: Vec<OsString> = std::iter::once(PROGRAM).chain(before).chain([begun]).map(OsString::from).collect();
         let (waits, shared) = (Arc::new(AtomicBool::new(false)), Arc::clone(self));
         let is_waiting = Arc::clone(&waits);
-        let values: ValueSource = Arc::new(move |kind| match (kind, shared.find_cluster(Some("etcd"))) {
+        let values: ValueSource = Arc::new(move |kind, begun| match (kind, shared.find_cluster(Some("etcd"))) {
             (Kind::Member, Some((variable, cluster))) => match shared.members.get_or_request(&variable, &cluster) {
                 LookupResult::Names(names) => names,
                 LookupResult::Pending => {
@@ -38,6 +38,9 @@ impl CompletionState {
                     Vec::new()
                 }
             },
+            (Kind::KeyBytes, Some((_, cluster))) => {
+                list_keys(&shared.interpreter.session, cluster.resolve_subject().ok(), begun).unwrap_or_default()
+            }
             (kind, _) => list_values(&shared.interpreter.session, kind, &Record::new()),
         });
         let mut grammar = build_grammar(&GrammarOptions { documented: true, values: Some(values) });

@@ -112,6 +112,7 @@ fn fetch_members(cluster: &Cluster) -> Option<Vec<DescribedName>> {
         hooks: &[],
         events: &|_| {},
         input: None,
+        output: None,
         secrets: &refuse_secret,
         // This does not use the token of the evaluation, because it runs in the background.
         cancel: Default::default(),

@@ -7,7 +7,7 @@ mod highlight;
 mod history;
 mod member_lookup;
 mod pager;
-mod plain_line;
+pub(crate) mod plain_line;
 mod prompt;
 pub(crate) mod tokens;
 mod validate;

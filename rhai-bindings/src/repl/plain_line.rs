@@ -11,20 +11,18 @@ use etcdsh_core::value::Value;
 use rhai::{Dynamic, Scope};
 
 use super::{InteractiveShell, MAX_STREAM_ROWS};
-use crate::cli::with_suggestion;
 use crate::cluster::Cluster;
 use crate::commands::PROGRAM;
 use crate::commands::call::{PlainCall, check_dry_run};
 use crate::commands::execute::{PlainFailure, PlainRunner};
-use crate::commands::grammar::build_grammar;
-use crate::commands::params::GrammarOptions;
+use crate::commands::parse::parse_words;
 use crate::display::format_result;
 use crate::language::CommandLanguage;
-use crate::result_output::OutputFormat;
+use crate::plain_syntax::translate_text;
 use crate::value::to_dynamic;
 
 /// Returns the command in a line of plain words. A line also is Rhai if it uses the first word as a function or a variable.
-pub(super) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l str> {
+pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l str> {
     let line = line.trim();
     // Commands in texts begin with the program, and those of Nushell with `etcd`.
     let stripped = [PROGRAM, "etcd"].iter().find_map(|program| line.strip_prefix(program)?.strip_prefix(' '));
@@ -33,6 +31,27 @@ pub(super) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
     let is_operation = CATALOGUE.iter().any(|entry| entry.card.name.split(' ').next() == Some(word));
     let is_rhai = scope.contains(word) || rest.trim_start().starts_with(['=', '(', '.', '[', ';']);
     (is_operation && !is_rhai).then_some(command)
+}
+
+/// Splits a line as a shell does, except that an object or array in JSON is one word and keeps its quotes.
+fn split_line(line: &str) -> Result<Vec<String>, &'static str> {
+    for (at, _) in line.match_indices(['{', '[']) {
+        let (before, rest) = line.split_at(at);
+        let begins_word = before.strip_suffix(char::is_whitespace).is_some_and(|before| !before.ends_with('\\'));
+        let Some(words) = shell_words::split(before).ok().filter(|_| begins_word) else { continue };
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
+        let is_json = matches!(values.next(), Some(Ok(_)));
+        let (json, after) = rest.split_at(values.byte_offset());
+        if is_json && after.chars().next().is_none_or(char::is_whitespace) {
+            return Ok([words, vec![json.to_owned()], split_line(after)?].concat());
+        }
+        if rest.split_whitespace().next().is_some_and(|word| word.contains('"')) {
+            return Err(
+                "a word begins like JSON but is none, and would lose its quotes; correct it, or put it in single quotes",
+            );
+        }
+    }
+    shell_words::split(line).map_err(|_| "a quotation mark has no partner")
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +73,9 @@ impl InteractiveShell {
     pub(super) fn run_command(&mut self, command: &str) {
         let Some(call) = self.parse_command(command) else { return };
         let session = Arc::clone(&self.interpreter.session);
+        let output = Arc::clone(&self.output);
         let (runner, running) = (
-            PlainRunner { session: &session, output: &self.output, has_input: false },
+            PlainRunner { session: &session, output: &output, has_input: false },
             session.interrupt.begin_evaluation(),
         );
         let subject = || match self.interpreter.refresh_etcd(&self.scope).read_lock::<Cluster>() {
@@ -64,7 +84,7 @@ impl InteractiveShell {
         };
         let done = runner.run(&call, subject).map_err(PlainFailure::Operation);
         let done = match done {
-            Ok(answer) if call.output == OutputFormat::Table && !answer.is_live() => {
+            Ok(answer) if call.is_for_people() && !call.quiet && !answer.is_live() => {
                 self.show_answer(&call, answer).map_err(PlainFailure::Operation)
             }
             other => other.and_then(|answer| runner.write(&call, answer)).map(drop),
@@ -73,28 +93,23 @@ impl InteractiveShell {
         self.output.erase_progress();
         match done {
             Ok(()) => {}
-            Err(PlainFailure::Operation(error)) => self.report_error(&error),
+            Err(PlainFailure::Operation(error)) => {
+                if let Some(plan) = error.refused_plan() {
+                    let _ = runner.write(&call, OperationOutput::Value(plan.clone()));
+                }
+                runner.report_error(&call, &error);
+            }
             Err(PlainFailure::Output(error)) => self.report_problem(&format!("cannot write the output: {error}")),
             Err(PlainFailure::Unsuitable(problem)) => self.report_problem(problem),
         }
     }
 
     fn parse_command(&self, command: &str) -> Option<PlainCall> {
-        let words = match shell_words::split(command) {
-            Ok(words) => words,
-            Err(_) => {
-                self.report_problem("a quotation mark has no partner");
-                return None;
-            }
-        };
-        let words: Vec<String> = std::iter::once(PROGRAM.to_owned()).chain(words).collect();
-        let typed: Vec<OsString> = words.iter().map(OsString::from).collect();
-        let asks_help = words.iter().any(|word| word == "-h" || word == "--help");
-        let grammar = build_grammar(&GrammarOptions { documented: asks_help, values: None });
-        let call = match grammar.try_get_matches_from(&typed) {
+        let words = split_line(command).inspect_err(|problem| self.report_problem(problem)).ok()?;
+        let typed: Vec<OsString> = std::iter::once(PROGRAM.to_owned()).chain(words).map(OsString::from).collect();
+        let call = match parse_words(&typed) {
             Ok(matches) => PlainCall::from_matches(&matches),
             Err(error) => {
-                let error = with_suggestion(error, &words);
                 let text = if self.output.has_coloured_errors() {
                     error.render().ansi().to_string()
                 } else {
@@ -127,7 +142,7 @@ impl InteractiveShell {
                 (Value::List(rows), is_cut)
             }
         };
-        let shown = CommandLanguage::Plain.translate_value(value.clone());
+        let shown = CommandLanguage::Plain.translate_value((call.entry.condense)(value.clone()));
         let mut text = match &shown {
             // The sentence has already been shown.
             Value::List(rows) if rows.is_empty() && self.output.take_summary() => String::new(),
@@ -144,7 +159,7 @@ impl InteractiveShell {
     }
 
     fn report_error(&self, error: &Error) {
-        self.output.write_core_error(error, 0);
+        self.output.write_core_error(error, &translate_text);
     }
 
     pub(super) fn report_problem(&self, problem: &str) {
@@ -180,6 +195,15 @@ impl InteractiveShell {
 mod tests {
     use super::*;
     use rstest::rstest;
+
+    #[rstest]
+    #[case(r#"put /x {"host":"10.0.0.5"}"#, Some(r#"put|/x|{"host":"10.0.0.5"}"#))]
+    #[case(r#"put 'a b' [{"a": "it's"}, 1] --dry-run"#, Some(r#"put|a b|[{"a": "it's"}, 1]|--dry-run"#))]
+    #[case(r#"put a 'x {"b":1} y' {name}"#, Some(r#"put|a|x {"b":1} y|{name}"#))]
+    #[case(r#"put a {"b":1"#, None)]
+    fn json_keeps_its_quotes(#[case] line: &str, #[case] expected: Option<&str>) {
+        assert_eq!(split_line(line).ok().map(|words| words.join("|")).as_deref(), expected);
+    }
 
     #[rstest]
     #[case("health", Some("health"))]

@@ -17,15 +17,48 @@ pub(super) fn write_raw<E>(
     let Some(row) = rows.next().transpose()? else { return Ok(()) };
     if rows.next().transpose()?.is_some() {
         return Err(WriteResultError::Unsuitable(
-            "the output format raw writes one value, and the result has several; use jsonl, or get a single key",
+            "the output format raw writes one value, and the result has several; use jsonl, or --columns for a line each",
         ));
     }
     let value = match &row {
         Value::Record(record) => record.get(VALUE_FIELD).ok_or(WriteResultError::Unsuitable(
-            "the output format raw writes the value of a key, and the result has none; use json",
+            "the output format raw writes the value of a key, and the result has none; use json, or --columns",
         ))?,
         other => other,
     };
+    write_value(out, value)
+}
+
+/// Writes a line for each row, with tabs between its cells and commas in its lists.
+pub(super) fn write_lines<E>(
+    out: &mut dyn Write,
+    rows: impl Iterator<Item = RowResult<E>>,
+) -> Result<(), WriteResultError<E>> {
+    for row in rows {
+        let Value::Record(row) = row? else { continue };
+        let mut line = Vec::new();
+        for (at, (_, cell)) in row.iter().enumerate() {
+            line.extend((at > 0).then_some(b'\t'));
+            for (at, item) in cell.as_list().unwrap_or(std::slice::from_ref(cell)).iter().enumerate() {
+                line.extend((at > 0).then_some(b','));
+                write_value(&mut line, item)?;
+            }
+        }
+        // The next program would take the second line of a key for another key.
+        if (row.len() > 1 || row.get(VALUE_FIELD).is_none())
+            && line.iter().any(|byte| matches!(byte, b'\n' | b'\r' | 0))
+        {
+            return Err(WriteResultError::Unsuitable(
+                "a row has a line end or a zero byte, and does not fit one line; use jsonl",
+            ));
+        }
+        line.push(b'\n');
+        out.write_all(&line)?;
+    }
+    Ok(())
+}
+
+fn write_value<E>(out: &mut dyn Write, value: &Value) -> Result<(), WriteResultError<E>> {
     match value {
         Value::Null | Value::Closure(_) => {}
         Value::Blob(bytes) => out.write_all(bytes)?,

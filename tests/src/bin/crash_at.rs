@@ -104,7 +104,8 @@ fn run_operation(command: &CrashCommand, events: &dyn Fn(&OperationEvent)) -> Re
     let subject =
         entry.card.target.needs_source(&args).then(|| DataSource::from_layers(settings, &places)).transpose()?;
     let (places, secrets) = (&places, &refuse_secret);
-    let call = OperationCall { entry, args, subject, places, hooks: &[], events, input: None, secrets, cancel };
+    let call =
+        OperationCall { entry, args, subject, places, hooks: &[], events, input: None, output: None, secrets, cancel };
     let value = match OperationRunner::new()?.run_call(call)? {
         OperationOutput::Value(value) => value,
         OperationOutput::Stream(stream) => Value::List(stream.collect::<Result<Vec<_>>>()?),

@@ -189,7 +189,11 @@ fn common_failures_are_the_same_in_core_nushell_and_rhai() {
         }
         codes.push((case.name, expected.0));
         let left: Vec<_> = file_names(caller.home()).into_iter().filter(|file| !before.contains(file)).collect();
-        assert!(left.iter().all(|file| file == "trace.log" || file == "config"), "{}: {left:?}", case.name);
+        assert!(
+            left.iter().all(|file| ["trace.log", "config", "state"].contains(&file.as_str())),
+            "{}: {left:?}",
+            case.name
+        );
     }
     assert!(plain.proxy.fired_count() >= 3, "no snapshot was cut");
     let log = std::fs::read_to_string(caller.home().join("trace.log")).unwrap();

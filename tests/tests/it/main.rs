@@ -53,6 +53,7 @@ mod offline;
 mod operators;
 mod parity;
 mod plain_commands;
+mod plain_words;
 mod procedure_edge_cases;
 mod procedure_faults;
 mod procedures;

@@ -256,6 +256,13 @@ fn bash_completes_members_profiles_and_changes() {
     assert!(complete("etcdsh member replace --al").contains(&"--allow".to_owned()));
     assert_eq!(complete("etcdsh member remove --profile sandbox --allow last_"), ["last_voter", "last_root"]);
     assert_eq!(complete("etcdsh health -o jsonl --ou"), ["--output"]);
+    cluster.put_hundred("v");
+    for key in ["/a/b/1", "/a/b/2", "/a/c", "/a/$(x)", "/d"] {
+        cluster.run_etcdctl(&["put", key, "v"]);
+    }
+    assert_eq!(complete("etcdsh get --profile sandbox /"), ["/a/", "/d"]);
+    assert_eq!(complete("etcdsh keys --profile sandbox --prefix /a/"), ["/a/b/", "/a/c"]);
+    assert_eq!(complete("etcdsh history --profile sandbox h"), ["hundred/"]);
 }
 
 #[test]
@@ -271,6 +278,7 @@ fn every_command_has_help_and_a_manual_page() {
         assert!(page.contains(".SH SYNOPSIS") && page.contains("Examples:"), "{name}:\n{page}");
         let help = run(&[&name.split(' ').collect::<Vec<_>>()[..], &["--help"]].concat());
         assert_eq!(help.code, 0, "{name}");
+        crate::plain_words::check_plain_language(help.text());
         for param in entry.all_params().filter(|param| !param.positional) {
             assert!(help.text().contains(&format!("--{}", param.name.replace('_', "-"))), "{name} {}", param.name);
         }

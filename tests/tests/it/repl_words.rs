@@ -23,6 +23,8 @@ fn plain_words_run_on_the_cluster_of_the_prompt() {
     let refused = shell.run("member remove infra4");
     assert!(refused.contains("infra4") && !refused.contains("etcd.member"), "{refused}");
     assert!(shell.run("member").contains("promote"));
+    shell.run(r#"put /x {"host": "a"}"#);
+    assert!(shell.run("get /x").contains(r#"{"host": "a"}"#));
     // A variable of the same name has priority.
     shell.run("let quorum = 5;");
     assert_eq!(shell.run("quorum"), "5");

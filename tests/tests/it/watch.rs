@@ -42,6 +42,7 @@ fn start_watch(cluster: &TestCluster, profile: Profile, args: Json) -> Result<Va
         hooks: &[],
         events: &|_| {},
         input: None,
+        output: None,
         secrets: &refuse_secret,
         cancel: CancelToken::new(),
     })?;

@@ -85,6 +85,8 @@ crate::choice! {
         DataInUse = "data_in_use",
         /// The member has started before, but its data dir has no data.
         DataMissing = "data_missing",
+        /// Nothing says how the member is stopped and started. It cannot be overridden.
+        NoHost = "no_host",
         /// The member must serve for this action.
         NotServing = "not_serving",
         /// The member was to be restarted, but was not seen going down.

@@ -52,6 +52,7 @@ impl Operation for ProfileEnv {
 
     async fn run(ctx: &CallContext<'_>, Args { secrets }: Args) -> Result<EtcdctlEnvironment> {
         let settings = ctx.require_settings()?;
+        settings.check_password()?;
         for (name, is_set) in
             [("server_name", settings.tls.server_name.is_some()), ("tls_pin", settings.tls.pin.is_some())]
         {

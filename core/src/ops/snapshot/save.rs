@@ -9,6 +9,7 @@ use crate::change::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
 use crate::change::{ObserveDepth, observe_servers};
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::event::OperationEvent;
 use crate::file::NewFile;
 use crate::member::MemberRef;
 use crate::operation::Operation;
@@ -17,7 +18,7 @@ use crate::units::ElapsedTime;
 args! {
     /// Parameters of `snapshot save`.
     pub struct Args(
-        /// The file to write. A relative path starts in the current folder.
+        /// The file to write. A relative path starts in the current folder. In a plain command, - is standard output.
         path: PathBuf,
     ) {
         /// The member to read from; by default the healthy follower with the newest revision.
@@ -57,7 +58,18 @@ impl Operation for SnapshotSave {
     async fn run(ctx: &CallContext<'_>, Args { path, member, force, idle }: Args) -> Result<SavedSnapshot> {
         let start = Instant::now();
         // The file is created first, so that missing space or permissions are reported before a member has to work.
-        let file = NewFile::create(&path, force)?;
+        let (file, path) = match ctx.output {
+            Some(stream) => (NewFile::for_stream(stream)?, PathBuf::from("-")),
+            None => (NewFile::create(&path, force)?, path),
+        };
+        if path
+            .extension()
+            .is_some_and(|end| ["gz", "tgz", "zst", "zip", "xz", "bz2"].iter().any(|packed| end == *packed))
+        {
+            let message =
+                "the file is not compressed, despite its name; for that, run `etcdsh snapshot save - | gzip > FILE`";
+            ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
+        }
         let view = observe_servers(ctx.require_cluster()?, ObserveDepth::Reads).await?.require_access()?;
         save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await
     }

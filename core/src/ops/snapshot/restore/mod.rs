@@ -1,5 +1,6 @@
 //! `snapshot restore`: creates one member's data dir from a snapshot.
 
+pub mod cluster;
 pub mod plan;
 
 mod advice;

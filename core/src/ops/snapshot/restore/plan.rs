@@ -26,7 +26,7 @@ use crate::operation::Operation;
 use crate::ops::snapshot::drill::{ClusterCheck, check_wait};
 use crate::restore::{self, KeptAlarms, NewCluster, RestoreSpec};
 use crate::units::ElapsedTime;
-use crate::value::Value;
+use crate::value::{Value, to_value};
 use crate::version::VersionSpec;
 use crate::{args, choice, offline, record};
 
@@ -54,14 +54,9 @@ args! {
         initial_cluster: Vec<String>,
         /// Use the members of the running cluster instead of those in the snapshot.
         live: bool,
-        /// Cluster token; random by default. To resume a restore, pass the token it printed. With `--hosts`, another value becomes the
+        /// Cluster token; random by default. To resume a restore, pass the token it printed. On the members' machines, another value becomes the
         /// prefix of a random token.
         initial_cluster_token: Option<String>,
-        /// Create the data dirs in this folder, each as NAME.etcd. It must be empty or not exist.
-        data_dirs: Option<PathBuf>,
-        /// Restore on the members' machines, with the host drivers in the profile: stop all members, rename the old data dirs, install the
-        /// new ones, start all members, and compare them.
-        hosts: bool,
         /// Raise the revision by this number; the recommended number by default, 0 to keep the revision.
         bump_revision: Option<i64>,
         /// The etcd version that will use the data, such as 3.6; the snapshot's version by default.
@@ -78,8 +73,14 @@ args! {
         wait: ElapsedTime = "2min",
         /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data.
         allow: Vec<RestoreOverride>,
-        /// Run all checks of `--hosts` or `--data-dirs`, but change nothing.
+        /// Run all checks, but change nothing.
         dry_run: bool,
+        // These two stay last: `restore cluster` has all others.
+        /// Create the data dirs in this folder, each as NAME.etcd. It must be empty or not exist.
+        data_dirs: Option<PathBuf>,
+        /// Restore on the members' machines, with the host drivers in the profile: stop all members, rename the old data dirs, install the
+        /// new ones, start all members, and compare them.
+        hosts: bool,
     }
 }
 
@@ -196,6 +197,26 @@ impl Operation for SnapshotRestorePlan {
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
+        let refusal = match Box::pin(Self::restore(ctx, args.clone())).await {
+            Err(error) if args.dry_run && is_refusal(&error) => error,
+            done => return done,
+        };
+        let plan = Box::pin(Self::restore(ctx, Args { hosts: false, data_dirs: None, ..args })).await;
+        // The advice is for a restore by hand.
+        let plan =
+            plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
+        Err(refusal.with_refused_plan(plan))
+    }
+}
+
+/// Returns true if a check has objected, and false if it could not be made.
+fn is_refusal(error: &crate::Error) -> bool {
+    RestoreOverride::ALL.iter().any(|check| check.word() == error.code())
+        || matches!(error.code(), "no_host" | "cluster_has_run" | "disk_full" | "file_exists")
+}
+
+impl SnapshotRestorePlan {
+    async fn restore(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
         let start = Instant::now();
         check_arguments(&args)?;
         let given_bump = super::parse_bump(args.bump_revision)?;

@@ -54,7 +54,8 @@ fn build_start_config(target: &RestoreTarget) -> Value {
 /// etcdutl counts from the newest row, which may be compacted.
 fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     let list: Vec<_> = spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
-    let (is_plain, file) = (ArchiveKind::detect_format(file).is_none(), file.to_string_lossy().into_owned());
+    let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
+    let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
         ("name", spec.name.clone()),
         ("initial-cluster", list.join(",")),
@@ -79,29 +80,14 @@ fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     switches.extend(own.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
     if let Some(version) = &spec.target_version {
         flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
-    } else if is_plain && own.iter().all(|(_, on)| !on) && (has_newest || spec.bump_revision.is_none()) {
-        let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
-        let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
-        let words = ["etcdutl", "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
-        return words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ");
     }
-    let field = |name: &str, value: String| format!("{}: {value}", name.replace('-', "_"));
-    let fields = flags.into_iter().map(|(flag, value)| match flag {
-        "bump-revision" => field(flag, value),
-        "initial-cluster" | "initial-advertise-peer-urls" => {
-            field(flag, format!("[{}]", value.split(',').map(quote_for_script).collect::<Vec<_>>().join(", ")))
-        }
-        _ => field(flag, quote_for_script(&value)),
-    });
-    let fields = fields.chain(switches.iter().map(|switch| field(switch, "true".to_owned())));
-    let call =
-        format!("etcd.snapshot_restore({}, #{{ {} }})", quote_for_script(&file), fields.collect::<Vec<_>>().join(", "));
-    format!("etcdsh eval {}", quote_for_shell(&call))
-}
-
-/// Quotes a text as a string of a script.
-fn quote_for_script(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    let is_common = spec.target_version.is_none() && own.iter().all(|(_, on)| !on);
+    let program =
+        if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
+    let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
+    let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
+    let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
+    words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes a word for a shell.
@@ -276,9 +262,9 @@ mod tests {
         ];
         insta::assert_snapshot!(specs.map(|spec| shown(&spec)).join("\n"), @r#"
         etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
-        etcdsh eval 'etcd.snapshot_restore("/b.db", #{ name: "a b", initial_cluster: ["a b=http://a:1", "c=http://c:1"], initial_cluster_token: "it'\''s", initial_advertise_peer_urls: ["http://a:1"], data_dir: "/data", wal_dir: "/wal", bump_revision: 7, mark_compacted: true, skip_hash_check: true })'
-        etcdsh eval 'etcd.snapshot_restore("/b.db", #{ name: "a b", initial_cluster: ["a b=http://a:1", "c=http://c:1"], initial_cluster_token: "it'\''s", initial_advertise_peer_urls: ["http://a:1"], data_dir: "/data", bump_revision: 7, target_version: "3.6", mark_compacted: true, skip_hash_check: true })'
-        etcdsh eval 'etcd.snapshot_restore("/b.db", #{ name: "a b", initial_cluster: ["a b=http://a:1", "c=http://c:1"], initial_cluster_token: "it'\''s", initial_advertise_peer_urls: ["http://a:1"], data_dir: "/data", rewrite: true, scrub_alarms: true })'
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
         "#);
     }
 

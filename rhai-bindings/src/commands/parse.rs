@@ -1,0 +1,86 @@
+//! Parses a command line, also one in the words of etcdctl or kubectl.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::ArgMatches;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use etcdsh_core::error::find_similar_name;
+use etcdsh_core::foreign_words::{WordTranslation, translate_words};
+
+use super::PROGRAM;
+use super::grammar::build_grammar;
+use super::params::GrammarOptions;
+use crate::plain_syntax::translate_text;
+
+/// Parses words that begin with the program. Help texts are built only if they are asked for.
+///
+/// # Errors
+/// The words are no command, or ask for help.
+pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
+    let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
+    let mut error = match build_grammar(&options).try_get_matches_from(words) {
+        Err(error) if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            error
+        }
+        parsed => return parsed,
+    };
+    let parse = |words: &[String]| {
+        build_grammar(&options).try_get_matches_from([PROGRAM].into_iter().chain(words.iter().map(String::as_str)))
+    };
+    let typed: Option<Vec<String>> = words.iter().skip(1).map(|word| word.to_str().map(str::to_owned)).collect();
+    let sorted = |words: &[String]| {
+        let mut parts: Vec<_> = words.iter().flat_map(|word| word.split('=')).map(str::to_owned).collect();
+        parts.sort();
+        parts
+    };
+    let tip = match (error.get(ContextKind::InvalidSubcommand), typed.as_deref().and_then(translate_words)) {
+        (Some(ContextValue::String(word)), None) if Path::new(word).is_file() => {
+            format!("to run a script, use 'etcdsh run {word}'")
+        }
+        // Another order alone is no translation: before the operation, `--allow` means something else.
+        (_, Some(WordTranslation::Accepted(ours))) if Some(sorted(&ours)) != typed.as_deref().map(sorted) => {
+            return parse(&ours).map_err(remove_guesses);
+        }
+        (_, Some(WordTranslation::Suggested(_, ours))) if parse(&ours).is_ok() => {
+            format!("did you mean `etcdsh {}`?", shell_words::join(hide_password(ours)))
+        }
+        (_, Some(WordTranslation::Suggested(name, _))) => format!("see `etcdsh {name} --help`"),
+        (_, Some(WordTranslation::Advice(advice))) => translate_text(advice),
+        _ => return Err(remove_guesses(error)),
+    };
+    for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Usage] {
+        error.remove(guess);
+    }
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    Err(error)
+}
+
+fn hide_password(mut words: Vec<String>) -> Vec<String> {
+    let mut is_user = false;
+    for word in &mut words {
+        if let Some((name, _)) = word.split_once(':').filter(|_| is_user) {
+            *word = format!("{name}:PASSWORD");
+        }
+        is_user = word == "--user";
+    }
+    words
+}
+
+/// Removes the parser's tips for an unknown option, unless it is a slip of the fingers, or a value such as `-1`.
+fn remove_guesses(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg).cloned() else { return error };
+    let name = typed.strip_prefix("--").or_else(|| typed.strip_prefix('-')).unwrap_or_default();
+    if name.starts_with(char::is_alphabetic) {
+        error.remove(ContextKind::Suggested);
+    }
+    if let Some(ContextValue::String(near)) = error.get(ContextKind::SuggestedArg)
+        && (near.len().abs_diff(typed.len()) > 2 || find_similar_name(name, &[near.trim_start_matches('-')]).is_none())
+    {
+        error.remove(ContextKind::SuggestedArg);
+        // It has the guess in it.
+        error.remove(ContextKind::Usage);
+    }
+    error
+}
