@@ -133,7 +133,9 @@ fn invalid_settings() {
         let places = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| text.clone()));
         let env = |name: &str| env.get(name).map(|value| (*value).to_owned());
         let flags: Record = flags.iter().cloned().collect();
-        resolve_profile(SettingLayers { flags, env: &env, shell: None }, &places).map(drop).unwrap_err()
+        resolve_profile(SettingLayers { flags, env: &env, shell: None }, &places)
+            .and_then(|profile| Ok(profile.check_password()?))
+            .unwrap_err()
     };
     let flag = |name, value: &str| [(name, Value::from(value))];
     let errors = [
