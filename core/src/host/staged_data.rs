@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::HostError;
-use super::files::{MemberDirs, find_existing, split_path};
+use super::files::{MemberDirs, find_existing, list_dir, split_path};
 use super::runner::HostMachine;
 use crate::context::CallContext;
 use crate::error::Result;
@@ -130,8 +130,11 @@ impl StagedData {
         (from, what, to): &CopyRequest<'_>,
     ) -> Result<()> {
         let (parent, name) = split_path(to);
-        // Copies for the same data dir that a killed run left behind.
-        self.machine.run_action(&delete_command(parent, &format!(".{name}.etcdsh-????????????????"))).await?;
+        // Copies for the same data dir that a killed run left behind. `find` would fail if another member's copy vanished meanwhile.
+        let names = list_dir(ctx, &self.machine, parent).await??.unwrap_or_default();
+        for left in names.iter().filter(|found| is_copy_of(found, name)) {
+            self.machine.run_action(&["rm", "-rf", "--", &format!("{parent}/{left}")]).await?;
+        }
         let part = format!("{parent}/.{name}.etcdsh-{:016x}", crate::random::random_number());
         self.parts.push((part.clone(), (*to).to_owned()));
         self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
@@ -206,9 +209,9 @@ impl StagedData {
     }
 }
 
-/// Returns the command that deletes the files with a name pattern in a folder, which may be a symbolic link.
-fn delete_command<'w>(folder: &'w str, pattern: &'w str) -> [&'w str; 13] {
-    ["find", "-H", folder, "-maxdepth", "1", "-name", pattern, "-exec", "rm", "-rf", "--", "{}", "+"]
+/// Tells whether a name is that of an unfinished copy of a folder.
+fn is_copy_of(name: &str, folder: &str) -> bool {
+    name.strip_prefix(&format!(".{folder}.etcdsh-")).is_some_and(|id| id.len() == 16)
 }
 
 /// Passes on the first call, and then at most one per interval.
@@ -236,8 +239,10 @@ mod tests {
             std::fs::create_dir_all(disk.join(name)).unwrap();
         }
         std::os::unix::fs::symlink(&disk, &link).unwrap();
-        let machine = HostMachine::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), None);
-        machine.run_action(&delete_command(link.to_str().unwrap(), ".member.etcdsh-????????????????")).await.unwrap();
+        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let ctx = CallContext::without_cluster(&places, &|_| {}, &crate::context::CancelToken::new());
+        let dirs = MemberDirs { data: link.display().to_string(), wal: None, inside: None };
+        dirs.stage_data(&ctx, &HostMachine::new(&places, None), &disk).await.unwrap().delete_staged().await;
         let left: Vec<_> = std::fs::read_dir(&disk).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["member"]);
     }
