@@ -72,7 +72,16 @@ pub(crate) async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &Cluster
     let (mut facts, hosts) = join(gather_ports(cluster, view), hosts).await;
     facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_answers(known, host));
     add_quotas(cluster, &mut facts).await;
-    Ok(facts)
+    Ok(ClusterFacts { is_auth_enabled: ask_auth(cluster, view).await, ..facts })
+}
+
+/// Asks whether authentication is enabled, which takes a quorum.
+async fn ask_auth(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<bool> {
+    let ask = |node: Arc<Node>| {
+        let deadline = cluster.call_deadline();
+        async move { node.is_auth_enabled(deadline).await }
+    };
+    if view.accepts_writes() { cluster.read_any(cluster.call_deadline(), ask).await.ok() } else { None }
 }
 
 /// Adds the metrics of the members that tell their quota only there, as before 3.6.
@@ -102,16 +111,9 @@ pub(crate) async fn gather_facts(
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
     let (backups, noted_revision) = (read_backups(&view), find_last_sample(ctx.caller_dirs(), view.cluster_id));
-    let auth = async {
-        let ask = |node: Arc<Node>| {
-            let deadline = cluster.call_deadline();
-            async move { node.is_auth_enabled(deadline).await }
-        };
-        if view.accepts_writes() { cluster.read_any(cluster.call_deadline(), ask).await.ok() } else { None }
-    };
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| look_first(ctx, cluster, &view, member)));
-    let (mut looks, is_auth_enabled) = join(firsts, auth).await;
+    let (mut looks, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;
     let (what, status) =
         ("the members are asked again".to_owned(), "what lasts only a moment does not count".to_owned());
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });

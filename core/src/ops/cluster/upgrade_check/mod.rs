@@ -106,7 +106,7 @@ pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &
         if check_distance(view, from, to, &mut findings) {
             check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);
         }
-        check_faults(view, to, &mut findings);
+        check_faults(facts, to, &mut findings);
     }
     findings.sort_by_key(|finding| finding.severity);
     UpgradeReport {
@@ -237,8 +237,9 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
 }
 
 /// Reports known bugs of the running releases and of the target release.
-fn check_faults(view: &ClusterView, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
-    for fault in RELEASE_BUGS {
+fn check_faults(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+    let view = &facts.view;
+    for fault in RELEASE_BUGS.iter().filter(|fault| !fault.needs_auth || facts.is_auth_enabled != Some(false)) {
         // Minor faults do not matter for the decision to upgrade.
         let is_relevant = fault.severity != ReleaseSeverity::Info;
         for member in view.members.iter().filter(|_| is_relevant) {
