@@ -17,6 +17,7 @@ mod stopped_clusters;
 mod systemd_unit;
 mod wrong_hosts;
 
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::host::{DataOwner, HostProcessState, HostView};
 use etcdsh_core::id::{ClusterId, MemberId};
 use etcdsh_core::member::StartConfiguration;
@@ -25,6 +26,7 @@ use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_
 use rstest::rstest;
 use serde_json::json;
 
+use crate::procedure_faults::{call_with_events, run_on_other_thread};
 use blocking_host::BlockingHost;
 use kubelet::{KubeletHost, etcd_manifest};
 use systemd_unit::SystemdUnit;
@@ -323,7 +325,24 @@ fn a_member_of_an_idle_cluster_is_replaced() {
     // The leader keeps 5,000 entries, so it has to send a snapshot.
     std::thread::scope(|scope| (0..22).for_each(|_| drop(scope.spawn(|| cluster.put_repeatedly("key", 250)))));
     let args = json!({ "member": "infra2", "allow": ["member_healthy"] });
-    let report = cluster.call("member replace", args).unwrap();
+    // Whether the member hangs depends on a race. So it is held until the log has grown by more than it can have proposed itself.
+    let read_index = || {
+        let status = run_on_other_thread(|| cluster.run_etcdctl_on("infra1", &["endpoint", "status", "-w", "json"]));
+        status.parse::<serde_json::Value>().unwrap()[0]["Status"]["raftIndex"].as_i64().unwrap()
+    };
+    let paused_at = std::cell::Cell::new(None);
+    let hold = |event: &OperationEvent| match event {
+        OperationEvent::Acted { step, .. } if step == "start_member" => {
+            run_on_other_thread(|| cluster.pause("infra2"));
+            paused_at.set(Some(read_index()));
+        }
+        OperationEvent::Waiting { .. } if paused_at.get().is_some_and(|index| read_index() > index + 3) => {
+            run_on_other_thread(|| cluster.resume("infra2"));
+            paused_at.set(None);
+        }
+        _ => {}
+    };
+    let report = call_with_events(&cluster, "member replace", args, &hold).unwrap();
     // Only the lock was written and deleted.
     assert_eq!(report["after"]["revision"], report["before"]["revision"].as_i64().unwrap() + 2, "{report}");
 }

@@ -30,7 +30,9 @@ const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade ch
     db_in_use db_quota db_size defragment detail disarm_alarm enable_downgrade entry etcd is_leader is_learner lag maybe member_id \
     move_leader name never outcome profile promote_member prove_write quota_usage raft_applied_index raft_index raft_term record \
     remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
-    update_peer_urls version";
+    update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
+    grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
+    revoke_user_role set_user_password snapshot text";
 
 /// Messages of a code that have the same remedies.
 struct PageRow {
@@ -99,7 +101,7 @@ fn errors_page_is_current() {
     let (rows, overridable) = (list_rows(&CodeScan::of_files(&files)), list_overridable());
     let mut page = HEAD.to_owned();
     for PageRow { code, messages, remedies } in &rows {
-        let allow = if overridable.contains(code.as_str()) { "yes" } else { "" };
+        let allow = if overridable.contains(code.as_str()) && !code.starts_with("host_") { "yes" } else { "" };
         let [messages, remedies] = [messages, remedies].map(|texts| texts.join("<br>").replace('|', "\\|"));
         page += &format!("| `{code}` | {allow} | {messages} | {remedies} |\n");
     }

@@ -145,10 +145,6 @@ fn remove_old_data(machines: &RealMachines, machine: usize) {
 #[test]
 fn interrupted_replacements_finish() {
     let Some(machines) = boot_machines("3.6") else { return };
-    let args = json!({ "member": "infra1", "allow": ["member_healthy"] });
-    run_with_fault(&machines, (Kill, 1, "outcome start_member", 1), "member replace", &args);
-    machines.run_shell(1, "systemctl stop etcd; head -c 99999 /dev/urandom >/var/lib/etcd/member/snap/db");
-    resume_change(&machines);
     let chosen = [(PowerCut, 3, "acted set_data_aside", 1), (Reboot, 2, "acted add_member", 1)];
     let steps = "save_snapshot move_leader stop_member remove_member set_data_aside add_member start_member promote_member compare_hashes await_healthy";
     let kinds: Vec<_> = steps.split(' ').map(|step| format!("acted {step}")).collect();
@@ -166,6 +162,11 @@ fn interrupted_replacements_finish() {
         machines.run_shell(machine, "rm -rf /etc/systemd/system/etcd.service.d /run/systemd/system/etcd.service.d");
         machines.remove_initial_cluster();
     });
+    let args = json!({ "member": "infra1", "allow": ["member_healthy"] });
+    run_with_fault(&machines, (Kill, 1, "outcome start_member", 1), "member replace", &args);
+    machines.run_shell(1, "systemctl stop etcd; head -c 99999 /dev/urandom >/var/lib/etcd/member/snap/db");
+    resume_change(&machines);
+    machines.wait_for_one_cluster();
 }
 
 #[test]
