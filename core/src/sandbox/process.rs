@@ -2,6 +2,7 @@
 //! process ID is never signalled.
 
 use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -29,17 +30,25 @@ pub(crate) enum ProcessCondition {
 impl ProcessHandle {
     /// Starts a program with an empty environment and its output in a file. A detached process gets its own session, so that
     /// Ctrl-C, a closed terminal, or the end of its parent do not stop it.
-    pub(super) fn spawn(program: &Path, args: &[String], log: &File, detached: bool) -> Result<Self, SandboxError> {
+    ///
+    /// The program runs only after `record` has saved the handle. If this process dies before, no later command could stop it.
+    pub(super) fn spawn(
+        program: &Path,
+        args: &[String],
+        log: &File,
+        detached: bool,
+        record: impl FnOnce(Self) -> Result<(), SandboxError>,
+    ) -> Result<Self, SandboxError> {
         let what = || format!("start {}", program.display());
         let start = |mut command: Command| {
             let output = (log.try_clone()?, log.try_clone()?);
-            command.env_clear().stdin(Stdio::null()).stdout(output.0).stderr(output.1).spawn()
+            command.args(["-c", r#"read -r _ && exec "$0" "$@" </dev/null"#]).arg(program).args(args);
+            command.env_clear().stdin(Stdio::piped()).stdout(output.0).stderr(output.1).spawn()
         };
-        let mut direct = Command::new(program);
-        direct.args(args);
+        let mut direct = Command::new("/bin/sh");
         let child = if detached {
             let mut in_session = Command::new("setsid");
-            in_session.arg(program).args(args);
+            in_session.arg("/bin/sh");
             // setsid(1) replaces itself by the program. Without setsid, the process gets its own process group.
             start(in_session).or_else(|_| {
                 std::os::unix::process::CommandExt::process_group(&mut direct, 0);
@@ -48,10 +57,14 @@ impl ProcessHandle {
         } else {
             start(direct)
         };
-        let pid = Pid::from_child(&child.map_err(io_error(what()))?);
+        let mut child = child.map_err(io_error(what()))?;
+        let pid = Pid::from_child(&child);
         // A child that has ended stays in the process table until it is waited for, so it is always found here.
         let started = read_process_stat(pid).map(|stat| stat.started).unwrap_or_default();
-        Ok(ProcessHandle { pid: pid.as_raw_nonzero().get(), started })
+        let process = ProcessHandle { pid: pid.as_raw_nonzero().get(), started };
+        record(process.clone())?;
+        child.stdin.iter_mut().try_for_each(|input| input.write_all(b"\n")).map_err(io_error(what()))?;
+        Ok(process)
     }
 
     /// Returns the current process.
@@ -147,7 +160,19 @@ mod tests {
 
     fn sleeper() -> ProcessHandle {
         let log = tempfile::tempfile().unwrap();
-        ProcessHandle::spawn(Path::new("/bin/sleep"), &["100".to_owned()], &log, true).unwrap()
+        ProcessHandle::spawn(Path::new("/bin/sleep"), &["100".to_owned()], &log, true, |_| Ok(())).unwrap()
+    }
+
+    #[test]
+    fn program_does_not_run_if_its_handle_is_not_saved() {
+        let (log, mut handle) = (tempfile::tempfile().unwrap(), None);
+        let fail = |process| {
+            handle = Some(process);
+            Err(io_error("save")(std::io::Error::other("full")))
+        };
+        ProcessHandle::spawn(Path::new("/bin/echo"), &[], &log, true, fail).unwrap_err();
+        rustix::process::waitpid(Pid::from_raw(handle.unwrap().pid), rustix::process::WaitOptions::empty()).unwrap();
+        assert_eq!(log.metadata().unwrap().len(), 0);
     }
 
     #[test]

@@ -94,13 +94,13 @@ impl<'a> LockedSandbox<'a> {
         let log_from = log.metadata().map_err(io_error("read the size of the log"))?.len();
         let mut flags = self.state.etcd_flags(folder, member);
         flags.extend_from_slice(more);
-        let process = ProcessHandle::spawn(&member.etcd.path, &flags, &log, self.state.detached)?;
-        let started = process.clone();
-        let kept = self.update_member(name, |member| {
-            (member.process, member.exit_code, member.log_from) = (Some(started), None, log_from);
-        });
-        // If its ID cannot be saved, no later command could stop the process.
-        kept.inspect_err(|_| process.kill_now())
+        let (program, detached) = (member.etcd.path.clone(), self.state.detached);
+        let record = |process| {
+            self.update_member(name, |member| {
+                (member.process, member.exit_code, member.log_from) = (Some(process), None, log_from)
+            })
+        };
+        ProcessHandle::spawn(&program, &flags, &log, detached, record).map(drop)
     }
 
     /// Stops members with SIGTERM, and with SIGKILL if that takes too long.
