@@ -28,7 +28,7 @@ use crate::wait::sleep_cancellable;
 
 /// Time limit of the second look. A member that does not answer by then is known from the first one.
 const SECOND_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for the commands on a member's machine, and that for a member that this machine does not reach.
+/// Time limit for the commands on a member's machine, and that for a member that hangs or is not reached.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for a peer port, and that for a member which has already let a request wait.
@@ -119,7 +119,11 @@ pub(crate) async fn gather_facts(
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
     sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
     let (second, window) = (Arc::new(cluster.with_timeout(SECOND_LOOK_TIMEOUT)), first_metrics.elapsed());
-    let again = join_all(view.members.iter().zip(&mut looks).map(|(member, look)| look_again(&second, member, look)));
+    let again = join_all(view.members.iter().zip(&mut looks).map(async |(member, look)| {
+        look_again(&second, member, look).await;
+        // A member that hangs lets both this and the second look wait, so they overlap.
+        look.facts.peer_port = read_peer_port(cluster, &view, member, &look.facts).await;
+    }));
     let (later, _) = join(observe_cluster(&second, ObserveDepth::Reads), again).await;
     let later = later.ok().filter(|later| later.cluster_id == view.cluster_id);
     let profile = cluster.profile();
@@ -232,7 +236,6 @@ async fn look_first(
     if matches!(facts.machine, Some(Ok(_))) {
         add_process_facts(ctx, view, member, &mut facts).await;
     }
-    facts.peer_port = read_peer_port(cluster, view, member, &facts).await;
     MemberLook { facts, node }
 }
 
@@ -439,7 +442,8 @@ async fn read_host(
         let why = format!("{} does not answer", host.machine_name());
         return Some((Err(why.clone()), Err(why)));
     }
-    let limit = if view.is_not_reached(member) { SILENT_HOST_TIMEOUT } else { HOST_TIMEOUT };
+    let is_silent = matches!(view.judge_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
+    let limit = if is_silent { SILENT_HOST_TIMEOUT } else { HOST_TIMEOUT };
     let late = || format!("{} did not answer within {} s", host.machine_name(), limit.as_secs());
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));
