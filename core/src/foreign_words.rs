@@ -7,7 +7,7 @@ use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
 use crate::operation::CatalogueEntry;
 use OptionMeaning::{Lacking, Same, Similar};
 
-/// What an option of another program is here.
+/// The meaning of another program's option here.
 #[derive(Clone, Copy)]
 enum OptionMeaning {
     /// These options, or none. A final `=` takes the typed value.

@@ -40,7 +40,7 @@ pub enum OutputFormat {
     Md,
     /// The bytes of one value, without a line end. With --columns or --keys-only, a line for each row.
     Raw,
-    /// What `Raw` is with chosen columns.
+    /// The form of `Raw` with chosen columns.
     #[value(skip)]
     Lines,
 }

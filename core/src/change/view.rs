@@ -32,11 +32,11 @@ pub struct MemberView {
     pub linearizable: Option<MemberAnswer<()>>,
     /// The duration of the slowest response.
     pub latency: Option<Duration>,
-    /// What the other members show of it, if it does not answer.
+    /// The evidence of the other members, if it does not answer.
     pub evidence: PeerEvidence,
 }
 
-/// What the members that answer show of one that does not.
+/// The evidence that a silent member runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerEvidence {
     /// Nothing shows that it runs.

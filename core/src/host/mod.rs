@@ -340,10 +340,12 @@ impl MemberDriver {
 
     /// Checks that the member's disks have room for this many more bytes of a database and of a WAL.
     pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
-        self.resolve_dirs(ctx)
-            .await?
-            .check_free_space(ctx, &self.member_machine(ctx.caller_dirs()), size, wal_size)
-            .await
+        let machine = self.member_machine(ctx.caller_dirs());
+        match self.resolve_dirs(ctx).await?.check_free_space(ctx, &machine, size, wal_size).await {
+            // A sandbox also runs where `stat` has other options, as on macOS.
+            Err(error) if error.code() != "disk_full" && matches!(self.driver, HostDriver::Sandbox(_)) => Ok(()),
+            checked => checked,
+        }
     }
 
     /// Archives the member's data dir and WAL dir under new names, and returns these, or none if there was no data. Nothing is

@@ -277,7 +277,7 @@ fn errors_of_hosts_have_codes() {
     host_failed: 4 `systemctl stop etcd.service` root@10.0.0.1
       help: `hosts` `sudo = true`
     host_failed: /run/x.env.part 1 `tee -- /run/x.env.part` root@10.0.0.1
-      help: `change resume`
+      help:
     host_failed: 30s `systemctl stop etcd.service` root@10.0.0.1
       help:
     host_failed: 100 `systemctl stop etcd.service` root@10.0.0.1
@@ -310,7 +310,7 @@ fn errors_of_hosts_have_codes() {
     host_member_ended: 10.0.0.1 infra1
     host_member_ended: 0 10.0.0.1 9 infra1
     disk_full: /var/lib/etcd 4 5 root@10.0.0.1
-      help:
+      help: `doctor`
     host_failed: /aside /var/lib/etcd/member root@10.0.0.1
       help:
     host_failed: /var/lib/etcd/member root@10.0.0.1
@@ -318,6 +318,6 @@ fn errors_of_hosts_have_codes() {
     interrupted:
     wait_timeout: 10.0.0.1
       because: 6s
-      help: `change resume` `health`
+      help: `health`
     ");
 }

@@ -80,16 +80,16 @@ fn process_and_data_must_belong_to_the_member() {
     let all = cases.map(|(view, action)| format_refusals(&check_action(action, &view))).join("--\n");
     insta::assert_snapshot!(all, @"
     data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: correct the host and data dir in the profile, or the endpoints
+      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
     --
     data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: correct the host and data dir in the profile, or the endpoints
+      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
     --
     data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: correct the host and data dir in the profile, or the endpoints
+      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
     --
     data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: correct the host and data dir in the profile, or the endpoints
+      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
     --
     data_in_use: the host of infra2 runs infra3 (3), not 2
       remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again

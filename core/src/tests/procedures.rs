@@ -345,7 +345,7 @@ fn guards_refuse_to_take_members_down() {
         remedy: stop it first
     set_data_aside infra2
       data_in_use: the data dir of infra2 belongs to another cluster, 7
-        remedy: correct the host and data dir in the profile, or the endpoints
+        remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
     set_data_aside infra2
       data_in_use: the data dir of infra2 belongs to infra2 (2), which is a member
         remedy: remove that member first; a started member cannot rejoin without its data

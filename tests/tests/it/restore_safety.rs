@@ -260,10 +260,17 @@ fn same_given_token_restores_twice() {
     }
 }
 
-/// The only endpoint is that of a stopped member, and the other members serve.
+fn start_with_one_reachable() -> TestCluster {
+    let away =
+        MemberOptions { advertise_client_url: Some("http://127.0.0.1:1".to_owned()), ..MemberOptions::default() };
+    let only = ["infra2", "infra3"].map(|name| (name.to_owned(), away.clone())).into();
+    start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() })
+}
+
+/// The only endpoint is that of a stopped member, and the other members serve where this machine does not reach them.
 #[test]
 fn partial_restore_of_a_serving_cluster_is_refused() {
-    let cluster = start_without_tls(3);
+    let cluster = start_with_one_reachable();
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     let mut profile = cluster.profile();
@@ -293,10 +300,7 @@ fn partial_restore_of_a_serving_cluster_is_refused() {
 /// Only one of three members is reachable, as through a tunnel.
 #[test]
 fn cluster_with_one_reachable_member_is_not_replaced() {
-    let away =
-        MemberOptions { advertise_client_url: Some("http://127.0.0.1:1".to_owned()), ..MemberOptions::default() };
-    let only = ["infra2", "infra3"].map(|name| (name.to_owned(), away.clone())).into();
-    let cluster = start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() });
+    let cluster = start_with_one_reachable();
     cluster.run_etcdctl(&["put", "k", "v"]);
     let (file, profile) = (save_snapshot(&cluster, "backup.db"), cluster.profile_of_members(&["infra1"]));
     let call = |name: &str, args: Json| cluster.call_with_profile(&profile, name, args);

@@ -71,7 +71,7 @@ pub(crate) struct SoundBackup {
     pub(crate) revision: Revision,
 }
 
-/// What answers at a peer URL.
+/// The answer at a peer URL.
 #[derive(Debug, Clone)]
 pub(crate) enum PeerPort {
     /// A server with TLS, as the URL says.

@@ -1,4 +1,4 @@
-//! What silence proves, and which plans a finding refuses.
+//! Rules of evidence, and findings that refuse plans.
 
 use super::*;
 use crate::change::guard::{RefusalCode, check_action};
