@@ -184,18 +184,19 @@ impl DataDirBuilder {
 
 impl Drop for DataDirBuilder {
     fn drop(&mut self) {
-        if self.is_finished {
-            return;
+        if !self.is_finished {
+            // Errors cannot be reported here. The next restore removes what is left.
+            if let Some(wal) = &self.wal {
+                let _ = std::fs::remove_dir_all(if wal.is_renamed { &wal.final_dir } else { &wal.temporary_dir });
+            }
+            let _ = std::fs::remove_dir_all(&self.temporary_dir);
+            for made in &self.created_dirs {
+                // This fails if the folder is not empty.
+                let _ = std::fs::remove_dir(made);
+            }
         }
-        // Errors cannot be reported here. The next restore removes what is left.
-        if let Some(wal) = &self.wal {
-            let _ = std::fs::remove_dir_all(if wal.is_renamed { &wal.final_dir } else { &wal.temporary_dir });
-        }
-        let _ = std::fs::remove_dir_all(&self.temporary_dir);
-        for made in &self.created_dirs {
-            // This fails if the folder is not empty.
-            let _ = std::fs::remove_dir(made);
-        }
+        // Closing is not enough: a program that another thread is just starting still has the file.
+        let _ = self.locked_dir.unlock();
     }
 }
 
