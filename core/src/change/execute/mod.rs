@@ -209,13 +209,12 @@ async fn build_stopped_error(run: &Executor<'_, '_>, mut report: ChangeReport, m
     let done = report.steps.iter().filter(|s| matches!(s.outcome, StepOutcome::Done | StepOutcome::Already)).count();
     let (operation, of) = (report.operation.clone(), report.plan.len());
     let done = done.min(of);
-    // A resumed run starts a learner with the data that it has.
+    // A resumed run starts the new member with the data that it has.
     if ["member_ended", "host_member_ended", "sandbox_member_ended", "wait_timeout"].contains(&error.code())
-        && let Some(learner) = find_failed_learner(run.plan(), &after).filter(|_| !run.closures.has_closure())
+        && let Some(id) = find_failed_member(run.plan(), &after).filter(|_| !run.closures.has_closure())
     {
-        error = error.with_help(&format!(
-            "if its new data are damaged, as after a power cut, run `member remove {learner}` first"
-        ));
+        error = error
+            .with_help(&format!("if its new data are damaged, as after a power cut, run `member remove {id}` first"));
     }
     // An error thrown by a closure keeps its original value.
     let native = error.take_native();
@@ -231,13 +230,13 @@ async fn build_stopped_error(run: &Executor<'_, '_>, mut report: ChangeReport, m
     .with_native(native)
 }
 
-/// Finds the learner that a plan starts, if it does not serve.
-fn find_failed_learner(plan: &ChangePlan, view: &ClusterView) -> Option<MemberId> {
+/// Finds the new member that a plan starts, if it does not serve.
+fn find_failed_member(plan: &ChangePlan, view: &ClusterView) -> Option<MemberId> {
     let started = plan.steps.iter().find_map(|step| match &step.action {
         ChangeAction::StartMember { peer_urls, .. } => view.find_by_peer_urls(peer_urls),
         _ => None,
     });
-    started.filter(|m| m.member.is_learner && !m.is_serving()).map(|m| m.member.id)
+    started.filter(|m| !m.is_serving()).map(|m| m.member.id)
 }
 
 /// Returns why the lock cannot be written, if the cluster accepts no writes.

@@ -28,11 +28,11 @@ use MachineFault::{Kill, LongPowerCut, PowerCut, Reboot};
 /// A fault, its machine, and its point: the kinds of events, and the number among them.
 type FaultCase<'k> = (MachineFault, usize, &'k str, usize);
 
-/// Runs the chosen cases. A full run has each fault at each point, on one machine after the other.
+/// Runs the chosen cases. A full run has each fault at each point, the last first, on one machine after the other.
 fn run_cases(points: &[(&str, usize)], chosen: &[FaultCase<'_>], run: impl Fn(FaultCase<'_>)) {
     chosen.iter().copied().for_each(&run);
     for (shift, fault) in [LongPowerCut, PowerCut, Reboot, Kill].into_iter().enumerate().filter(|_| is_full_run()) {
-        for ((kinds, at), machine) in points.iter().zip(MACHINES.into_iter().cycle().skip(shift)) {
+        for ((kinds, at), machine) in points.iter().rev().zip(MACHINES.into_iter().cycle().skip(shift)) {
             run((fault, machine, kinds, *at));
         }
     }
@@ -109,7 +109,7 @@ fn check_nothing_founded(machines: &RealMachines, machine: usize) {
     machines.run_shell(machine, &format!("! journalctl -o cat -u etcd | grep '{founded}'"));
 }
 
-/// Resumes the last change. A power cut may have damaged the data of a learner; then the error names the command that removes it.
+/// Resumes the last change. A power cut may have damaged the data of the new member; then the error names the command that removes it.
 fn resume_change(machines: &RealMachines) {
     let id = machines.read_result("change list")[0]["id"].take();
     let resume = || machines.run_etcdsh(&format!("change resume {}", id.as_str().unwrap()));
@@ -163,7 +163,7 @@ fn interrupted_replacements_finish() {
         machines.remove_initial_cluster();
     });
     let args = json!({ "member": "infra1", "allow": ["member_healthy"] });
-    run_with_fault(&machines, (Kill, 1, "outcome start_member", 1), "member replace", &args);
+    run_with_fault(&machines, (Kill, 1, "outcome promote_member", 1), "member replace", &args);
     machines.run_shell(1, "systemctl stop etcd; head -c 99999 /dev/urandom >/var/lib/etcd/member/snap/db");
     resume_change(&machines);
     machines.wait_for_one_cluster();
