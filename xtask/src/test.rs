@@ -24,6 +24,8 @@ const STAGES: [&[&str]; 6] = [
 
 /// Part of the names of the tests that write constantly.
 const UNDER_LOAD: &str = "under_load";
+/// Part of the names of other tests that measure the time, and so run with those.
+const BY_THE_CLOCK: &str = "by_the_clock";
 
 /// Runs the stages until one fails. The tests get `args`; `--full` before them runs long tests on every version.
 pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
@@ -52,8 +54,9 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
                 cargo.arg("--include-ignored").env("ETCDSH_FULL_TEST", "1");
             }
             if args.is_empty() && !is_under_load {
-                cargo.args(["--skip", UNDER_LOAD]);
+                cargo.args(["--skip", UNDER_LOAD, "--skip", BY_THE_CLOCK]);
             }
+            cargo.args(is_under_load.then_some(BY_THE_CLOCK));
         }
         let line = process::command_line(&cargo);
         eprintln!("\n==> {line}");

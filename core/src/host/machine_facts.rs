@@ -45,8 +45,10 @@ impl MemberDriver {
             Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
             None => String::new(),
         };
+        // The old data of a sandbox go with it.
+        let is_sandbox = matches!(self.driver, HostDriver::Sandbox(_));
         let mut old_data = Vec::new();
-        for path in [Some(format!("{}/member", dirs.data)), dirs.wal.clone()].iter().flatten() {
+        for path in [Some(format!("{}/member", dirs.data)), dirs.wal.clone()].iter().flatten().filter(|_| !is_sandbox) {
             let (folder, name) = split_path(path);
             let pattern = format!("{name}.aside-*");
             let words =

@@ -52,7 +52,7 @@ fn healthy_cluster_has_no_finding() {
 }
 
 #[test]
-fn member_that_hangs_does_not_slow_it_down() {
+fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
     let cluster = start_cluster("3.6", SandboxOptions::default());
     cluster.pause("infra2");
     let start = Instant::now();
@@ -183,6 +183,9 @@ fn space_and_alarms_are_found() {
         let options = SandboxOptions { members: 1, flags: vec![QUOTA.to_owned()], ..SandboxOptions::default() };
         let cluster = start_cluster(version, options);
         let value = "x".repeat(1 << 20);
+        for _ in 0..20 {
+            cluster.run_etcdctl_with_input(&["put", "big"], &value).unwrap();
+        }
         wait_until("the quota is near", || {
             let _ = cluster.run_etcdctl_with_input(&["put", "big"], &value);
             let rows = examine_quickly(&cluster);
