@@ -101,7 +101,7 @@ fn check_killed_members(version: &str) {
 }
 
 #[test]
-fn frozen_member_delays_a_call_by_one_timeout() {
+fn frozen_member_delays_a_call_by_one_timeout_by_the_clock() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| check_frozen_member(setup.version));
 }
 
