@@ -15,46 +15,26 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
-pub mod args;
 pub mod blocking;
-pub mod caller_dirs;
 pub mod card;
 pub mod catalogue;
 pub mod change;
 pub mod context;
 pub mod data_source;
-pub mod endpoint;
-pub mod error;
-pub mod event;
-pub mod file;
 pub mod foreign_words;
-pub mod format;
 pub mod host;
-pub mod id;
 pub mod judgement;
-pub mod kube;
-pub mod member;
 pub mod offline;
 pub mod operation;
 pub mod ops;
-pub mod profile;
-pub mod progress;
-mod random;
 pub mod releases;
-pub mod report;
-pub mod restore;
-pub mod rpc;
 pub mod rule;
 pub mod sandbox;
 pub mod standard_streams;
-pub mod stream;
 #[cfg(test)]
 mod tests;
 pub mod text_commands;
-pub mod text_file;
-pub mod units;
-pub mod value;
-pub mod version;
-pub mod wait;
 
-pub use error::{Error, Result};
+pub use etcdsh_base::*;
+pub use etcdsh_client::{profile, rpc};
+pub use etcdsh_storage::{format, kube, restore};

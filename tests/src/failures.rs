@@ -188,7 +188,7 @@ fn count_panics() -> usize {
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic: &PanicHookInfo<'_>| {
-            let here = panic.location().is_some_and(|location| location.file().contains("core/src"));
+            let here = panic.location().is_some_and(|location| location.file().starts_with("core/"));
             if here || std::thread::current().name().is_some_and(|name| name.starts_with("tokio")) {
                 COUNT.fetch_add(1, Ordering::SeqCst);
             }

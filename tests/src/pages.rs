@@ -30,7 +30,7 @@ pub fn read_sources(folder: &str) -> Vec<(PathBuf, String)> {
 
 /// Checks whether a source file has only tests.
 pub fn is_test_file(path: &Path) -> bool {
-    path.iter().any(|part| part == "tests" || part == "tests.rs" || part == "exhaustive.rs")
+    path.iter().any(|part| part == "tests" || part == "tests.rs" || part == "exhaustive.rs" || part == "fixtures.rs")
 }
 
 /// Compares a page with the committed one; with `ETCDSH_UPDATE` set it writes the page instead.

@@ -15,7 +15,7 @@ use crate::setup::print_progress;
 use crate::version::ProgramVersion;
 
 /// Table in core.
-const TABLE_PATH: &str = "core/src/kube/schema.txt";
+const TABLE_PATH: &str = "core/storage/src/kube/schema.txt";
 /// Program that prints the types of a release.
 const GENERATOR_PATH: &str = "xtask/kube-schema/main.go";
 

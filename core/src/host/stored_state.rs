@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use crate::caller_dirs::CallerDirs;
     use crate::context::CancelToken;
-    use crate::restore::tests::small_snapshot;
+    use etcdsh_storage::fixtures::small_snapshot;
 
     /// Reads the newest revision, and returns it with the number of copied blocks.
     async fn read(path: &std::path::Path) -> Result<(i64, usize)> {

@@ -8,11 +8,11 @@ use crate::catalogue::CATALOGUE;
 use crate::context::CancelToken;
 use crate::data_source::DbFile;
 use crate::format::bolt::fixture;
-use crate::format::bolt::tests::write_temp_database;
-use crate::format::wal::tests::{FIRST, SECOND, two_wal_files};
 use crate::report::OperationOutput;
 use crate::tests::{extract_data, summarize_errors};
 use crate::value::Value;
+use etcdsh_storage::fixtures::write_temp_database;
+use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
 #[test]
 fn skipped_damage_is_a_warning_about_the_file() {

@@ -195,3 +195,19 @@ fn invalid_settings() {
       help: pass the path of a readable file
     "#);
 }
+
+#[test]
+fn dry_run_is_refused_as_value_of_another_option() {
+    let restart = crate::catalogue::find_entry("rolling-restart").unwrap();
+    let read = |name: &'static str, value: Value| {
+        crate::args::complete_args(&restart.param_list.params, [(name, value)].into_iter().collect(), &|path| {
+            path.into()
+        })
+    };
+    for value in [Value::from("--dry-run"), Value::List(vec!["infra1".into(), "--dry_run".into()])] {
+        assert!(
+            matches!(read("members", value), Err(BadArgument::Invalid { name, .. }) if name.as_deref() == Some("members"))
+        );
+    }
+    assert!(read("members", Value::List(vec!["infra1".into()])).is_ok());
+}

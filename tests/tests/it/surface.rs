@@ -258,7 +258,7 @@ impl WordScan {
     /// Reads the sources of core and of both front ends.
     fn of_sources() -> Self {
         let mut scan = WordScan::default();
-        for folder in ["core/src", "nu-plugin/src", "rhai-bindings/src"] {
+        for folder in ["core", "nu-plugin/src", "rhai-bindings/src"] {
             let files = read_sources(folder).into_iter().filter(|(path, _)| !is_test_file(path));
             files.for_each(|(_, text)| scan.read(text.parse().unwrap(), ""));
         }

@@ -15,7 +15,7 @@ fn find_lines(sources: &[(PathBuf, String)], names: &[&str]) -> Vec<String> {
 /// Returns the lines of core outside of `rpc` that contain one of these names.
 fn find_lines_outside_rpc(names: &[&str]) -> Vec<String> {
     let outside: Vec<_> =
-        read_sources("core/src").into_iter().filter(|(path, _)| !path.starts_with("core/src/rpc")).collect();
+        read_sources("core").into_iter().filter(|(path, _)| !path.starts_with("core/client/src/rpc")).collect();
     find_lines(&outside, names)
 }
 
@@ -23,6 +23,14 @@ fn find_lines_outside_rpc(names: &[&str]) -> Vec<String> {
 fn only_rpc_uses_grpc_crates() {
     assert_eq!(
         find_lines_outside_rpc(&["etcd_client::", "tonic::", "prost::", "use tonic", "use etcd_client"]),
+        [""; 0]
+    );
+}
+
+#[test]
+fn storage_has_no_async_code_and_no_network() {
+    assert_eq!(
+        find_lines(&read_sources("core/storage"), &["async ", ".await", "tokio::", "TcpStream", "UdpSocket"]),
         [""; 0]
     );
 }
@@ -56,8 +64,10 @@ fn only_one_front_end_depends_on_each_language() {
         dependencies(folder).into_iter().filter(|name| crates.contains(&name.as_str())).count()
     };
     let (nu, rhai, grpc) = (["nu-plugin", "nu-protocol"], ["rhai", "reedline"], ["etcd-client", "tonic", "prost"]);
-    assert_eq!((count("nu-plugin", &nu), count("rhai-bindings", &rhai), count("core", &grpc)), (2, 2, 3));
-    assert_eq!((count("core", &nu), count("core", &rhai)), (0, 0));
+    assert_eq!((count("nu-plugin", &nu), count("rhai-bindings", &rhai), count("core/client", &grpc)), (2, 2, 3));
+    for folder in ["core", "core/base", "core/storage", "core/client"] {
+        assert_eq!((count(folder, &nu), count(folder, &rhai)), (0, 0), "in {folder}");
+    }
     assert_eq!((count("nu-plugin", &rhai), count("nu-plugin", &grpc)), (0, 0));
     assert_eq!((count("rhai-bindings", &nu), count("rhai-bindings", &grpc)), (0, 0));
 }

@@ -94,8 +94,7 @@ fn list_overridable() -> BTreeSet<&'static str> {
 
 #[test]
 fn errors_page_is_current() {
-    let mut files: Vec<_> =
-        ["core/src", "nu-plugin/src", "rhai-bindings/src"].into_iter().flat_map(read_sources).collect();
+    let mut files: Vec<_> = ["core", "nu-plugin/src", "rhai-bindings/src"].into_iter().flat_map(read_sources).collect();
     files.retain(|(path, _)| !is_test_file(path));
     files.sort();
     let (rows, overridable) = (list_rows(&CodeScan::of_files(&files)), list_overridable());

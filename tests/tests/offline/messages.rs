@@ -97,7 +97,7 @@ impl MessageScan {
 /// Returns every message of the product, sorted: the texts of errors, refusals and remedies.
 fn messages() -> String {
     let mut scan = MessageScan::default();
-    for folder in ["core/src", "nu-plugin/src", "rhai-bindings/src"] {
+    for folder in ["core", "nu-plugin/src", "rhai-bindings/src"] {
         for (_, text) in read_sources(folder).into_iter().filter(|(path, _)| !is_test_file(path)) {
             scan.read(text.parse().unwrap(), TextContext::Other);
         }

@@ -1,4 +1,4 @@
-//! The schema table. `core/src/kube/schema.rs` describes its format.
+//! The schema table. `core/storage/src/kube/schema.rs` describes its format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

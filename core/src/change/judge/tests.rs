@@ -71,10 +71,7 @@ fn metrics(id: u64, changes: &[(&str, f64)]) -> MemberMetrics {
 /// Presents a certificate that is valid from 300 days ago for this number of days from now on.
 fn presented(host: &str, days: i64) -> PresentedCertificates {
     let valid = (UtcTimestamp(now().0 - 300 * DAY), UtcTimestamp(now().0 + days * DAY));
-    PresentedCertificates {
-        chain: vec![CertificateFacts::issue_for_test("etcd", &[host], valid)],
-        asks_for_certificate: true,
-    }
+    PresentedCertificates { chain: vec![issue_certificate("etcd", &[host], valid)], asks_for_certificate: true }
 }
 
 fn healthy() -> ClusterFacts {
@@ -397,4 +394,17 @@ fn visits_of_10ea7a7_are_read() {
     let visits = super::visit::read_visits(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
     let member = &visits[0].members["299c956c570afa7"];
     assert_eq!((visits[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
+}
+
+/// Issues a certificate for a test.
+fn issue_certificate(name: &str, hosts: &[&str], valid: (UtcTimestamp, UtcTimestamp)) -> CertificateFacts {
+    let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+    let mut params = rcgen::CertificateParams::new(hosts).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    let whole_seconds = |time: UtcTimestamp| time.0.div_euclid(1_000_000_000);
+    let date =
+        |time| (std::time::UNIX_EPOCH + std::time::Duration::from_secs(whole_seconds(time).unsigned_abs())).into();
+    (params.not_before, params.not_after) = (date(valid.0), date(valid.1));
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    CertificateFacts::from_der(certificate.der()).unwrap()
 }

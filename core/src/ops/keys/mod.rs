@@ -7,7 +7,7 @@ use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, Oper
 use crate::change::revision_at_time::resolve_revision;
 use crate::context::{CallContext, ReadSource};
 use crate::error::Result;
-use crate::format::view::{self, KeyQuery, StoredKey};
+use crate::format::view::{self, StoredKey};
 use crate::id::{LeaseId, Revision};
 use crate::operation::Operation;
 use crate::rpc::{
@@ -191,32 +191,6 @@ fn build_query(args: &Args) -> Result<Option<RangeQuery>> {
         count_only: false,
         consistency: if args.serializable { ReadConsistency::Serializable } else { ReadConsistency::Linearizable },
     }))
-}
-
-impl RangeQuery {
-    /// Converts the query for a database file.
-    pub(crate) fn to_file_query(&self, limit: Option<i64>) -> KeyQuery {
-        KeyQuery {
-            revision: Some(self.revision).filter(|revision| *revision > 0),
-            start: self.key.clone(),
-            end: Some(self.end.clone()).filter(|end| end != NO_RANGE_END),
-            limit: limit.and_then(|limit| limit.try_into().ok()),
-            keys_only: self.keys_only,
-        }
-    }
-}
-
-impl From<StoredKey> for KeyValue {
-    fn from(item: StoredKey) -> Self {
-        KeyValue {
-            key: item.key,
-            value: item.value.unwrap_or_default(),
-            create_revision: Revision(item.created),
-            mod_revision: Revision(item.modified),
-            version: item.version,
-            lease: Some(LeaseId(item.lease.cast_unsigned())).filter(|lease| lease.0 != 0),
-        }
-    }
 }
 
 struct KeyRowSink {

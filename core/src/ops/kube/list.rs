@@ -267,7 +267,7 @@ impl KeySink for ObjectRowSink {
 mod tests {
     use super::*;
     use crate::format::proto::MessageWriter;
-    use crate::kube::stored_value::tests::protobuf_value;
+    use etcdsh_storage::fixtures::protobuf_value;
 
     fn item(key: &str, value: Vec<u8>) -> KeyValue {
         let (create_revision, mod_revision) = (Revision(2), Revision(3));

@@ -108,7 +108,7 @@ mod tests {
     use crate::context::CancelToken;
     use crate::data_source::DbFile;
     use crate::format::bolt::fixture;
-    use crate::format::bolt::tests::write_temp_database;
+    use etcdsh_storage::fixtures::write_temp_database;
 
     #[test]
     fn promoted_member_without_name_counts_as_started() {

@@ -346,7 +346,7 @@ fn note_reader_handles_the_fuzz_corpus() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("abc.db");
     let mut notes = 0;
-    for (name, bytes) in crate::format::tests::corpus::corpus_files() {
+    for (name, bytes) in etcdsh_storage::fixtures::corpus_files() {
         std::fs::write(note_path(&path), bytes).unwrap();
         if let Ok(read) = note::read_note(&path) {
             note::write_note(&path, &read).unwrap();

@@ -331,19 +331,6 @@ fn merge_sides(
     Ok(DiffResult { a, b: StoreRevisionRange::default(), history: Default::default(), summary: summary.finish() })
 }
 
-impl From<KeyValue> for StoredKey {
-    fn from(pair: KeyValue) -> Self {
-        StoredKey {
-            key: pair.key,
-            value: Some(pair.value),
-            version: pair.version,
-            created: pair.create_revision.0,
-            modified: pair.mod_revision.0,
-            lease: pair.lease.map_or(0, |lease| lease.0.cast_signed()),
-        }
-    }
-}
-
 fn build_report(args: &Args, DiffResult { a, b, history, summary }: &DiffResult) -> DiffReport {
     let DifferenceSummary { total, folders, rest } = summary;
     let prefixes = folders.iter().map(|(prefix, counts)| build_prefix_row(Some(prefix), counts));

@@ -167,7 +167,7 @@ pub(super) async fn restore_on_hosts(
     check_newer_data(ctx, targets, &fresh, old, basis).await?;
     let remaining = || targets.iter().zip(&fresh).filter(|(_, fresh)| **fresh).map(|(target, _)| target);
     run_in_parallel(remaining(), async |target| check_host_can_restore(ctx, target, data, size).await).await?;
-    let staged = StagingDir::create_for_hosts(ctx.caller_dirs(), remaining().count(), size)?;
+    let staged = super::staging::create_staging_dir(ctx.caller_dirs(), remaining().count(), size)?;
     if dry_run {
         return Ok(Vec::new());
     }

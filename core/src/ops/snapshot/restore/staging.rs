@@ -47,18 +47,16 @@ pub(super) fn data_dir_in(folder: &Path, spec: &RestoreSpec) -> PathBuf {
     folder.join(spec.data_dir.file_name().unwrap_or_default())
 }
 
-impl StagingDir {
-    /// Creates a staging dir for a restore on hosts, with enough space for all members.
-    pub(super) fn create_for_hosts(places: &CallerDirs, members: usize, size: u64) -> Result<Self> {
-        let folder = places.state.join("restore");
-        let staged = StagingDir::create_beside(&folder.join("made"))?;
-        let has_room = check_free_space(&folder, members, size).map_err(|error| {
-            error.for_argument("hosts").with_help(
-                "all data dirs are created in that folder first. It may be a link to a folder on another disk",
-            )
-        });
-        has_room.map(|()| staged)
-    }
+/// Creates a staging dir for a restore on hosts, with enough space for all members.
+pub(super) fn create_staging_dir(places: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
+    let folder = places.state.join("restore");
+    let staged = StagingDir::create_beside(&folder.join("made"))?;
+    let has_room = check_free_space(&folder, members, size).map_err(|error| {
+        error
+            .for_argument("hosts")
+            .with_help("all data dirs are created in that folder first. It may be a link to a folder on another disk")
+    });
+    has_room.map(|()| staged)
 }
 
 #[cfg(test)]
@@ -66,7 +64,7 @@ mod tests {
     use super::*;
     use crate::blocking::OperationRunner;
     use crate::context::CancelToken;
-    use crate::restore::tests::{default_spec, small_snapshot};
+    use etcdsh_storage::fixtures::{default_spec, small_snapshot};
 
     #[test]
     fn replaced_snapshot_is_refused() {
@@ -95,10 +93,10 @@ mod tests {
         std::fs::create_dir_all(&places.state).unwrap();
         std::fs::create_dir(&disk).unwrap();
         std::os::unix::fs::symlink(&disk, places.state.join("restore")).unwrap();
-        let staged = StagingDir::create_for_hosts(&places, 3, 1).unwrap();
+        let staged = create_staging_dir(&places, 3, 1).unwrap();
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 1);
         drop(staged);
-        let Err(error) = StagingDir::create_for_hosts(&places, 3, u64::MAX) else { panic!("there is room") };
+        let Err(error) = create_staging_dir(&places, 3, u64::MAX) else { panic!("there is room") };
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
         assert_eq!((error.code(), error.argument_name()), ("disk_full", Some("hosts")));
         assert!(error.help().unwrap().contains(" link "), "{error:?}");

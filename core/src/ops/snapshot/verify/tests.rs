@@ -11,11 +11,11 @@ use super::compare::{
 use super::*;
 use crate::format::bolt::BoltFile;
 use crate::format::bolt::fixture::{self, FixtureRows};
-use crate::format::bolt::tests::write_temp_database;
-use crate::format::mvcc::row_tests::{row_key, row_value};
 use crate::format::mvcc::{MvccRevision, StoredKeyValue};
 use crate::format::schema::ClusterRecords;
 use crate::id::MemberId;
+use etcdsh_storage::fixtures::write_temp_database;
+use etcdsh_storage::fixtures::{row_key, row_value};
 
 fn row(key: &[u8], value: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (key.to_vec(), value.to_vec())

@@ -6,10 +6,10 @@ use super::super::*;
 use super::{assert_mentions, checked, format_findings, odd};
 use crate::format::schema::{ClusterRecords, ConfState};
 use crate::format::snap::SnapFile;
-use crate::format::wal::tests::{FIRST, SECOND, two_wal_files};
 use crate::format::wal::{self, ConfChangeKind};
 use crate::id::{ClusterId, MemberId};
 use crate::tests::summarize_errors;
+use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
 /// A data dir with the log of member 7.
 fn data_dir() -> tempfile::TempDir {

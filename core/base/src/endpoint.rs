@@ -1,0 +1,319 @@
+//! Client endpoints of members. An `Endpoint` is valid once it is parsed.
+
+mod peer_urls;
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use serde::Serialize;
+
+use crate::args::BadArgument;
+pub use peer_urls::parse_peer_urls;
+
+/// A client URL: a scheme, and a host with its port or the path of a Unix socket.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Endpoint {
+    tls: bool,
+    address: EndpointAddress,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum EndpointAddress {
+    Tcp { host: String, port: u16 },
+    Unix { path: String },
+}
+
+/// Help for an invalid list of endpoints.
+const ENDPOINT_HELP: &str = "use host:port, http://host:port or https://host:port, separated by commas";
+
+impl Endpoint {
+    /// Parses an endpoint. Without a scheme, `tls` decides between `https` and `http`. The default port is 2379.
+    ///
+    /// # Errors
+    /// The text is neither a host and port nor a Unix socket, or it has a password, a path or an unknown scheme.
+    pub fn parse(text: &str, tls: bool) -> Result<Self, BadArgument> {
+        let text = text.trim();
+        let invalid = |problem: &str| {
+            let shown = if text.contains('@') { "(hidden, because it may contain a password)" } else { text };
+            BadArgument::invalid("endpoints", format!("has {shown:?}, which {problem}"), ENDPOINT_HELP)
+        };
+        if text.is_empty() {
+            return Err(BadArgument::invalid("endpoints", "has an empty entry", ENDPOINT_HELP));
+        }
+        if let Some((is_tls, path)) = parse_socket_url(text) {
+            return match path {
+                "" | "/" => Err(invalid("has no socket path")),
+                path => Ok(Endpoint { tls: is_tls, address: EndpointAddress::Unix { path: path.to_owned() } }),
+            };
+        }
+        let (scheme, rest) = match text.split_once("://") {
+            Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest),
+            None => (String::new(), text),
+        };
+        let tls = match scheme.as_str() {
+            "https" => true,
+            "http" => false,
+            "" => tls,
+            _ => return Err(invalid("has an unknown scheme")),
+        };
+        if rest.contains('@') {
+            return Err(invalid("contains a user; pass user and password as `--user NAME:PASSWORD` instead"));
+        }
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        if rest.contains(['/', '?', '#']) {
+            return Err(invalid("contains a path"));
+        }
+        if rest.parse::<Ipv6Addr>().is_ok() {
+            return Err(invalid("is an IPv6 address without brackets: write [ADDRESS]:2379"));
+        }
+        let authority = http::uri::Authority::from_str(rest).map_err(|_| invalid("is not a host and port"))?;
+        let host = authority.host();
+        let port = match (authority.port_u16(), rest.get(host.len()..).unwrap_or_default()) {
+            (Some(0), _) => return Err(invalid("has port 0")),
+            (Some(port), _) => port,
+            (None, "") => 2379,
+            (None, _) => return Err(invalid("has a port that is not a number up to 65535")),
+        };
+        // Brackets belong to IPv6 addresses only.
+        let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).filter(|host| !host.contains(':'));
+        let host = inside.unwrap_or(host);
+        if host.is_empty() {
+            return Err(invalid("has no host"));
+        }
+        if host.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(invalid("is a number, not a host"));
+        }
+        Ok(Endpoint { tls, address: EndpointAddress::Tcp { host: host.to_owned(), port } })
+    }
+
+    /// Parses lists of endpoints, separated by commas, semicolons or white space. Quotes and brackets around a list are ignored. So are
+    /// paths after the port, as in etcdctl.
+    ///
+    /// # Errors
+    /// An endpoint is invalid, or there are only empty entries.
+    pub fn parse_list(entries: &[String], tls: bool) -> Result<Vec<Self>, BadArgument> {
+        let mut endpoints = Vec::new();
+        // A command line is already split at its commas, also inside of brackets.
+        for text in split_list(&entries.join(",")) {
+            let endpoint = Endpoint::parse(strip_path(text), tls)?;
+            if !endpoints.contains(&endpoint) {
+                endpoints.push(endpoint);
+            }
+        }
+        if endpoints.is_empty() && !entries.is_empty() {
+            return Err(BadArgument::invalid("endpoints", "has no endpoint", ENDPOINT_HELP));
+        }
+        Ok(endpoints)
+    }
+
+    /// Returns the same address with or without TLS.
+    pub fn with_tls(&self, tls: bool) -> Self {
+        Endpoint { tls, address: self.address.clone() }
+    }
+
+    /// Returns true if the endpoint uses TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.tls
+    }
+
+    /// Returns the host, without the brackets of an IPv6 address. For a Unix socket it is the file name, which etcdctl expects as the
+    /// server name in the certificate.
+    pub fn host(&self) -> &str {
+        match &self.address {
+            EndpointAddress::Tcp { host, .. } => host.trim_start_matches('[').trim_end_matches(']'),
+            EndpointAddress::Unix { path } => path.rsplit('/').next().unwrap_or(path),
+        }
+    }
+
+    /// Returns the port, or 0 for a Unix socket.
+    pub fn port(&self) -> u16 {
+        match &self.address {
+            EndpointAddress::Tcp { port, .. } => *port,
+            EndpointAddress::Unix { .. } => 0,
+        }
+    }
+
+    /// Returns the path of a Unix socket.
+    pub fn socket_path(&self) -> Option<&Path> {
+        match &self.address {
+            EndpointAddress::Tcp { .. } => None,
+            EndpointAddress::Unix { path } => Some(Path::new(path)),
+        }
+    }
+
+    /// Returns the address without a scheme: host and port, or the path of a Unix socket.
+    pub fn to_address(&self) -> String {
+        match &self.address {
+            EndpointAddress::Tcp { host, port } => format!("{host}:{port}"),
+            EndpointAddress::Unix { path } => path.clone(),
+        }
+    }
+
+    /// Returns true if the endpoint is on this machine, so that no traffic crosses the network.
+    pub fn is_loopback(&self) -> bool {
+        match &self.address {
+            EndpointAddress::Tcp { host, .. } => {
+                self.host().parse::<IpAddr>().map_or(host == "localhost", |ip| ip.is_loopback())
+            }
+            EndpointAddress::Unix { .. } => true,
+        }
+    }
+}
+
+/// Splits the URL of a Unix socket into its TLS flag and path. As in etcdctl, `unix:PATH` and `unix://PATH` are the same.
+fn parse_socket_url(text: &str) -> Option<(bool, &str)> {
+    let (scheme, path) = text.split_once(':')?;
+    let tls = match scheme {
+        "unix" => false,
+        "unixs" => true,
+        _ => return None,
+    };
+    Some((tls, path.strip_prefix("//").unwrap_or(path)))
+}
+
+/// Splits a list of endpoints at any separator that users write.
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let is_between = |c: char| matches!(c, ',' | ';' | '"' | '\'') || c.is_whitespace();
+    strip_brackets(list.trim()).split(is_between).filter(|text| !text.is_empty())
+}
+
+fn strip_path(text: &str) -> &str {
+    let authority = text.find("://").map_or(0, |at| at + 3);
+    let end = text.get(authority..).and_then(|rest| rest.find(['/', '?', '#'])).map_or(text.len(), |at| authority + at);
+    // A password before an @ may contain these characters. `Endpoint::parse` refuses such a text as a whole.
+    if parse_socket_url(text).is_some() || text.contains('@') { text } else { text.get(..end).unwrap_or(text) }
+}
+
+/// Removes the brackets around a whole list, but not those of an IPv6 address.
+fn strip_brackets(list: &str) -> &str {
+    let Some(inside) = list.strip_prefix('[').and_then(|list| list.strip_suffix(']')) else { return list };
+    let closes_at_end = match (inside.find('['), inside.find(']')) {
+        (_, None) => true,
+        (open, Some(close)) => open.is_some_and(|open| open < close),
+    };
+    let is_address = inside.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
+    if closes_at_end && !is_address { inside } else { list }
+}
+
+/// Returns a list of endpoints in which the paths of Unix sockets are absolute.
+pub fn with_absolute_sockets(list: &str, absolute: impl Fn(&str) -> PathBuf) -> String {
+    let of_one = |text: &str| match parse_socket_url(text) {
+        Some((tls, path)) if !path.is_empty() => {
+            format!("{}://{}", if tls { "unixs" } else { "unix" }, absolute(path).display())
+        }
+        _ => text.to_owned(),
+    };
+    if list.contains("unix") { split_list(list).map(of_one).collect::<Vec<_>>().join(",") } else { list.to_owned() }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = match (&self.address, self.tls) {
+            (EndpointAddress::Tcp { .. }, true) => "https",
+            (EndpointAddress::Tcp { .. }, false) => "http",
+            (EndpointAddress::Unix { .. }, true) => "unixs",
+            (EndpointAddress::Unix { .. }, false) => "unix",
+        };
+        write!(f, "{scheme}://{}", self.to_address())
+    }
+}
+
+impl Serialize for Endpoint {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl crate::args::Typed for Endpoint {
+    const KIND: crate::args::Kind = crate::args::Kind::Text;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case("127.0.0.1:2379", false, "http://127.0.0.1:2379")]
+    #[case("127.0.0.1:2379", true, "https://127.0.0.1:2379")]
+    #[case("https://etcd-1.example.com", false, "https://etcd-1.example.com:2379")]
+    #[case("http://[::1]:2379/", true, "http://[::1]:2379")]
+    #[case(" etcd-1:2379 ", false, "http://etcd-1:2379")]
+    #[case("HTTP://A:1", true, "http://A:1")]
+    #[case("[127.0.0.1]:2379", false, "http://127.0.0.1:2379")]
+    #[case("unix:///run/etcd.sock", true, "unix:///run/etcd.sock")]
+    #[case("unix:/run/etcd.sock", true, "unix:///run/etcd.sock")]
+    #[case("unixs://localhost:2379", false, "unixs://localhost:2379")]
+    fn endpoint_is_parsed(#[case] text: &str, #[case] tls: bool, #[case] expected: &str) {
+        assert_eq!(Endpoint::parse(text, tls).unwrap().to_string(), expected);
+    }
+
+    #[rstest]
+    #[case("")]
+    #[case("ftp://a:1")]
+    #[case("http://a:1/path")]
+    #[case("unix://")]
+    #[case("2379")]
+    #[case("::1")]
+    #[case("::1:2379")]
+    #[case("a:99999")]
+    #[case("a:0")]
+    #[case("a:b")]
+    #[case("http://")]
+    #[case("a b:1")]
+    fn invalid_endpoint_is_refused(#[case] text: &str) {
+        assert!(Endpoint::parse(text, false).unwrap_err().to_string().contains("endpoints"));
+    }
+
+    #[rstest]
+    #[case("a:1,b:2")]
+    #[case("a:1, b:2,")]
+    #[case("a:1;b:2")]
+    #[case("a:1 b:2\n")]
+    #[case("HTTP://a:1/path?query,http://b:2#c")]
+    #[case("[a:1,b:2]")]
+    #[case(r#"["http://a:1", "http://b:2"]"#)]
+    #[case("[http://a:1 http://b:2/]")]
+    fn list_is_parsed_in_every_common_form(#[case] list: &str) {
+        let expected = ["a:1", "b:2"].map(|text| Endpoint::parse(text, false).unwrap());
+        assert_eq!(Endpoint::parse_list(&[list.to_owned()], false).unwrap(), expected, "{list}");
+        let split: Vec<String> = list.split(',').map(str::to_owned).collect();
+        assert_eq!(Endpoint::parse_list(&split, false).unwrap(), expected, "{split:?}");
+    }
+
+    #[rstest]
+    #[case("[::1]", &["http://[::1]:2379"])]
+    #[case("[::1]:1,[::2]", &["http://[::1]:1", "http://[::2]:2379"])]
+    #[case("[[::1]:1]", &["http://[::1]:1"])]
+    #[case("[127.0.0.1:2379]", &["http://127.0.0.1:2379"])]
+    fn brackets_of_ipv6_addresses_are_kept(#[case] list: &str, #[case] expected: &[&str]) {
+        let all = Endpoint::parse_list(&[list.to_owned()], false).unwrap();
+        assert_eq!(all.iter().map(ToString::to_string).collect::<Vec<_>>(), expected, "{list}");
+    }
+
+    #[rstest]
+    #[case("")]
+    #[case(",")]
+    // The port would become a host.
+    #[case("127.0.0.1 2379")]
+    fn ambiguous_list_is_refused(#[case] list: &str) {
+        assert!(Endpoint::parse_list(&[list.to_owned()], false).is_err());
+    }
+
+    #[test]
+    fn socket_is_local_and_has_its_file_name_as_host() {
+        let socket = Endpoint::parse("unixs:///run/etcd.sock", false).unwrap();
+        assert!(socket.is_loopback() && socket.uses_tls());
+        assert_eq!((socket.host(), socket.socket_path()), ("etcd.sock", Some(Path::new("/run/etcd.sock"))));
+        let list = with_absolute_sockets("unix://kine.sock,a:1", |path| Path::new("/here").join(path));
+        assert_eq!(list, "unix:///here/kine.sock,a:1");
+    }
+
+    #[test]
+    fn password_in_endpoint_is_refused_and_hidden() {
+        let error = Endpoint::parse("https://root:hunter2@a:1", false).unwrap_err().to_string();
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}

@@ -1,0 +1,390 @@
+//! Error type of core. Each area has its own `thiserror` enum. `ErrorInfo` adds a stable code and help to it. [`Error`] carries any
+//! of them to a front end, with context such as the argument or the endpoint.
+
+use std::any::Any;
+use std::fmt;
+
+/// Result type of core.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Progress of a request. Only a request that was never sent may be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SendState {
+    /// The request was not sent, so a retry is safe.
+    Never,
+    /// The request was sent and got no answer, so it may have been applied.
+    Maybe,
+    /// The server answered.
+    Answered,
+}
+
+impl SendState {
+    /// Returns the word that scripts see.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            SendState::Never => "never",
+            SendState::Maybe => "maybe",
+            SendState::Answered => "answered",
+        }
+    }
+}
+
+/// Code, help and context of an area's errors.
+pub trait ErrorInfo: std::error::Error + Send + Sync + 'static {
+    /// Stable word that scripts branch on; Nushell shows `etcd::CODE`.
+    fn code(&self) -> &'static str;
+
+    /// Advice to the user: a sentence fragment or a command.
+    fn help(&self) -> Option<String> {
+        None
+    }
+
+    /// Parameter that the error is about.
+    fn argument_name(&self) -> Option<&str> {
+        None
+    }
+
+    /// Progress of the request that failed.
+    fn send_state(&self) -> Option<SendState> {
+        None
+    }
+
+    /// True if the same call may succeed a moment later.
+    fn is_retryable(&self) -> bool {
+        false
+    }
+
+    /// Member that the error is about.
+    fn member(&self) -> Option<String> {
+        None
+    }
+
+    /// Endpoint that returned the error.
+    fn endpoint(&self) -> Option<String> {
+        None
+    }
+
+    /// Outcome of a change in words, if more is known than the progress of the request.
+    fn outcome_text(&self) -> Option<String> {
+        None
+    }
+
+    /// Report of the work done before the error, in the operation's own columns.
+    fn partial_report(&self) -> Option<crate::value::Value> {
+        None
+    }
+}
+
+/// An error with the context that a front end shows.
+pub struct Error(Box<ErrorDetails>);
+
+struct ErrorDetails {
+    info: Box<dyn ErrorInfo>,
+    argument: Option<String>,
+    endpoint: Option<String>,
+    advice: Vec<String>,
+    sent: Option<SendState>,
+    changes: bool,
+    native: Option<NativeError>,
+    report: Option<crate::value::Value>,
+    refused_plan: Option<crate::value::Value>,
+}
+
+/// An error of a front end's own language.
+type NativeError = Box<dyn Any + Send + Sync>;
+
+impl<F: ErrorInfo> From<F> for Error {
+    fn from(fault: F) -> Self {
+        Error(Box::new(ErrorDetails {
+            info: Box::new(fault),
+            argument: None,
+            endpoint: None,
+            advice: Vec::new(),
+            sent: None,
+            changes: false,
+            native: None,
+            report: None,
+            refused_plan: None,
+        }))
+    }
+}
+
+impl Error {
+    /// Creates an error for a bug in etcdsh.
+    pub fn internal(problem: impl fmt::Display) -> Self {
+        InternalError(problem.to_string()).into()
+    }
+
+    /// Creates an error from a closure's failure. It keeps the front end's own error, which the front end gets back unchanged.
+    pub fn from_closure(message: impl Into<String>, native: impl Any + Send + Sync) -> Self {
+        let mut error = Error::from(ClosureFailed(message.into()));
+        error.0.native = Some(Box::new(native));
+        error
+    }
+
+    /// Sets the parameter that the error is about, unless it is already set.
+    #[must_use]
+    pub fn for_argument(mut self, name: impl Into<String>) -> Self {
+        self.0.argument.get_or_insert_with(|| name.into());
+        self
+    }
+
+    /// Renames the parameter, if an inner function has another name for it than the caller.
+    #[must_use]
+    pub fn with_renamed_argument(mut self, from: &str, to: &str) -> Self {
+        if self.argument_name() == Some(from) {
+            self.0.argument = Some(to.to_owned());
+        }
+        self
+    }
+
+    /// Sets the endpoint that returned the error, unless it is already set.
+    #[must_use]
+    pub fn at_endpoint(mut self, endpoint: impl fmt::Display) -> Self {
+        self.0.endpoint.get_or_insert_with(|| endpoint.to_string());
+        self
+    }
+
+    /// Marks the change as not sent, for a check that failed before it.
+    #[must_use]
+    pub fn mark_not_sent(mut self) -> Self {
+        let about_sending = self.0.info.send_state().is_some() || self.code() == CallInterrupted::CODE;
+        self.0.sent = about_sending.then_some(SendState::Never);
+        self
+    }
+
+    /// Marks the error as one of a change, so that its outcome is reported.
+    #[must_use]
+    pub fn mark_as_change(mut self) -> Self {
+        self.0.changes = true;
+        self
+    }
+
+    /// Returns the stable word that scripts branch on.
+    pub fn code(&self) -> &'static str {
+        self.0.info.code()
+    }
+
+    /// Appends help that only the caller of the failed function can give.
+    #[must_use]
+    pub fn with_help(mut self, advice: &str) -> Self {
+        self.0.advice.push(advice.to_owned());
+        self
+    }
+
+    /// Returns the advice to the user.
+    pub fn help(&self) -> Option<String> {
+        let advice = self.0.advice.iter().cloned();
+        let help: Vec<String> = self.0.info.help().into_iter().chain(advice).collect();
+        (!help.is_empty()).then(|| help.join("; "))
+    }
+
+    /// Returns the parameter that the error is about.
+    pub fn argument_name(&self) -> Option<&str> {
+        self.0.argument.as_deref().or_else(|| self.0.info.argument_name())
+    }
+
+    /// Returns the member that the error is about.
+    pub fn member(&self) -> Option<String> {
+        self.0.info.member()
+    }
+
+    /// Returns the endpoint that returned the error.
+    pub fn endpoint(&self) -> Option<String> {
+        self.0.endpoint.clone().or_else(|| self.0.info.endpoint())
+    }
+
+    /// Returns the progress of the failed request, if there was one.
+    pub fn send_state(&self) -> Option<SendState> {
+        self.0.sent.or_else(|| self.0.info.send_state())
+    }
+
+    /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be repeated.
+    pub fn outcome_text(&self) -> Option<String> {
+        let sent = match self.send_state().filter(|_| self.0.changes) {
+            Some(SendState::Never) => Some("it was not sent, so it was not applied"),
+            Some(SendState::Maybe) => Some("it was sent and no answer came, so it may have been applied"),
+            Some(SendState::Answered) | None => None,
+        };
+        let lines: Vec<_> = self.0.info.outcome_text().into_iter().chain(sent.map(str::to_owned)).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
+    /// Returns true if the same call may succeed a moment later.
+    pub fn is_retryable(&self) -> bool {
+        self.0.info.is_retryable()
+    }
+
+    /// Returns the report of the work done before the error.
+    pub fn partial_report(&self) -> Option<crate::value::Value> {
+        self.0.report.clone().or_else(|| self.0.info.partial_report())
+    }
+
+    /// Attaches the rows that are known in spite of the error.
+    pub fn with_rows(mut self, rows: Option<crate::value::Value>) -> Self {
+        self.0.report = rows;
+        self
+    }
+
+    /// Adds the plan of the dry run that this error refuses.
+    #[must_use]
+    pub fn with_refused_plan(mut self, plan: Option<crate::value::Value>) -> Self {
+        self.0.refused_plan = plan;
+        self
+    }
+
+    /// Returns the plan of the dry run that this error refuses.
+    pub fn refused_plan(&self) -> Option<&crate::value::Value> {
+        self.0.refused_plan.as_ref()
+    }
+
+    /// Returns the messages of the causes, outermost first, without the error itself.
+    pub fn cause_messages(&self) -> Vec<String> {
+        let mut causes = Vec::new();
+        let mut next = self.0.info.source();
+        while let Some(cause) = next {
+            causes.push(crate::units::escape_text(&cause.to_string()));
+            next = cause.source();
+        }
+        causes
+    }
+
+    /// Returns the message and all causes in one line, for the error column of a row.
+    pub fn to_single_line(&self) -> String {
+        let mut line = self.to_string();
+        for cause in self.cause_messages() {
+            // Transport errors often repeat the message of their cause.
+            if !line.contains(&cause) {
+                line.push_str(": ");
+                line.push_str(&cause);
+            }
+        }
+        line
+    }
+
+    /// Removes and returns the front end's own error.
+    pub fn take_native(&mut self) -> Option<NativeError> {
+        self.0.native.take()
+    }
+
+    /// Attaches a front end's own error to this one, which describes the work that it stopped.
+    pub fn with_native(mut self, native: Option<NativeError>) -> Self {
+        self.0.native = native;
+        self
+    }
+
+    /// Splits off the front end's own error, if it has this type.
+    pub fn split_native<N: Any>(mut self) -> (Option<N>, Error) {
+        let native = self.0.native.take().map(|native| native.downcast::<N>());
+        match native {
+            Some(Ok(native)) => (Some(*native), self),
+            other => {
+                self.0.native = other.and_then(std::result::Result::err);
+                (None, self)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The text may come from a server, and must not send control characters to the terminal.
+        f.write_str(&crate::units::escape_text(&self.0.info.to_string()))
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} [{}]", self.to_single_line(), self.code())
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.info.source()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("internal error: {0}")]
+struct InternalError(String);
+
+impl ErrorInfo for InternalError {
+    fn code(&self) -> &'static str {
+        "internal"
+    }
+
+    fn help(&self) -> Option<String> {
+        Some("this is a bug in etcdsh; report it with the command that caused it".to_owned())
+    }
+}
+
+/// A closure returned an error.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ClosureFailed(String);
+
+impl ErrorInfo for ClosureFailed {
+    fn code(&self) -> &'static str {
+        "closure_failed"
+    }
+}
+
+/// The call was interrupted.
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
+pub struct CallInterrupted;
+
+impl CallInterrupted {
+    /// Code that tells an interruption from a failure.
+    pub const CODE: &str = "interrupted";
+}
+
+impl ErrorInfo for CallInterrupted {
+    fn code(&self) -> &'static str {
+        Self::CODE
+    }
+}
+
+/// Finds the known name that is most similar, if it is similar enough and no other is equally similar. For infra4, none of infra1,
+/// infra2 and infra3 is suggested.
+pub fn find_similar_name(name: &str, known: &[&str]) -> Option<String> {
+    let likeness = |known: &&str| strsim::jaro_winkler(name, known);
+    let near = known.iter().filter(|known| is_similar(name, known));
+    let nearest = near.max_by(|a, b| likeness(a).total_cmp(&likeness(b)))?;
+    let others = known.iter().filter(|other| *other != nearest);
+    let alone = others.map(&likeness).all(|other| other < likeness(nearest));
+    alone.then(|| (*nearest).to_owned())
+}
+
+/// Returns true if a name may be a misspelling of another: one letter in four may differ, or one may be the start of the other.
+fn is_similar(name: &str, known: &str) -> bool {
+    let length = |text: &str| text.chars().count();
+    let is_begun = length(name) > 1 && known.starts_with(name);
+    let is_longer = length(known) > 3 && name.starts_with(known);
+    is_begun || is_longer || strsim::osa_distance(name, known) <= length(name).max(length(known)) / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case("infra4", &["infra1", "infra2", "infra3"], None)]
+    #[case("infra4", &["infra1"], Some("infra1"))]
+    #[case("infar1", &["infra1", "infra2"], Some("infra1"))]
+    #[case("lerner", &["learner", "leader", "learner"], Some("learner"))]
+    #[case("x", &["learner"], None)]
+    #[case("ca", &["cacert", "cert"], Some("cacert"))]
+    #[case("set", &["get"], None)]
+    #[case("lease_revoke", &["lease_list", "leader_move"], None)]
+    fn only_one_clearly_similar_name_is_suggested(
+        #[case] name: &str,
+        #[case] known: &[&str],
+        #[case] expected: Option<&str>,
+    ) {
+        assert_eq!(find_similar_name(name, known).as_deref(), expected);
+    }
+}

@@ -1,0 +1,428 @@
+//! Atomic file writes. Data goes to a part file with a random name in the same folder, readable by its owner only. The part file gets
+//! its real name when all data is checked and on disk, and is deleted if anything fails before that. A killed process leaves its part
+//! file; the next write in that folder deletes it after an hour without changes.
+
+mod staging_dir;
+mod write_error;
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aws_lc_rs::digest::{Context as Digest, SHA256};
+use rustix::fs::{AtFlags, CWD, RenameFlags};
+
+pub use staging_dir::StagingDir;
+pub use write_error::FileWriteError;
+use write_error::OutputFailed;
+pub use write_error::io_error_code;
+
+use crate::error::Result;
+
+/// Length of the SHA-256 that etcd sends after the data.
+const TRAILER_LEN: usize = 32;
+/// Time without changes after which an unfinished file counts as abandoned.
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// The page size of etcd's database, and so its length, is a multiple of this.
+const PAGE_SIZE_FACTOR: u64 = 512;
+
+/// Name of the temporary copy of standard input.
+pub const INPUT_COPY: &str = "standard-input";
+
+/// A file that is being written.
+pub struct NewFile {
+    path: PathBuf,
+    part: PathBuf,
+    file: File,
+    force: bool,
+    done: bool,
+    size: u64,
+    whole: Digest,
+    data: Digest,
+    tail: Vec<u8>,
+    /// For a stream, the last bytes: they are written once all is checked.
+    held: Option<Vec<u8>>,
+}
+
+/// Size and checksums of a finished file.
+#[derive(Debug)]
+pub struct SavedFileInfo {
+    /// Size in bytes.
+    pub size: u64,
+    /// SHA-256 of the whole file, in hex.
+    pub sha256: String,
+    /// SHA-256 of the data, in hex; the file has it at its end.
+    pub data_sha256: String,
+}
+
+impl NewFile {
+    /// Creates the part file. An existing file is replaced only with `force`.
+    ///
+    /// # Errors
+    /// The file exists, or the folder is missing or not writable.
+    pub fn create(path: &Path, force: bool) -> Result<Self> {
+        let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
+        };
+        // The rename would replace a device or pipe, or the link to it. /dev/stdout is such a link, even if it leads to a file.
+        let is_stream = path.read_link().is_ok_and(|target| target.starts_with("/proc"));
+        if is_stream || path.metadata().is_ok_and(|meta| !meta.is_file()) {
+            return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
+        }
+        if !force && path.symlink_metadata().is_ok() {
+            return Err(FileWriteError::Exists { path: path.to_owned() }.into());
+        }
+        let mut part_name = name.to_owned();
+        part_name.push(format!(".{}.part", random_suffix()));
+        let part = folder.join(part_name);
+        let mut options = OpenOptions::new();
+        // O_EXCL also refuses to follow a link that another user may have created.
+        let opened = options.write(true).create_new(true).mode(0o600).open(&part);
+        let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
+        delete_abandoned_part_files(parent_folder(path));
+        Ok(NewFile::from_open(file, path, part, force))
+    }
+
+    /// Writes to a stream, which has neither a name nor a part file.
+    pub fn for_stream(stream: &File) -> Result<Self> {
+        let file = stream.try_clone().map_err(OutputFailed)?;
+        let mut new = NewFile::from_open(file, Path::new("standard output"), PathBuf::new(), false);
+        new.held = Some(Vec::new());
+        Ok(new)
+    }
+
+    fn from_open(file: File, path: &Path, part: PathBuf, force: bool) -> Self {
+        NewFile {
+            path: path.to_owned(),
+            part,
+            file,
+            force,
+            done: false,
+            size: 0,
+            whole: Digest::new(&SHA256),
+            data: Digest::new(&SHA256),
+            tail: Vec::with_capacity(TRAILER_LEN),
+            held: None,
+        }
+    }
+
+    /// Returns a guard that deletes the part file when it is dropped.
+    pub fn part_file_guard(&self) -> PartFileGuard {
+        PartFileGuard(self.part.clone())
+    }
+
+    /// Checks before the write that the disk has room for `size` bytes.
+    ///
+    /// # Errors
+    /// The disk has less free space.
+    pub fn check_free_space(&self, size: u64) -> Result<()> {
+        // A device reports the space of /dev.
+        let is_on_disk = self.file.metadata().is_ok_and(|meta| meta.is_file());
+        if is_on_disk { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
+    }
+
+    /// Writes the next bytes.
+    ///
+    /// # Errors
+    /// The disk is full or failed.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.size = self.size.saturating_add(bytes.len() as u64);
+        if let Some(held) = &mut self.held {
+            // Whole pages without a checksum would pass for a member's database. So the length stays odd until the end.
+            held.extend_from_slice(bytes);
+            let free = held.len().saturating_sub(TRAILER_LEN + usize::from(self.size.is_multiple_of(2)));
+            self.file.write_all(held.drain(..free).as_slice()).map_err(OutputFailed)?;
+        } else {
+            self.file.write_all(bytes).map_err(|source| FileWriteError::from_io("write", &self.part, source))?;
+        }
+        self.whole.update(bytes);
+        // The last bytes may be the trailer, which is not part of the data's digest.
+        self.tail.extend_from_slice(bytes);
+        let sure = self.tail.len().saturating_sub(TRAILER_LEN);
+        self.data.update(self.tail.get(..sure).unwrap_or_default());
+        self.tail.drain(..sure);
+        Ok(())
+    }
+
+    /// Checks that the snapshot is complete, syncs it to disk, and gives the file its name.
+    ///
+    /// # Errors
+    /// The size or the SHA-256 differs from the server's; the disk failed; or the file exists by now.
+    pub fn finish_snapshot(mut self, announced: u64) -> Result<SavedFileInfo> {
+        if self.size != announced {
+            return Err(FileWriteError::Short { got: self.size, announced }.into());
+        }
+        if self.size % PAGE_SIZE_FACTOR != TRAILER_LEN as u64 {
+            return Err(FileWriteError::NoTrailer { size: self.size }.into());
+        }
+        let data = std::mem::replace(&mut self.data, Digest::new(&SHA256)).finish();
+        if data.as_ref() != self.tail.as_slice() {
+            return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
+        }
+        if let Some(held) = &self.held {
+            self.file.write_all(held).map_err(OutputFailed)?;
+        } else {
+            self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
+            self.rename_part_file()?;
+        }
+        let whole = std::mem::replace(&mut self.whole, Digest::new(&SHA256)).finish();
+        Ok(SavedFileInfo { size: self.size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()) })
+    }
+
+    /// Gives the part file its real name, and syncs the folder so that the name survives a crash.
+    fn rename_part_file(&mut self) -> Result<()> {
+        let flags = if self.force { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        let renamed = rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, flags).map_err(io::Error::from);
+        let renamed = match renamed {
+            // Some file systems do not support NOREPLACE; a hard link also fails if the name exists.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && !self.force => {
+                match rustix::fs::linkat(CWD, &self.part, CWD, &self.path, AtFlags::empty()) {
+                    Ok(()) => std::fs::remove_file(&self.part),
+                    // A mounted bucket has no hard links either, and the error code varies.
+                    Err(_) if self.path.symlink_metadata().is_err() => std::fs::rename(&self.part, &self.path),
+                    Err(error) => Err(error.into()),
+                }
+            }
+            other => other,
+        };
+        renamed.map_err(|source| match source.kind() {
+            io::ErrorKind::AlreadyExists => FileWriteError::Exists { path: self.path.clone() },
+            _ => FileWriteError::from_io("rename", &self.path, source),
+        })?;
+        self.done = true;
+        sync_folder(parent_folder(&self.path))
+            .map_err(|source| FileWriteError::FolderNotSynced { path: self.path.clone(), source }.into())
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if !self.done {
+            delete_part_file(&self.part);
+        }
+    }
+}
+
+/// Deletes the part file when it is dropped. A caller that moves the [`NewFile`] to another thread keeps this guard. The part file is
+/// then gone when the caller gets an error and may end the process.
+pub struct PartFileGuard(PathBuf);
+
+impl Drop for PartFileGuard {
+    fn drop(&mut self) {
+        // A finished file has its real name, so this deletes nothing.
+        delete_part_file(&self.0);
+    }
+}
+
+/// Checks before a write that the disk of an open file has room for `needed` bytes.
+///
+/// # Errors
+/// The disk has less free space.
+pub fn check_free_space(open: &File, path: &Path, needed: u64) -> Result<()> {
+    let Ok(disk) = rustix::fs::fstatvfs(open) else { return Ok(()) };
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    // A mounted bucket or an unlimited tmpfs may not report its size: all values are 0 then.
+    if disk.f_blocks > 0 && free < needed {
+        return Err(FileWriteError::Full { path: path.to_owned(), needed, free }.into());
+    }
+    Ok(())
+}
+
+/// Syncs a folder, so that its names survive a power failure. Some network shares do not support this, which is no error.
+///
+/// # Errors
+/// The disk failed.
+pub fn sync_folder(folder: &Path) -> io::Result<()> {
+    match File::open(folder)?.sync_all() {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        flushed => flushed,
+    }
+}
+
+fn parent_folder(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Deletes abandoned part files in a folder. Locks cannot show which ones are in use: on many network shares they are local to a machine.
+fn delete_abandoned_part_files(folder: &Path) {
+    for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = file.file_name();
+        let nonce = name.to_str().and_then(|name| name.strip_suffix(".part")?.rsplit_once('.'));
+        if nonce.is_some_and(|(_, nonce)| is_random_suffix(nonce)) && is_abandoned(&file.path()) {
+            delete_part_file(&file.path());
+        }
+    }
+}
+
+/// Returns true if a file has not changed for so long that it counts as abandoned.
+pub fn is_abandoned(path: &Path) -> bool {
+    let written = path.symlink_metadata().and_then(|meta| meta.modified());
+    written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > ABANDONED_AFTER))
+}
+
+/// Folder that ext4 creates at the top of each file system, also of an empty one.
+pub const LOST_AND_FOUND: &str = "lost+found";
+
+/// Number of digits of a random suffix.
+const SUFFIX_DIGITS: usize = 16;
+
+/// Returns a random suffix for the name of an unfinished file or folder.
+pub fn random_suffix() -> String {
+    format!("{:0SUFFIX_DIGITS$x}", crate::random::random_number())
+}
+
+/// Returns true if a text has the form of such a suffix.
+pub fn is_random_suffix(text: &str) -> bool {
+    text.len() == SUFFIX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn delete_part_file(part: &Path) {
+    // An error here cannot be reported. The random name shows that the rest is no snapshot.
+    let _ = std::fs::remove_file(part);
+}
+
+/// Formats bytes as lower-case hex.
+pub fn to_hex(bytes: &[u8]) -> String {
+    use std::fmt::Write;
+    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_has_an_odd_length_until_its_checksum_is_checked() {
+        let data = [7; 4096];
+        let right = aws_lc_rs::digest::digest(&SHA256, &data);
+        for (checksum, length) in [(right.as_ref(), 4128), (&[0; 32][..], 4095)] {
+            let stream = tempfile::tempfile().unwrap();
+            let mut file = NewFile::for_stream(&stream).unwrap();
+            for chunk in data.chunks(333).chain([checksum]) {
+                file.write(chunk).unwrap();
+                assert_eq!(stream.metadata().unwrap().len() % 2, 1);
+            }
+            assert_eq!(file.finish_snapshot(4128).is_ok(), length == 4128);
+            assert_eq!(stream.metadata().unwrap().len(), length);
+        }
+    }
+    use std::os::unix::fs::PermissionsExt;
+
+    fn snapshot() -> Vec<u8> {
+        let mut bytes: Vec<u8> = (0..2048_u32).map(|n| u8::try_from(n % 251).unwrap()).collect();
+        let digest = aws_lc_rs::digest::digest(&SHA256, &bytes);
+        bytes.extend_from_slice(digest.as_ref());
+        bytes
+    }
+
+    fn save(path: &Path, force: bool, chunk: usize, bytes: &[u8]) -> Result<SavedFileInfo> {
+        let mut file = NewFile::create(path, force)?;
+        for chunk in bytes.chunks(chunk) {
+            file.write(chunk)?;
+        }
+        file.finish_snapshot(bytes.len() as u64)
+    }
+
+    #[test]
+    fn complete_snapshot_is_saved_for_any_chunk_size() {
+        let folder = tempfile::tempdir().unwrap();
+        for chunk in [1, 31, 32, 33, 500, 5000] {
+            let path = folder.path().join(format!("{chunk}.db"));
+            let finished = save(&path, false, chunk, &snapshot()).unwrap();
+            assert_eq!(std::fs::read(&path).unwrap(), snapshot());
+            assert_eq!(finished.sha256, to_hex(aws_lc_rs::digest::digest(&SHA256, &snapshot()).as_ref()));
+            assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        }
+    }
+
+    #[test]
+    fn disk_without_reported_size_is_not_full() {
+        let unlimited = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        assert_eq!(rustix::fs::fstatvfs(&unlimited).unwrap().f_blocks, 0);
+        assert!(check_free_space(&unlimited.into(), Path::new("/b"), 1).is_ok());
+    }
+
+    #[test]
+    fn missing_folder_is_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        let error = save(&folder.path().join("none/a.db"), false, 700, &snapshot()).unwrap_err();
+        assert_eq!((error.code(), error.argument_name()), ("file_failed", Some("path")));
+        assert!(error.help().unwrap().contains("folder"));
+    }
+
+    #[test]
+    fn damaged_or_truncated_snapshot_is_refused_and_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.db");
+        let good = snapshot();
+        for at in 0..good.len() {
+            let mut bad = good.clone();
+            bad[at] ^= 1 << (at % 8);
+            assert_eq!(save(&path, false, 700, &bad).unwrap_err().code(), "snapshot_corrupt", "flip at {at}");
+        }
+        for cut in 0..good.len() {
+            assert!(save(&path, false, 700, &good[..cut]).is_err(), "cut at {cut}");
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn next_write_deletes_abandoned_part_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = ["a.db.0123456789abcdef.part", "b.db.0123456789abcdef.part", "a.db.part", "a.0123456789abcdef"];
+        for name in names {
+            let file = File::create(folder.path().join(name)).unwrap();
+            let age = if name.starts_with('a') { 2 * ABANDONED_AFTER } else { ABANDONED_AFTER / 2 };
+            file.set_modified(std::time::SystemTime::now() - age).unwrap();
+        }
+        save(&folder.path().join("c.db"), false, 700, &snapshot()).unwrap();
+        let left = names.map(|name| folder.path().join(name).exists());
+        assert_eq!(left, [false, true, true, true]);
+    }
+
+    #[test]
+    fn existing_file_is_replaced_only_with_force() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.db");
+        std::fs::write(&path, "mine").unwrap();
+        assert_eq!(save(&path, false, 100, &snapshot()).unwrap_err().code(), "file_exists");
+        assert_eq!(std::fs::read(&path).unwrap(), b"mine");
+        save(&path, true, 100, &snapshot()).unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), snapshot());
+        // Devices, sockets and folders are not replaced, even with force.
+        let socket = folder.path().join("socket");
+        let _listening = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let errors = [false, true].map(|force| save(&socket, force, 100, &snapshot()).unwrap_err().code());
+        assert_eq!((errors, socket.metadata().unwrap().is_file()), (["invalid_argument"; 2], false));
+        let link = folder.path().join("link");
+        for target in [Path::new("/dev/null"), folder.path(), Path::new("/proc/self/exe")] {
+            std::os::unix::fs::symlink(target, &link).unwrap();
+            let errors = [false, true].map(|force| save(&link, force, 100, &snapshot()).unwrap_err().code());
+            assert_eq!((errors, link.read_link().unwrap().as_path()), (["invalid_argument"; 2], target));
+            std::fs::remove_file(&link).unwrap();
+        }
+        // A link to a file is replaced, and the file stays.
+        std::os::unix::fs::symlink(&socket, folder.path().join("other")).unwrap();
+        std::os::unix::fs::symlink("a.db", &link).unwrap();
+        std::fs::write(&path, "mine").unwrap();
+        save(&link, true, 100, &snapshot()).unwrap();
+        assert_eq!((std::fs::read(&path).unwrap(), link.is_symlink()), (b"mine".to_vec(), false));
+    }
+
+    #[test]
+    fn file_created_during_the_write_is_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.db");
+        let mut file = NewFile::create(&path, false).unwrap();
+        file.write(&snapshot()).unwrap();
+        std::fs::write(&path, "mine").unwrap();
+        let size = snapshot().len() as u64;
+        assert_eq!(file.finish_snapshot(size).unwrap_err().code(), "file_exists");
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,29 @@
+//! The words in which all other crates of etcdsh speak: values and units, errors, arguments and columns, events, waits and files.
+
+#![warn(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "stdout carries the plugin protocol; only front ends print"
+)]
+
+pub mod args;
+pub mod caller_dirs;
+pub mod endpoint;
+pub mod error;
+pub mod event;
+pub mod file;
+pub mod id;
+pub mod member;
+pub mod progress;
+pub mod random;
+pub mod report;
+pub mod stream;
+#[doc(hidden)]
+pub mod test_errors;
+pub mod text_file;
+pub mod units;
+pub mod value;
+pub mod version;
+pub mod wait;
+
+pub use error::{Error, Result};

@@ -1,0 +1,228 @@
+//! Members of a cluster, and their selection by name, ID or URL.
+
+mod start_configuration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::args::{BadArgument, Kind, Typed};
+use crate::endpoint::Endpoint;
+use crate::error::{ErrorInfo, find_similar_name};
+use crate::id::{ClusterId, MemberId};
+pub use start_configuration::StartConfiguration;
+
+/// A member, as in the member list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// ID.
+    pub id: MemberId,
+    /// Name; empty until the member has started for the first time.
+    pub name: String,
+    /// Peer URLs, for other members.
+    pub peer_urls: Vec<String>,
+    /// Client URLs; empty until the member has started for the first time.
+    pub client_urls: Vec<String>,
+    /// True if it is a learner, which does not vote.
+    pub is_learner: bool,
+}
+
+impl Member {
+    /// Returns true if the member has ever started: it publishes its name at its first start.
+    pub fn has_started(&self) -> bool {
+        !self.name.is_empty()
+    }
+
+    /// Compares members by name, for lists; members without a name come last.
+    pub fn compare_by_name(&self, other: &Member) -> std::cmp::Ordering {
+        (!self.has_started(), &self.name, self.id).cmp(&(!other.has_started(), &other.name, other.id))
+    }
+
+    /// Returns the name, or the ID if the member has no name yet.
+    pub fn display_name(&self) -> String {
+        if self.has_started() { crate::units::escape_word(&self.name) } else { self.id.to_string() }
+    }
+
+    /// Returns the name for a command in a text. A member chooses its own name, so one that would need quotes is replaced by the ID.
+    pub fn command_name(&self) -> String {
+        let is_plain = self.name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
+        let is_usable = self.has_started() && is_plain && !self.name.starts_with('-');
+        if is_usable { self.name.clone() } else { self.id.to_string() }
+    }
+
+    /// Returns the name with the ID, or only the ID if the member has no name yet.
+    pub fn display_name_with_id(&self) -> String {
+        if self.has_started() { format!("{} ({})", self.display_name(), self.id) } else { self.id.to_string() }
+    }
+}
+
+/// Finds a member whose peer URLs work on its own machine only, such as etcd's defaults. Returns none if all members are like that:
+/// they then run on one machine and reach each other.
+pub fn find_local_only<'m>(members: impl IntoIterator<Item = &'m Member>) -> Option<&'m Member> {
+    let is_loopback = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| url.is_loopback());
+    let is_local = |member: &&Member| !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_loopback);
+    let (local, others): (Vec<_>, Vec<_>) = members.into_iter().partition(is_local);
+    local.into_iter().next().filter(|_| !others.is_empty())
+}
+
+/// Checks and returns the name of a new member.
+pub fn check_member_name(name: String) -> Result<String, BadArgument> {
+    let plain = |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
+    if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(plain) {
+        // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the host.
+        let help = "use a name such as infra4, without blanks, commas, equals signs, quotes and slashes";
+        return Err(BadArgument::invalid("name", format!("cannot be {name:?}"), help));
+    }
+    Ok(name)
+}
+
+/// Member list of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterMembership {
+    /// ID of the cluster.
+    pub cluster_id: ClusterId,
+    /// Members, ordered by ID.
+    pub members: Vec<Member>,
+    /// True if a quorum confirmed the list; otherwise it comes from one member and may be outdated.
+    pub linearizable: bool,
+}
+
+impl ClusterMembership {
+    /// Returns the member that the user selected.
+    ///
+    /// # Errors
+    /// No member or more than one matches; the error lists the candidates.
+    pub fn select_member(&self, wanted: &MemberRef) -> Result<&Member, NoSuchMember> {
+        let text = wanted.0.trim();
+        let by_id = text.parse::<MemberId>().ok();
+        let url = text.trim_end_matches('/');
+        // An ID is unique, so it takes precedence over a name that looks like one.
+        if let Some(member) = self.members.iter().find(|member| by_id == Some(member.id)) {
+            return Ok(member);
+        }
+        let named: Vec<_> = self
+            .members
+            .iter()
+            .filter(|m| {
+                let has_url = |urls: &[String]| urls.iter().any(|known| known.trim_end_matches('/') == url);
+                !text.is_empty() && (m.name == text || has_url(&m.peer_urls) || has_url(&m.client_urls))
+            })
+            .collect();
+        match named.as_slice() {
+            [member] => Ok(member),
+            [] => Err(NoSuchMember::Unknown {
+                wanted: text.to_owned(),
+                suggestion: find_similar_name(text, &self.members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>()),
+                candidates: list_candidates(self.members.iter()),
+            }),
+            several => Err(NoSuchMember::Ambiguous {
+                wanted: text.to_owned(),
+                candidates: list_candidates(several.iter().copied()),
+            }),
+        }
+    }
+}
+
+fn list_candidates<'a>(members: impl Iterator<Item = &'a Member>) -> String {
+    let one = |m: &Member| if m.has_started() { m.display_name_with_id() } else { format!("{} (unstarted)", m.id) };
+    members.map(one).collect::<Vec<_>>().join(", ")
+}
+
+/// Selection of a member: its name, its ID in hex, or one of its peer or client URLs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "$member")]
+pub struct MemberRef(pub String);
+
+impl Typed for MemberRef {
+    const KIND: Kind = Kind::Member;
+}
+
+/// An error for a selection that does not match exactly one member.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoSuchMember {
+    /// No member matches.
+    #[error("no member is named {wanted:?}; the members are {candidates}")]
+    Unknown {
+        /// Given name, ID or URL.
+        wanted: String,
+        /// Most similar name.
+        suggestion: Option<String>,
+        /// All members.
+        candidates: String,
+    },
+    /// Several members match.
+    #[error("several members are named {wanted:?}: {candidates}")]
+    Ambiguous {
+        /// Given name, ID or URL.
+        wanted: String,
+        /// Matching members.
+        candidates: String,
+    },
+}
+
+impl NoSuchMember {
+    /// Code for a selection that matches no member.
+    pub const UNKNOWN: &str = "member_not_found";
+}
+
+impl ErrorInfo for NoSuchMember {
+    fn code(&self) -> &'static str {
+        match self {
+            NoSuchMember::Unknown { .. } => Self::UNKNOWN,
+            NoSuchMember::Ambiguous { .. } => "member_ambiguous",
+        }
+    }
+
+    fn argument_name(&self) -> Option<&str> {
+        Some("member")
+    }
+
+    fn help(&self) -> Option<String> {
+        Some(match self {
+            NoSuchMember::Unknown { suggestion: Some(near), .. } if !near.is_empty() => format!("did you mean {near}?"),
+            NoSuchMember::Unknown { .. } => "use the name, ID in hex, or URL of a member".to_owned(),
+            NoSuchMember::Ambiguous { .. } => "use the ID of the member".to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    fn three() -> ClusterMembership {
+        let member = |id: u64, name: &str| Member {
+            id: MemberId(id),
+            name: name.to_owned(),
+            peer_urls: vec![format!("http://10.0.0.{id}:2380")],
+            client_urls: if name.is_empty() { vec![] } else { vec![format!("http://10.0.0.{id}:2379")] },
+            is_learner: false,
+        };
+        ClusterMembership {
+            cluster_id: ClusterId(1),
+            members: vec![member(0xa, "infra1"), member(0xb, "twin"), member(0xc, "twin"), member(0xd, "")],
+            linearizable: true,
+        }
+    }
+
+    #[rstest]
+    #[case("infra1", 0xa)]
+    #[case("a", 0xa)]
+    #[case("0xb", 0xb)]
+    #[case("d", 0xd)]
+    #[case("http://10.0.0.12:2379", 0xc)]
+    #[case("http://10.0.0.13:2380/", 0xd)]
+    fn a_member_is_found_by_name_id_or_url(#[case] wanted: &str, #[case] id: u64) {
+        assert_eq!(three().select_member(&MemberRef(wanted.to_owned())).unwrap().id, MemberId(id));
+    }
+
+    #[rstest]
+    #[case("infra2", "member_not_found", "infra1 (a), twin (b), twin (c), d (unstarted)")]
+    #[case("twin", "member_ambiguous", "twin (b), twin (c)")]
+    #[case("", "member_not_found", "infra1 (a), twin (b), twin (c), d (unstarted)")]
+    fn failed_selection_lists_the_candidates(#[case] wanted: &str, #[case] code: &str, #[case] expected: &str) {
+        let error = three().select_member(&MemberRef(wanted.to_owned())).unwrap_err();
+        assert_eq!(error.code(), code);
+        let (NoSuchMember::Unknown { candidates, .. } | NoSuchMember::Ambiguous { candidates, .. }) = error;
+        assert_eq!(candidates, expected);
+    }
+}

@@ -1,0 +1,242 @@
+//! Quantities with a unit. Each serializes as a named newtype, so that a front end can show a size as a size, while JSON has the plain
+//! number. The modules `value` and `args` recognize these names.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// A size in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename = "$bytes")]
+pub struct ByteSize(pub i64);
+
+/// A share of a whole, from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[serde(rename = "$share")]
+pub struct ShareOfWhole(pub f64);
+
+/// A duration in nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename = "$elapsed")]
+pub struct ElapsedTime(pub i64);
+
+/// A point in time, in nanoseconds since 1970-01-01 UTC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename = "$time")]
+pub struct UtcTimestamp(pub i64);
+
+/// Number of a closure of the caller; `CallContext::call_closure` runs it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "$hook")]
+pub struct ClosureId(pub u64);
+
+/// A key or value of the store. It is shown as text if it is printable, and as bytes otherwise. Users can pass either.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct KeyBytes(pub Vec<u8>);
+
+impl ShareOfWhole {
+    /// Calculates a share; none if the whole is nothing.
+    #[expect(clippy::cast_precision_loss, reason = "a share needs no more digits")]
+    pub fn of(part: i64, whole: i64) -> Option<Self> {
+        (whole > 0).then(|| ShareOfWhole(part as f64 / whole as f64))
+    }
+}
+
+impl ByteSize {
+    /// Creates a size from an unsigned count, limited to the largest signed number.
+    pub fn new(bytes: u64) -> Self {
+        ByteSize(i64::try_from(bytes).unwrap_or(i64::MAX))
+    }
+}
+
+impl std::fmt::Display for ByteSize {
+    /// Shows the size in the largest fitting unit, with one decimal.
+    #[expect(clippy::cast_precision_loss, reason = "it is rounded anyway")]
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+        match units.into_iter().find(|(_, unit)| self.0.unsigned_abs() as f64 >= *unit) {
+            Some((name, unit)) => write!(f, "{:.1} {name}", self.0 as f64 / unit),
+            None => write!(f, "{} B", self.0),
+        }
+    }
+}
+
+impl ElapsedTime {
+    /// Converts to a `Duration`; a negative value becomes zero.
+    pub fn to_duration(self) -> Duration {
+        Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
+    }
+}
+
+impl ElapsedTime {
+    /// Returns the duration as people say it: `12.3 ms`, `9.1 s`, `2 min 5 s`, `3 h 10 min`, `4 d 2 h`.
+    pub fn to_words(self) -> String {
+        const LARGE_UNITS: [(i64, &str, i64, &str); 3] =
+            [(86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s")];
+        let seconds = self.0 / 1_000_000_000;
+        if let Some((unit, name, rest_unit, rest_name)) = LARGE_UNITS.into_iter().find(|(unit, ..)| seconds >= *unit) {
+            let rest = seconds % unit / rest_unit;
+            let rest = if rest > 0 { format!(" {rest} {rest_name}") } else { String::new() };
+            return format!("{} {name}{rest}", seconds / unit);
+        }
+        let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs")];
+        match units.into_iter().find(|(unit, _)| self.0.saturating_abs() >= *unit) {
+            // Computed in tenths, because a float would round twice.
+            Some((unit, name)) => match (self.0 % unit * 10 / unit).abs() {
+                0 => format!("{} {name}", self.0 / unit),
+                tenths => format!("{}.{tenths} {name}", self.0 / unit),
+            },
+            None => format!("{} ns", self.0),
+        }
+    }
+}
+
+impl From<Duration> for ElapsedTime {
+    /// Rounds down to microseconds. Measurements are not more precise, and a table would show all digits.
+    fn from(span: Duration) -> Self {
+        ElapsedTime(i64::try_from(span.as_micros()).unwrap_or(i64::MAX).saturating_mul(1000))
+    }
+}
+
+impl std::fmt::Display for ElapsedTime {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", self.to_duration())
+    }
+}
+
+impl UtcTimestamp {
+    /// Returns the current time.
+    pub fn now() -> Self {
+        UtcTimestamp(chrono::Utc::now().timestamp_nanos_opt().unwrap_or(i64::MAX))
+    }
+}
+
+/// Formats a point in time as RFC 3339 in UTC.
+pub fn format_rfc3339(nanoseconds: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(nanoseconds).to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true)
+}
+
+/// Formats a point in time for people, to the minute: `2026-12-20 21:07 UTC`.
+pub fn format_minutes(nanoseconds: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(nanoseconds).format("%Y-%m-%d %H:%M UTC").to_string()
+}
+
+impl Serialize for KeyBytes {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match printable_text(&self.0) {
+            Some(text) => serializer.serialize_str(text),
+            None => serializer.serialize_bytes(&self.0),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for KeyBytes {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct KeyBytesVisitor;
+        impl<'v> serde::de::Visitor<'v> for KeyBytesVisitor {
+            type Value = KeyBytes;
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("text or binary data")
+            }
+            fn visit_str<E>(self, text: &str) -> Result<KeyBytes, E> {
+                Ok(KeyBytes(text.as_bytes().to_vec()))
+            }
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<KeyBytes, E> {
+                Ok(KeyBytes(bytes.to_vec()))
+            }
+            // JSON has no bytes, so a journal has a list of numbers.
+            fn visit_seq<A: serde::de::SeqAccess<'v>>(self, mut list: A) -> Result<KeyBytes, A::Error> {
+                let mut bytes = Vec::new();
+                while let Some(byte) = list.next_element()? {
+                    bytes.push(byte);
+                }
+                Ok(KeyBytes(bytes))
+            }
+        }
+        deserializer.deserialize_any(KeyBytesVisitor)
+    }
+}
+
+/// Returns bytes as text if they are safe to print: UTF-8 without control characters other than tab and line feed, and without
+/// characters that reorder text. Other keys stay bytes, so that they can neither control the terminal nor look like another key.
+pub fn printable_text(bytes: &[u8]) -> Option<&str> {
+    // Most keys are plain ASCII and need no decoding, which matters for a million keys.
+    let plain = |byte: &u8| matches!(byte, 0x20..=0x7e | b'\t' | b'\n');
+    let text = std::str::from_utf8(bytes).ok()?;
+    (bytes.iter().all(plain) || !text.chars().any(is_unsafe_to_print)).then_some(text)
+}
+
+/// Escapes characters that are unsafe to print. Tabs and line feeds stay.
+pub fn escape_text(text: &str) -> String {
+    escape_if(text, is_unsafe_to_print)
+}
+
+/// Escapes unsafe characters, line feeds and tabs. It is used for words from a server, such as names, URLs and versions, so that one
+/// word cannot look like several.
+pub fn escape_word(text: &str) -> String {
+    escape_if(text, |character| character.is_control() || is_unsafe_to_print(character))
+}
+
+/// Quotes a word for a command in a text, which front ends parse again. A word with a backtick or a control character cannot be part of
+/// such a command, and becomes a placeholder.
+pub fn quote_argument(word: &str) -> String {
+    let is_unusable = |character: char| character == '`' || character.is_control() || is_unsafe_to_print(character);
+    if word.contains(is_unusable) { "…".to_owned() } else { shell_words::quote(word).into_owned() }
+}
+
+/// Escapes characters that are unsafe to print in JSON's own form, so that the JSON keeps its meaning.
+pub fn escape_json(json: &str) -> String {
+    let mut clean = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_unsafe_to_print(character) {
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                clean.push_str(&format!("\\u{unit:04x}"));
+            }
+        } else {
+            clean.push(character);
+        }
+    }
+    clean
+}
+
+fn escape_if(text: &str, escaped: impl Fn(char) -> bool) -> String {
+    let mut clean = String::with_capacity(text.len());
+    for character in text.chars() {
+        if escaped(character) {
+            clean.extend(character.escape_default());
+        } else {
+            clean.push(character);
+        }
+    }
+    clean
+}
+
+fn is_unsafe_to_print(character: char) -> bool {
+    (character.is_control() && !matches!(character, '\t' | '\n'))
+        || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case(b"/registry/pods/a", true)]
+    #[case("é\ttab\n".as_bytes(), true)]
+    #[case(b"\x1b[2J", false)]
+    #[case("\u{9b}2J".as_bytes(), false)]
+    #[case("abc\u{202e}def".as_bytes(), false)]
+    #[case(b"\xff\xfe", false)]
+    #[case(b"\r", false)]
+    #[case(b"\x7f", false)]
+    fn only_printable_bytes_are_text(#[case] bytes: &[u8], #[case] is_text: bool) {
+        assert_eq!(printable_text(bytes).is_some(), is_text);
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(escape_text("a\x1b[2Jb\u{202e}\n"), "a\\u{1b}[2Jb\\u{202e}\n");
+        assert_eq!(escape_word("a\x1b[2Jb\u{202e}\n\t"), "a\\u{1b}[2Jb\\u{202e}\\n\\t");
+    }
+}

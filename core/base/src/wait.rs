@@ -1,0 +1,194 @@
+//! Waiting for a condition with a timeout. This is the only file that sleeps.
+
+use std::time::{Duration, Instant};
+
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{CallInterrupted, ErrorInfo, Result};
+use crate::event::OperationEvent;
+use crate::units::ElapsedTime;
+
+/// Longest pause between two checks of a condition.
+pub const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// First pause between two checks. The pauses grow from here, so that a quick success is noticed quickly.
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
+/// Interval between two events about the wait.
+const EVENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The call that a wait belongs to. It may be cancelled, and receives events.
+pub trait WaitingCall {
+    /// Returns the token that Ctrl-C cancels.
+    fn cancel_token(&self) -> &CancellationToken;
+    /// Sends an event to the caller.
+    fn send_event(&self, event: &OperationEvent);
+}
+
+/// Result of a check.
+#[derive(Debug)]
+pub enum WaitStatus<T> {
+    /// The condition is true.
+    Ready(T),
+    /// The condition is not true yet; the text is its status.
+    NotYet(String),
+}
+
+/// Checks a condition until it is true, and sends its status to the caller once a second.
+///
+/// # Errors
+/// The timeout passed, the call was interrupted, or a check failed.
+pub async fn poll_until<T>(
+    ctx: &impl WaitingCall,
+    what: &str,
+    timeout: Duration,
+    mut check: impl AsyncFnMut() -> Result<WaitStatus<T>>,
+) -> Result<T> {
+    let start = Instant::now();
+    let mut last_event = Duration::ZERO;
+    let mut pause = FIRST_PAUSE;
+    let mut status = "not checked yet".to_owned();
+    loop {
+        let mut pending = std::pin::pin!(check());
+        let found = loop {
+            // A check of a member that does not respond takes time. The user still gets an event each second.
+            tokio::select! {
+                biased;
+                found = &mut pending => break found?,
+                () = sleep((last_event + EVENT_INTERVAL).saturating_sub(start.elapsed())) => {
+                    last_event = start.elapsed();
+                    ctx.send_event(&OperationEvent::Waiting {
+                        what: what.to_owned(),
+                        status: status.clone(),
+                        elapsed: last_event.into(),
+                    });
+                }
+            }
+        };
+        status = match found {
+            WaitStatus::Ready(found) => return Ok(found),
+            WaitStatus::NotYet(status) => status,
+        };
+        let elapsed = start.elapsed();
+        if elapsed >= timeout {
+            return Err(WaitTimedOut { what: what.to_owned(), bound: timeout.into(), last: status }.into());
+        }
+        if elapsed - last_event >= EVENT_INTERVAL {
+            last_event = elapsed;
+            ctx.send_event(&OperationEvent::Waiting {
+                what: what.to_owned(),
+                status: status.clone(),
+                elapsed: last_event.into(),
+            });
+        }
+        tokio::select! {
+            () = ctx.cancel_token().cancelled() => return Err(CallInterrupted.into()),
+            () = sleep(pause.min(timeout - elapsed)) => {}
+        }
+        pause = MAX_PAUSE.min(pause * 2);
+    }
+}
+
+/// Waits for a response, and sends a fixed status to the caller once a second.
+pub async fn await_response<T>(ctx: &impl WaitingCall, what: &str, status: &str, answer: impl Future<Output = T>) -> T {
+    let (start, mut answer) = (Instant::now(), std::pin::pin!(answer));
+    loop {
+        tokio::select! {
+            biased;
+            answered = &mut answer => return answered,
+            () = sleep(EVENT_INTERVAL) => {
+                let (what, status) = (what.to_owned(), status.to_owned());
+                ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
+            }
+        }
+    }
+}
+
+/// Waits for a duration, or until Ctrl-C.
+///
+/// # Errors
+/// The call was interrupted.
+pub async fn sleep_cancellable(ctx: &impl WaitingCall, span: Duration) -> Result<()> {
+    tokio::select! {
+        () = ctx.cancel_token().cancelled() => Err(CallInterrupted.into()),
+        () = sleep(span) => Ok(()),
+    }
+}
+
+/// Waits for a duration without a call, so it cannot be interrupted.
+#[expect(clippy::disallowed_methods, reason = "this is the one place that sleeps")]
+pub async fn sleep(span: Duration) {
+    tokio::time::sleep(span).await;
+}
+
+/// A condition was not true within the timeout.
+#[derive(Debug, thiserror::Error)]
+#[error("timed out after {bound}, waiting until {what}; last status: {last}")]
+pub struct WaitTimedOut {
+    what: String,
+    bound: ElapsedTime,
+    last: String,
+}
+
+impl WaitTimedOut {
+    /// Code of a timeout.
+    pub const CODE: &str = "wait_timeout";
+}
+
+impl ErrorInfo for WaitTimedOut {
+    fn code(&self) -> &'static str {
+        Self::CODE
+    }
+
+    fn is_retryable(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+
+    /// A call that keeps its events as lines.
+    #[derive(Default)]
+    struct RecordedCall {
+        cancel: CancellationToken,
+        events: Mutex<Vec<String>>,
+    }
+
+    impl WaitingCall for RecordedCall {
+        fn cancel_token(&self) -> &CancellationToken {
+            &self.cancel
+        }
+
+        fn send_event(&self, event: &OperationEvent) {
+            self.events.lock().unwrap().push(event.to_line());
+        }
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+    async fn slow_check_sends_events() {
+        let call = RecordedCall::default();
+        let mut checks = 0;
+        let check = async || {
+            checks += 1;
+            if checks == 1 {
+                return Ok(WaitStatus::NotYet("infra2 is down".to_owned()));
+            }
+            sleep(Duration::from_millis(2_500)).await;
+            Ok(WaitStatus::Ready(checks))
+        };
+        let timeout = Duration::from_secs(60);
+        let found = poll_until(&call, "all serve", timeout, check).await.unwrap();
+        let events = call.events.into_inner().unwrap();
+        assert_eq!((found, events.len()), (2, 2), "{events:?}");
+        assert_eq!(events[0], "waiting until all serve, for 1 s: infra2 is down");
+    }
+
+    #[test]
+    fn timeout_names_the_condition_and_its_last_status() {
+        let (what, last) = ("infra4 has caught up".to_owned(), "it is 500 log entries behind".to_owned());
+        let error = WaitTimedOut { what, bound: Duration::from_secs(60).into(), last };
+        insta::assert_snapshot!(crate::test_errors::summarize_errors([error.into()]), @"wait_timeout: 500 60s infra4");
+    }
+}

@@ -1,0 +1,13 @@
+//! The way to a cluster: [`profile`] says which one and how to reach it, and [`rpc`] sends the requests. No other crate knows gRPC.
+
+#![warn(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "stdout carries the plugin protocol; only front ends print"
+)]
+
+pub mod profile;
+pub mod rpc;
+
+use etcdsh_base::*;
+use etcdsh_storage::format;

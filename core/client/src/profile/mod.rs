@@ -1,0 +1,253 @@
+//! Connection settings. They come in layers: flags, environment variables, the shell's configuration and `config.toml`.
+//! Each layer is a plain record that a front end has read, so the same rules apply to all of them.
+
+mod discovery;
+mod effective;
+mod endpoint_override;
+mod env;
+mod error;
+mod hosts;
+mod layers;
+mod monitoring;
+mod summary;
+mod user;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub use discovery::discover_endpoints;
+pub use effective::EffectiveSetting;
+pub use env::PASSWORD;
+pub use error::ProfileError;
+pub use hosts::{DriverKind, HostSettings, HostsConfig, MemberHost, ProcessManager};
+pub use layers::is_valid_sandbox_name;
+pub use layers::{SANDBOX_PROFILE, SettingLayers, profile_names, resolve_profile};
+pub use summary::{ProfileSummary, describe_profiles};
+
+use crate::args::BadArgument;
+use crate::endpoint::Endpoint;
+use crate::units::ElapsedTime;
+
+crate::args! {
+    /// Connection settings, which every operation on a cluster accepts.
+    pub struct ConnectionSettings() {
+        /// Profile from ~/.config/etcdsh/config.toml, or the name of a sandbox.
+        profile: Option<ProfileName>,
+        /// Client URLs to connect to; the other members are discovered from them.
+        endpoints: Vec<String>,
+        /// Domain with DNS SRV records for the endpoints, as in etcdctl: _etcd-client-ssl._tcp and _etcd-client._tcp.
+        discovery_srv: Option<String>,
+        /// Suffix of the service name in the SRV records, if the domain has several clusters.
+        discovery_srv_name: Option<String>,
+        /// CA certificate file that verifies the servers' certificates.
+        cacert: Option<PathBuf>,
+        /// Client certificate file.
+        cert: Option<PathBuf>,
+        /// Private key file of the client certificate.
+        key: Option<PathBuf>,
+        /// Name expected in the servers' certificates; by default the host of the endpoint.
+        server_name: Option<String>,
+        /// SHA-256 in hex of the only server certificate to accept. It replaces verification by a CA.
+        tls_pin: Option<String>,
+        /// User, as NAME or NAME:PASSWORD.
+        user: Option<String>,
+        /// File with the user's password.
+        password_file: Option<PathBuf>,
+        /// Send the password to other machines even without TLS, where others on the network can read it.
+        allow_plaintext_credentials: bool,
+        /// Cluster ID in hex; servers of other clusters are refused.
+        cluster_id: Option<crate::id::ClusterId>,
+        /// Timeout for a response, including connecting; by default 5s.
+        timeout: Option<ElapsedTime>,
+        /// Timeout for connecting, including the TLS handshake; by default 2s.
+        connect_timeout: Option<ElapsedTime>,
+    }
+}
+
+/// The name of a profile.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename = "$profile")]
+pub struct ProfileName(pub String);
+
+impl crate::args::Typed for ProfileName {
+    const KIND: crate::args::Kind = crate::args::Kind::Profile;
+}
+
+/// Text that is never printed. It has no `Display`, its `Debug` is masked, and its memory is cleared on drop.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SecretText(zeroize::Zeroizing<String>);
+
+impl SecretText {
+    /// Wraps a secret text.
+    pub fn new(text: String) -> Self {
+        SecretText(zeroize::Zeroizing::new(text))
+    }
+
+    /// Returns the plain text. Only the code that sends it may call this.
+    pub fn expose_secret(&self) -> &str {
+        &self.0
+    }
+}
+
+impl std::fmt::Debug for SecretText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("***")
+    }
+}
+
+/// TLS settings of a connection. `rpc` reads and checks the files before it connects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// CA certificate file.
+    pub cacert: Option<PathBuf>,
+    /// Client certificate file.
+    pub cert: Option<PathBuf>,
+    /// Private key file of the client certificate.
+    pub key: Option<PathBuf>,
+    /// Name expected in the servers' certificates.
+    pub server_name: Option<String>,
+    /// SHA-256 in hex of the only server certificate to accept.
+    pub pin: Option<String>,
+    /// Endpoints without a scheme use TLS, even if no other TLS setting is given.
+    pub by_default: bool,
+}
+
+impl TlsSettings {
+    /// Returns true if any TLS setting is given.
+    pub fn is_set(&self) -> bool {
+        *self != TlsSettings::default()
+    }
+}
+
+/// User name and password of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserCredentials {
+    /// User name.
+    pub name: String,
+    /// Password.
+    pub password: SecretText,
+}
+
+/// DNS SRV records that list the endpoints.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DnsDiscovery {
+    /// Domain of the records.
+    pub domain: String,
+    /// Suffix of the service name, if the domain has several clusters.
+    pub service_name: Option<String>,
+    /// Accept endpoints without TLS too.
+    pub insecure: bool,
+    /// DNS server to query instead of the system's.
+    pub server: Option<std::net::SocketAddr>,
+}
+
+/// Effective settings of a connection, after all layers are merged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Profile {
+    /// Name of the selected profile; `None` if endpoints of a more local layer override its own.
+    pub name: Option<String>,
+    /// Endpoints to connect to first.
+    pub endpoints: Vec<Endpoint>,
+    /// DNS SRV records to resolve into endpoints.
+    pub discovery: Option<DnsDiscovery>,
+    /// TLS settings.
+    pub tls: TlsSettings,
+    /// User to authenticate as.
+    pub user: Option<UserCredentials>,
+    /// A user is named, but no password. The settings can be shown, but not used.
+    pub lacks_password: bool,
+    /// Ready-made JWT, used instead of a user.
+    pub token: Option<SecretText>,
+    /// Allows sending the password or the token to other machines without TLS.
+    pub allow_plaintext_credentials: bool,
+    /// `ETCDCTL_INSECURE_SKIP_TLS_VERIFY` is set. Certificates are verified anyway; an error about them says so.
+    pub wants_no_verify: bool,
+    /// Expected cluster ID.
+    pub cluster_id: Option<crate::id::ClusterId>,
+    /// Timeout for a response, including connecting.
+    pub timeout: Duration,
+    /// Timeout for connecting, including the TLS handshake.
+    pub connect_timeout: Duration,
+    /// No layer named an endpoint, so 127.0.0.1:2379 is used.
+    pub assumed: bool,
+    /// Access to the members' hosts, if configured.
+    pub hosts: Option<HostsConfig>,
+    /// Folder with the backups of the cluster.
+    pub backups: Option<PathBuf>,
+    /// Addresses of the members' metrics by member name, where the client port has none.
+    pub metrics: BTreeMap<String, Endpoint>,
+    /// All settings in force, with their sources.
+    pub settings: Vec<EffectiveSetting>,
+    /// Profiles in the shell's configuration.
+    pub shell_profiles: Vec<ProfileSummary>,
+}
+
+/// Default timeout of a call, as in etcdctl.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Default timeout for connecting, as in etcdctl.
+pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Default for Profile {
+    fn default() -> Self {
+        Profile {
+            name: None,
+            endpoints: Vec::new(),
+            discovery: None,
+            tls: TlsSettings::default(),
+            user: None,
+            lacks_password: false,
+            token: None,
+            allow_plaintext_credentials: false,
+            wants_no_verify: false,
+            cluster_id: None,
+            timeout: DEFAULT_TIMEOUT,
+            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
+            assumed: false,
+            hosts: None,
+            backups: None,
+            metrics: BTreeMap::new(),
+            settings: Vec::new(),
+            shell_profiles: Vec::new(),
+        }
+    }
+}
+
+impl Profile {
+    /// Checks that the user has a password.
+    pub fn check_password(&self) -> Result<(), BadArgument> {
+        let help = "pass `--user` as NAME:PASSWORD, pass `--password-file`, or set ETCDCTL_PASSWORD";
+        if self.lacks_password { Err(BadArgument::invalid("user", "has no password", help)) } else { Ok(()) }
+    }
+
+    /// Returns a warning if plain text crosses the network, although the settings have a secret or a certificate.
+    pub fn describe_plaintext(&self) -> Option<String> {
+        let endpoint = self.endpoints.iter().find(|endpoint| !endpoint.uses_tls() && !endpoint.is_loopback())?;
+        let consequence = if self.user.is_some() || self.token.is_some() {
+            "others on the network can read the password or token".to_owned()
+        } else if self.tls.cacert.is_some() || self.tls.cert.is_some() {
+            format!(
+                "the certificates are not used, and all data is plain text; for TLS use {}",
+                endpoint.with_tls(true)
+            )
+        } else {
+            return None;
+        };
+        Some(format!("the connection to {endpoint} is not encrypted, so {consequence}"))
+    }
+
+    /// Returns a key under which connections are reused. It covers all settings, a hash of each secret, and the
+    /// modification time of each TLS file, so that a renewed certificate is loaded. Sources of settings do not matter.
+    pub fn cache_key(&self) -> String {
+        let settings = Profile { settings: Vec::new(), shell_profiles: Vec::new(), ..self.clone() };
+        let changed = |path: &Option<PathBuf>| {
+            path.as_deref().and_then(|path| std::fs::metadata(path).ok()).and_then(|meta| meta.modified().ok())
+        };
+        let files = [&self.tls.cacert, &self.tls.cert, &self.tls.key].map(changed);
+        let secrets = [self.user.as_ref().map(|user| &user.password), self.token.as_ref()].map(|secret| {
+            let bytes = secret?.expose_secret().as_bytes();
+            Some(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes).as_ref().to_vec())
+        });
+        format!("{settings:?} {files:?} {secrets:?}")
+    }
+}

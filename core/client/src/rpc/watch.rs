@@ -1,0 +1,369 @@
+//! Watch: changes of keys from a revision on, in order.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use etcd_client::proto::{PbEvent, PbResponseHeader, PbWatchResponse};
+use etcd_client::{ConnectOptions, Error as EtcdError, WatchFilterType, WatchOptions, WatchStream};
+
+use super::call::{CallKind, ResponseStream};
+use super::error::{RpcError, RpcFailure};
+use super::message_splitter::{SplitLevel, SplittingService};
+use super::node::{Node, create_client};
+use super::range::{LARGEST_ANSWER, to_key_value};
+use super::rights::ignore_denial;
+use super::types::{KeyValue, ReadConsistency};
+use crate::error::{Error, Result, SendState};
+use crate::id::{ClusterId, Revision};
+use crate::version::Version;
+use crate::wait;
+
+/// Versions from which a server responds to a progress request only after the watch has caught up. Older ones respond at once with
+/// the newest revision, while older changes are still to come (etcd issue 15220).
+const WATCH_PROGRESS_SINCE: [Version; 2] = [Version::new(3, 4, 25), Version::new(3, 5, 8)];
+/// Time without a change after which a watch would end. Lost connections are found by the pings of HTTP/2.
+const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// First key of the store, and end of an unlimited range.
+const ZERO_KEY: [u8; 1] = [0];
+
+impl Node {
+    /// Returns true if the server is known to report the progress of a watch correctly. A gRPC proxy does not pass the request on.
+    ///
+    /// # Errors
+    /// The call failed or timed out.
+    pub async fn supports_watch_progress(&self, deadline: Instant) -> Result<bool> {
+        let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
+        let is_new = Version::parse(&status.version).is_some_and(|version| version.has_backport(&WATCH_PROGRESS_SINCE));
+        Ok(is_new && !self.is_grpc_proxy(deadline).await)
+    }
+
+    async fn is_grpc_proxy(&self, deadline: Instant) -> bool {
+        let listed = self.list_members(ReadConsistency::Serializable, deadline).await;
+        listed.is_err_and(|error| error.code() == "grpc_proxy")
+    }
+
+    /// Watches a server that may not report its progress, so that the end of the history shows. Every revision has a change of some key,
+    /// so `all` keys are watched. For a user who may not, the stream has only the keys from `key` to `end`, and finds its progress itself.
+    pub async fn watch_without_progress(
+        self: &Arc<Self>,
+        all: WatchScope<'_>,
+        (key, end): (&[u8], &[u8]),
+        from: Revision,
+        idle: Duration,
+    ) -> Result<KeyChangeStream> {
+        match self.watch_changes(all, from, idle).await {
+            Err(error) if error.code() == "permission_denied" && !self.is_grpc_proxy(Instant::now() + idle).await => {}
+            stream => return stream,
+        }
+        let own = if end.is_empty() { WatchScope::Key(key) } else { WatchScope::Range { key, end } };
+        let marker = RoundMarker { key: key.to_vec(), ..RoundMarker::default() };
+        Ok(KeyChangeStream { marker: Some(marker), ..self.watch_changes(own, from, idle).await? })
+    }
+
+    /// Watches a key, or all keys, from a revision on, until the stream is dropped. Each response, including the first, must
+    /// arrive within `idle`.
+    ///
+    /// # Errors
+    /// The first response timed out, or the server refused.
+    pub async fn watch_changes(
+        self: &Arc<Self>,
+        of: WatchScope<'_>,
+        from: Revision,
+        idle: Duration,
+    ) -> Result<KeyChangeStream> {
+        let options = WatchOptions::new().with_start_revision(from.0);
+        // A server splits the changes of one revision in quadratic time: 100,000 deletions keep it busy for minutes. So only watches
+        // that get few changes of a revision, or large values, ask for parts.
+        let (key, options) = match of {
+            WatchScope::Key(key) => (key, options.with_fragment()),
+            WatchScope::All => (&ZERO_KEY[..], options.with_range(ZERO_KEY).with_fragment()),
+            WatchScope::Deletions { key, end } => {
+                let options = options.with_filters([WatchFilterType::NoPut]);
+                (key, if end.is_empty() { options } else { options.with_range(end) })
+            }
+            WatchScope::Range { key, end } => (key, options.with_range(end)),
+        };
+        self.open_watch(ConnectOptions::new(), key, &options, from, (idle, idle)).await
+    }
+
+    /// Watches keys from a revision on, however long no change comes. The watch fails if the member loses its leader: it would
+    /// otherwise stay silent while the other members go on.
+    ///
+    /// # Errors
+    /// The server did not confirm the watch within `bound`, or refused it.
+    pub async fn follow_changes(
+        self: &Arc<Self>,
+        query: &WatchQuery,
+        from: Revision,
+        bound: Duration,
+    ) -> Result<KeyChangeStream> {
+        let options = WatchOptions::new().with_start_revision(from.0).with_progress_notify();
+        let options = if query.end.is_empty() { options } else { options.with_range(query.end.clone()) };
+        let options = if query.previous { options.with_prev_key() } else { options };
+        let connect = ConnectOptions::new().with_require_leader(true);
+        let stream = self.open_watch(connect, &query.key, &options, from, (bound, FOREVER)).await?;
+        Ok(KeyChangeStream { endless: true, ..stream })
+    }
+
+    /// Opens a watch. The limits are for its confirmation and for each further response. A transaction can make millions of changes,
+    /// which arrive in one message, so messages are split while they arrive.
+    async fn open_watch(
+        self: &Arc<Self>,
+        connect: ConnectOptions,
+        key: &[u8],
+        options: &WatchOptions,
+        from: Revision,
+        (bound, idle): (Duration, Duration),
+    ) -> Result<KeyChangeStream> {
+        let client = create_client(SplittingService(self.channel_service(), SplitLevel::Changes), Some(connect))?;
+        let ask = || {
+            let mut watches = client.watch_client().max_decoding_message_size(LARGEST_ANSWER);
+            let (key, options) = (key.to_vec(), options.clone());
+            async move {
+                let mut stream = watches.watch(key, Some(options)).await?;
+                let first = stream.message().await?.map(|first| first.0);
+                let ended = || EtcdError::WatchError("the watch ended without a response".to_owned());
+                check_cancelled(first.ok_or_else(ended)?).map(|first| (stream, first))
+            }
+        };
+        let ((stream, first), opened) = self.open_stream("Watch", CallKind::Read, Instant::now() + bound, ask).await?;
+        let incoming = ResponseStream::new(self, opened, "the next changes", idle);
+        let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
+        // The response that confirms the watch has no events.
+        let first = Some(first).filter(|first| !first.created || first.canceled);
+        Ok(KeyChangeStream {
+            incoming,
+            stream,
+            first,
+            from: from.0,
+            cluster_id,
+            endless: false,
+            is_within: false,
+            marker: None,
+        })
+    }
+}
+
+/// Returns an error if the server cancelled the watch, except after a compaction. It reports this in a normal response.
+fn check_cancelled(answer: PbWatchResponse) -> Result<PbWatchResponse, EtcdError> {
+    if answer.canceled && answer.compact_revision == 0 {
+        return Err(EtcdError::GRpcStatus(tonic::Status::unknown(answer.cancel_reason)));
+    }
+    Ok(answer)
+}
+
+/// Keys to watch.
+#[derive(Debug, Clone, Copy)]
+pub enum WatchScope<'k> {
+    /// A single key.
+    Key(&'k [u8]),
+    /// All keys.
+    All,
+    /// All keys from the first one up to the end.
+    Range {
+        /// First key.
+        key: &'k [u8],
+        /// End of the range, as in [`RangeQuery`](super::types::RangeQuery).
+        end: &'k [u8],
+    },
+    /// Deletions only, of a range as in `Range`, or of one key if the end is empty.
+    Deletions {
+        /// First key.
+        key: &'k [u8],
+        /// End of the range.
+        end: &'k [u8],
+    },
+}
+
+/// Keys to follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WatchQuery {
+    /// Key, or first key of a range.
+    pub key: Vec<u8>,
+    /// End of the range, exclusive: empty for a single key, one zero byte for no end.
+    pub end: Vec<u8>,
+    /// Return the key as it was before each change.
+    pub previous: bool,
+}
+
+/// Change of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyChange {
+    /// Revision of the change.
+    pub revision: Revision,
+    /// Key.
+    pub key: Vec<u8>,
+    /// New value; `None` if the key was deleted.
+    pub put: Option<KeyValue>,
+    /// Key before the change, if it was requested and existed.
+    pub previous: Option<KeyValue>,
+}
+
+/// Event of a watch.
+#[derive(Debug)]
+pub enum WatchEvent {
+    /// Changes, in order. Those of one revision can arrive in several parts.
+    Changes {
+        /// Changes.
+        changes: Vec<KeyChange>,
+        /// All changes of the last revision have arrived.
+        whole: bool,
+    },
+    /// All changes up to this revision have arrived.
+    Progress(Revision),
+    /// The store was compacted to this revision, so the next changes are lost. The watch has ended.
+    Compacted(Revision),
+}
+
+/// Finds out when a watch has caught up. A server sends old changes in rounds, for up to 512 watches at once, and begins each round by
+/// ending the watches of compacted revisions. Two such ends without a change between them enclose a round with nothing left to send.
+#[derive(Default)]
+struct RoundMarker {
+    key: Vec<u8>,
+    /// A marking watch has not ended yet.
+    is_open: bool,
+    /// The header of the first marking watch. The server had this revision before all counted rounds.
+    header: Option<PbResponseHeader>,
+    /// Rounds that began since the last change.
+    quiet_rounds: u8,
+    /// The server refuses marking watches. Only releases that report their progress do.
+    is_refused: bool,
+}
+
+impl RoundMarker {
+    /// A store that was never compacted counts as compacted at -1.
+    const ALWAYS_COMPACTED: i64 = -2;
+
+    /// Returns the next response of the watch itself, or one with its progress.
+    async fn read_answer(&mut self, stream: &mut WatchStream) -> Result<Option<PbWatchResponse>, EtcdError> {
+        while !self.is_refused {
+            if self.quiet_rounds >= 2 {
+                self.quiet_rounds = 0;
+                return Ok(Some(PbWatchResponse { header: self.header.take(), ..PbWatchResponse::default() }));
+            }
+            if !std::mem::replace(&mut self.is_open, true) {
+                stream
+                    .watch(self.key.clone(), Some(WatchOptions::new().with_start_revision(Self::ALWAYS_COMPACTED)))
+                    .await?;
+            }
+            let Some(answer) = stream.message().await?.map(|message| message.0) else { return Ok(None) };
+            match (answer.created, answer.canceled) {
+                (true, false) => self.header = self.header.or(answer.header),
+                (true, true) if answer.cancel_reason.contains("compacted") => self.is_refused = true,
+                // The watch itself is the first of its stream, with the ID 0.
+                (false, true) if answer.watch_id > 0 => {
+                    (self.is_open, self.quiet_rounds) = (false, self.quiet_rounds + 1)
+                }
+                _ => {
+                    self.quiet_rounds = 0;
+                    return check_cancelled(answer).map(Some);
+                }
+            }
+        }
+        read_answer(stream, Some(wait::MAX_PAUSE)).await
+    }
+}
+
+/// Waits for the next response, and meanwhile requests the progress in an interval.
+async fn read_answer(
+    stream: &mut WatchStream,
+    ask_every: Option<Duration>,
+) -> Result<Option<PbWatchResponse>, EtcdError> {
+    loop {
+        tokio::select! {
+            biased;
+            message = stream.message() => return message?.map(|message| check_cancelled(message.0)).transpose(),
+            // A server that has not caught up ignores the request.
+            () = wait::sleep(ask_every.unwrap_or_default()), if ask_every.is_some() => {}
+        }
+        stream.request_progress().await?;
+    }
+}
+
+/// Stream of watch events.
+pub struct KeyChangeStream {
+    incoming: ResponseStream,
+    stream: WatchStream,
+    first: Option<PbWatchResponse>,
+    /// Lower bound of the revisions still to come.
+    from: i64,
+    cluster_id: ClusterId,
+    /// The server ends the stream only when it stops.
+    endless: bool,
+    /// More parts of the last response follow. They have no header.
+    is_within: bool,
+    marker: Option<RoundMarker>,
+}
+
+impl KeyChangeStream {
+    /// Returns the cluster that confirmed the watch. The stream is one connection, so it stays the same.
+    pub fn cluster_id(&self) -> ClusterId {
+        self.cluster_id
+    }
+
+    /// Returns whether the stream reports its progress without being asked.
+    pub fn finds_progress(&self) -> bool {
+        self.marker.is_some()
+    }
+
+    /// Waits for the next event. If `ask_every` is given, it requests the progress in this interval until the server responds.
+    ///
+    /// # Errors
+    /// The next event timed out, the connection was lost, or the response is invalid.
+    pub async fn next(&mut self, ask_every: Option<Duration>) -> Result<WatchEvent> {
+        let answer = match (self.first.take(), &mut self.marker) {
+            (Some(first), _) => Some(first),
+            (None, Some(marker)) => self.incoming.next_message(marker.read_answer(&mut self.stream)).await?,
+            (None, None) => self.incoming.next_message(read_answer(&mut self.stream, ask_every)).await?,
+        };
+        let node = &self.incoming.node;
+        let answer = answer.ok_or_else(|| match self.endless {
+            true => {
+                let source = Arc::new(std::io::ErrorKind::UnexpectedEof.into());
+                let failure = RpcFailure::ConnectionLost { during: "during the watch", source };
+                RpcError::new(node.endpoint(), SendState::Maybe, failure)
+            }
+            false => node.invalid_response("the watch ended unexpectedly"),
+        })?;
+        let is_part = std::mem::replace(&mut self.is_within, answer.fragment) && answer.header.is_none();
+        let reached = match is_part {
+            true => 0,
+            false => node.check_not_negative("revision", node.check_header(answer.header)?.revision)?,
+        };
+        if answer.canceled {
+            return Ok(WatchEvent::Compacted(Revision(
+                node.check_not_negative("compacted revision", answer.compact_revision)?,
+            )));
+        }
+        if answer.events.is_empty() {
+            return Ok(WatchEvent::Progress(Revision(reached)));
+        }
+        let mut changes = Vec::with_capacity(answer.events.len());
+        for event in answer.events {
+            let change =
+                to_key_change(event).ok_or_else(|| node.invalid_response("a change is neither a put nor a delete"))?;
+            self.from = check_revision_order(node, self.from, change.revision)?;
+            changes.push(change);
+        }
+        Ok(WatchEvent::Changes { changes, whole: !answer.fragment })
+    }
+
+    /// Creates an error for a missing change.
+    pub fn missing_change(&self, revision: Revision) -> Error {
+        self.incoming.node.invalid_response(format!("the change of revision {revision} is missing")).into()
+    }
+}
+
+fn check_revision_order(node: &Node, from: i64, revision: Revision) -> Result<i64, RpcError> {
+    if revision.0 < from { Err(node.invalid_response("the changes are not in order")) } else { Ok(revision.0) }
+}
+
+fn to_key_change(event: PbEvent) -> Option<KeyChange> {
+    let pair = event.kv?;
+    let (revision, key, previous) = (Revision(pair.mod_revision), pair.key.clone(), event.prev_kv.map(to_key_value));
+    match event.r#type {
+        0 => Some(KeyChange { revision, key, put: Some(to_key_value(pair)), previous }),
+        1 => Some(KeyChange { revision, key, put: None, previous }),
+        _ => None,
+    }
+}

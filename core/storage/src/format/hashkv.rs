@@ -1,0 +1,273 @@
+//! The hash that a member reports for its store at a revision (the RPC HashKV), computed from a file.
+//!
+//! It is the CRC-32C of the name of the bucket `key`, followed by the key and value of each row up to the revision, except
+//!
+//! 1. rows up to the compacted revision that a compaction would remove: those that are not the newest row of a key that exists at the
+//!    requested revision. If no key exists at all, etcd removes none by this rule;
+//! 2. a tombstone at the compacted revision itself, which compactions keep or remove, depending on the version of etcd.
+//!
+//! Two members have the same hash only for the same revision and the same compacted revision. Since 3.5, a member remembers the hash that
+//! it computed during a compaction, and reports it for the compacted revision until its next start. Rule 1 was then applied with the
+//! previous compaction, whose rows are gone from the file. Source: etcd's `server/storage/mvcc/hash.go`; rule 2 since 3.4.34 and 3.5.16.
+
+use super::bolt::{BoltFile, BoltRow};
+use super::mvcc::{self, BoundedKeyMap, RowError, RowKey, for_each_row};
+use super::read_ahead::{ReadGate, run_with_read_ahead};
+use super::snapshot_stats::read_compactions;
+use super::storage_error::{Result, StorageError};
+
+/// Marks a row above the compacted revision. It is hashed whether or not it is the newest of its key.
+const ABOVE_COMPACTED: u64 = u64::MAX;
+
+/// Hash of a store at a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileHashKv {
+    /// The hash.
+    pub hash: u32,
+    /// The hashed revision.
+    pub revision: i64,
+    /// The compacted revision, or the one that the caller assumed.
+    pub compacted: Option<i64>,
+    /// Newest revision of the store.
+    pub newest: i64,
+}
+
+/// Computes the hash of a file's store at a revision, by default the newest one. A member with the same history and the same compacted
+/// revision reports the same hash. `compacted` assumes a later compaction than the file has, to compare it with a member that was compacted
+/// further.
+///
+/// # Errors
+/// The revision was compacted or is a future revision, or the file is damaged.
+pub fn compute_hashkv(image: &BoltFile, revision: Option<i64>, compacted: Option<i64>) -> Result<FileHashKv> {
+    let refused = |flaw: RowError| Err(StorageError::new(image.file_location(), flaw));
+    let mut span = read_compactions(image)?;
+    let compacted = span.compacted_revision().max(compacted);
+    match revision.zip(compacted) {
+        Some((asked, compacted)) if asked < compacted => return refused(RowError::Compacted { asked, compacted }),
+        _ => {}
+    }
+    let upto = revision.unwrap_or(i64::MAX);
+    let kept = compacted
+        .map(|compacted| {
+            RetainedRows::find_newest_rows(
+                image,
+                upto,
+                compacted,
+                BoundedKeyMap::new(image.active_meta().data_length()),
+            )
+        })
+        .transpose()?;
+    let mut hash = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
+    let mut walk = |gate: Option<&ReadGate>| {
+        for_each_row(image, gate, |row, change, _| {
+            span.add_row(change.rev);
+            hash.add_row(row, change);
+            true
+        })
+    };
+    match &kept {
+        Some(_) => walk(None)?,
+        None => run_with_read_ahead(image, |gate| walk(Some(gate)))?,
+    }
+    let (newest, hash) = (span.newest_revision(), hash.crc);
+    match (revision, compacted) {
+        (Some(asked), _) if asked > newest => refused(RowError::FutureRevision { asked, newest }),
+        (None, Some(compacted)) if compacted > newest => refused(RowError::Compacted { asked: newest, compacted }),
+        _ => {
+            image.check_unchanged()?;
+            Ok(FileHashKv { hash, revision: revision.unwrap_or(newest), compacted, newest })
+        }
+    }
+}
+
+/// Rows up to the compacted revision that a compaction would keep, one bit for each row.
+struct RetainedRows {
+    compacted: i64,
+    rows: Vec<u64>,
+    any_lives: bool,
+}
+
+impl RetainedRows {
+    /// Finds the newest row of each key that exists at a revision. This takes a bit for each row up to the compacted revision, and bounded
+    /// memory for the keys: the file is read once for every two million of them.
+    fn find_newest_rows(image: &BoltFile, upto: i64, compacted: i64, mut keys: BoundedKeyMap<u64>) -> Result<Self> {
+        let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: false };
+        run_with_read_ahead(image, |gate| kept.mark_rows(image, Some(gate), upto, &mut keys))?;
+        while keys.select_next_share() {
+            kept.mark_rows(image, None, upto, &mut keys)?;
+        }
+        Ok(kept)
+    }
+
+    fn mark_rows(
+        &mut self,
+        image: &BoltFile,
+        gate: Option<&ReadGate>,
+        upto: i64,
+        keys: &mut BoundedKeyMap<u64>,
+    ) -> Result<()> {
+        let mut ordinal = 0;
+        for_each_row(image, gate, |_, change, pair| {
+            let main = change.rev.main;
+            let mark = if main <= self.compacted { ordinal } else { ABOVE_COMPACTED };
+            ordinal += 1;
+            match change.is_tombstone {
+                _ if main > upto => return false,
+                true => keys.remove(pair.key),
+                false => keys.insert(pair.key, mark),
+            }
+            true
+        })?;
+        self.any_lives |= keys.count_keys() > 0;
+        keys.iter_facts().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| self.insert(ordinal));
+        Ok(())
+    }
+
+    fn insert(&mut self, ordinal: u64) {
+        let Ok(word) = usize::try_from(ordinal / 64) else { return };
+        if self.rows.len() <= word {
+            self.rows.resize(word + 1, 0);
+        }
+        if let Some(bits) = self.rows.get_mut(word) {
+            *bits |= 1 << (ordinal % 64);
+        }
+    }
+
+    fn contains(&self, ordinal: u64) -> bool {
+        let word = usize::try_from(ordinal / 64).ok().and_then(|word| self.rows.get(word));
+        word.is_some_and(|bits| bits >> (ordinal % 64) & 1 == 1)
+    }
+}
+
+/// Computes the hash while rows are read.
+struct HashKvHasher<'k> {
+    crc: u32,
+    upto: i64,
+    kept: Option<&'k RetainedRows>,
+    ordinal: u64,
+}
+
+impl HashKvHasher<'_> {
+    fn add_row(&mut self, row: &BoltRow<'_>, change: RowKey) {
+        let (ordinal, main) = (self.ordinal, change.rev.main);
+        self.ordinal += 1;
+        let left_out = self.kept.is_some_and(|kept| {
+            let by_compaction = main <= kept.compacted && kept.any_lives && !kept.contains(ordinal);
+            by_compaction || main == kept.compacted && change.is_tombstone
+        });
+        if main <= self.upto && !left_out {
+            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, row.key), row.value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::write_temp_database;
+    use crate::fixtures::{row_key, row_value};
+    use crate::format::bolt::fixture;
+    use crate::format::mvcc::StoredKeyValue;
+
+    /// A change: main revision, sub-revision, key and version. The version 0 is a deletion.
+    type HistoryChange = (i64, i64, &'static str, i64);
+
+    fn build_store(changes: &[HistoryChange], compacted: Option<i64>) -> Vec<u8> {
+        let row = |(main, sub, key, version): &HistoryChange| {
+            let created = main - version + 1;
+            let pair = StoredKeyValue {
+                key: key.as_bytes(),
+                created,
+                modified: *main,
+                version: *version,
+                value: b"v",
+                lease: 0,
+            };
+            let deletion = StoredKeyValue { key: key.as_bytes(), ..StoredKeyValue::default() };
+            let deleted = *version == 0;
+            (row_key(*main, *sub, deleted), row_value(if deleted { &deletion } else { &pair }))
+        };
+        let compacted = compacted.map(|main| (b"finishedCompactRev".to_vec(), row_key(main, 0, false)));
+        fixture::database_file(&[("key", changes.iter().map(row).collect()), ("meta", compacted.into_iter().collect())])
+    }
+
+    fn hash_file(file: &[u8], revision: Option<i64>, compacted: Option<i64>) -> Result<FileHashKv> {
+        let file = write_temp_database(file);
+        compute_hashkv(&BoltFile::open(&file.path).unwrap(), revision, compacted)
+    }
+
+    const HISTORY: [HistoryChange; 8] = [
+        (2, 0, "a", 1),
+        (3, 0, "b", 1),
+        (4, 0, "a", 2),
+        (5, 0, "b", 0),
+        (6, 0, "c", 1),
+        (6, 1, "d", 1),
+        (7, 0, "a", 3),
+        (8, 0, "c", 0),
+    ];
+
+    /// Returns the history after a compaction: the newest row of each existing key, and all later rows.
+    fn compact_history(at: i64, tombstones_stay: bool) -> Vec<HistoryChange> {
+        let newest = |change: &HistoryChange| {
+            !HISTORY.iter().any(|other| other.2 == change.2 && other.0 > change.0 && other.0 <= at)
+        };
+        let stays = |change: &&HistoryChange| {
+            let deletion_stays = tombstones_stay && change.0 == at;
+            change.0 > at || newest(change) && (change.3 != 0 || deletion_stays)
+        };
+        HISTORY.iter().filter(stays).copied().collect()
+    }
+
+    #[test]
+    fn hash_is_the_same_before_and_after_a_compaction() {
+        for at in 2..=8 {
+            for revision in at..=8 {
+                let plain = hash_file(&build_store(&HISTORY, None), Some(revision), Some(at)).unwrap();
+                for tombstones_stay in [false, true] {
+                    let compacted =
+                        hash_file(&build_store(&compact_history(at, tombstones_stay), Some(at)), Some(revision), None)
+                            .unwrap();
+                    assert_eq!(compacted, FileHashKv { newest: compacted.newest, ..plain }, "{at} {revision}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn store_with_many_keys_is_read_several_times() {
+        let key = |number: i64| -> &'static str { format!("k{number}").leak() };
+        let first = (0..40).map(|number| (2 + number, 0, key(number), 1));
+        let again = (0..20).map(|number| (42 + number, 0, key(number * 2), if number % 3 == 0 { 0 } else { 2 }));
+        let file = write_temp_database(&build_store(&first.chain(again).collect::<Vec<_>>(), None));
+        let image = BoltFile::open(&file.path).unwrap();
+        for at in [2, 30, 45, 61] {
+            let find = |keys| {
+                RetainedRows::find_newest_rows(&image, 61, at, keys).map(|kept| (kept.rows, kept.any_lives)).unwrap()
+            };
+            // One table has room for six keys, the other for all.
+            assert_eq!(find(BoundedKeyMap::with_room(0, 128)), find(BoundedKeyMap::new(1 << 20)), "{at}");
+        }
+    }
+
+    #[test]
+    fn compacted_and_future_revisions_are_refused() {
+        let file = build_store(&compact_history(5, true), Some(5));
+        let refused = |revision, compacted| match hash_file(&file, revision, compacted).unwrap_err().into_error_kind() {
+            crate::format::storage_error::StorageErrorKind::Row(flaw) => flaw,
+            other => panic!("{other}"),
+        };
+        assert_eq!(refused(Some(4), None), RowError::Compacted { asked: 4, compacted: 5 });
+        assert_eq!(refused(Some(9), None), RowError::FutureRevision { asked: 9, newest: 8 });
+        assert_eq!(refused(None, Some(9)), RowError::Compacted { asked: 8, compacted: 9 });
+        let newest = hash_file(&file, None, None).unwrap();
+        assert_eq!((newest.revision, newest.compacted), (8, Some(5)));
+        assert_eq!(hash_file(&file, Some(8), None).unwrap(), newest);
+    }
+
+    #[test]
+    fn empty_store_has_revision_one() {
+        let empty = FileHashKv { hash: crc32c::crc32c(b"key"), revision: 1, compacted: None, newest: 1 };
+        assert_eq!(hash_file(&build_store(&[], None), None, None).unwrap(), empty);
+    }
+}

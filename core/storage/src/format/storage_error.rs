@@ -1,0 +1,256 @@
+//! Errors of reading a storage file, with the location of each. A reader returns the first [`StorageError`]; a check continues and
+//! collects them.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::{bolt, mvcc, proto, schema, snap, trailer, wal};
+use crate::error::ErrorInfo;
+
+/// Codes of damage that affects only some pages, rows or records, so that the rest may still be useful.
+const PARTIAL_DAMAGE_CODES: [&str; 4] = ["page_damaged", "key_order", "row_damaged", "record_damaged"];
+/// Help for partial damage.
+pub const SALVAGE_HELP: &str =
+    "use another backup; `keys --db FILE --skip-hash-check` reads the intact keys of this one";
+
+/// The result of reading a storage file.
+pub type Result<T, E = StorageError> = std::result::Result<T, E>;
+
+/// A location in a file, as exact as it is known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileLocation {
+    /// The file.
+    pub file: Option<PathBuf>,
+    /// The bucket, as printable text.
+    pub bucket: Option<String>,
+    /// The page number.
+    pub page: Option<u64>,
+    /// The element of that page, counted from zero.
+    pub element: Option<u32>,
+    /// The offset in the file, in bytes.
+    pub offset: Option<u64>,
+}
+
+impl FileLocation {
+    /// Returns the location of a whole file.
+    pub fn for_file(path: &Path) -> Self {
+        FileLocation { file: Some(path.to_owned()), ..FileLocation::default() }
+    }
+
+    /// Returns the same location with an offset.
+    #[must_use]
+    pub fn at_offset(mut self, offset: u64) -> Self {
+        self.offset = Some(offset);
+        self
+    }
+
+    /// Returns the same location within a bucket.
+    #[must_use]
+    pub fn in_bucket(mut self, name: &[u8]) -> Self {
+        self.bucket = Some(escape_name(name));
+        self
+    }
+
+    /// Describes the position within the file. The text is empty for the file as a whole.
+    pub fn describe_position(&self) -> String {
+        let page = self.page.map(|page| format!("page {page}"));
+        let element = self.element.map(|element| format!("element {element}"));
+        let offset = self.offset.map(|offset| format!("byte {offset}"));
+        let bucket = self.bucket.as_ref().map(|bucket| format!("bucket {bucket}"));
+        [bucket, page, element, offset].into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl fmt::Display for FileLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = self.file.as_ref().map(|file| file.display().to_string());
+        let within = Some(self.describe_position()).filter(|within| !within.is_empty());
+        f.write_str(&file.into_iter().chain(within).collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// Shows a name from a file as printable ASCII, escaped and cut after 64 bytes.
+pub fn escape_name(name: &[u8]) -> String {
+    const LONGEST: usize = 64;
+    let cut = name.get(..LONGEST).map_or("", |_| "…");
+    format!("{}{cut}", name.get(..LONGEST).unwrap_or(name).escape_ascii())
+}
+
+/// The cause of a storage error, by file format.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StorageErrorKind {
+    /// The file cannot be read, or no longer.
+    #[error(transparent)]
+    File(#[from] StorageFileError),
+    /// The structure of a database file is damaged.
+    #[error(transparent)]
+    Bolt(#[from] bolt::BoltError),
+    /// The SHA-256 of a snapshot is wrong or missing.
+    #[error(transparent)]
+    Trailer(#[from] trailer::SnapshotHashError),
+    /// A row in the bucket `key` is invalid.
+    #[error(transparent)]
+    Row(#[from] mvcc::RowError),
+    /// A record in one of etcd's other buckets is invalid.
+    #[error(transparent)]
+    Record(#[from] schema::RecordError),
+    /// The WAL is damaged.
+    #[error(transparent)]
+    Wal(#[from] wal::WalError),
+    /// A `.snap` file is damaged.
+    #[error(transparent)]
+    Snap(#[from] snap::SnapFileError),
+    /// A protobuf message is damaged.
+    #[error(transparent)]
+    Proto(#[from] proto::ProtobufError),
+}
+
+/// An error that concerns a file as a whole.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StorageFileError {
+    /// The system cannot read the file.
+    #[error("cannot read the file")]
+    Read(#[source] std::io::Error),
+    /// The system cannot write the file.
+    #[error("cannot write the file")]
+    Write(#[source] std::io::Error),
+    /// The path is not a regular file.
+    #[error("not a regular file")]
+    NotAFile,
+    /// A running etcd holds the lock.
+    #[error("the file is in use by a running etcd")]
+    InUse,
+    /// Its size, modification time or inode changed.
+    #[error("the file changed while it was read")]
+    Changed,
+    /// The database belongs to another program, or has only data of the v2 API.
+    #[error("the database has no bucket `key`, where etcd stores keys")]
+    KeyBucketMissing,
+    /// Damaged parts were to be skipped, and no other part is left.
+    #[error("nothing in the file can be read: the pages that lead to its data are damaged")]
+    NothingReadable,
+    /// The caller stopped the reading.
+    #[error("interrupted")]
+    Stopped,
+}
+
+/// An error in a storage file, with its location.
+#[derive(Debug)]
+pub struct StorageError(Box<(FileLocation, StorageErrorKind)>);
+
+impl StorageError {
+    /// Creates an error from a location and a cause.
+    pub fn new(place: FileLocation, flaw: impl Into<StorageErrorKind>) -> Self {
+        StorageError(Box::new((place, flaw.into())))
+    }
+
+    /// Returns the location.
+    pub fn file_location(&self) -> &FileLocation {
+        &self.0.0
+    }
+
+    /// Returns the cause.
+    pub fn error_kind(&self) -> &StorageErrorKind {
+        &self.0.1
+    }
+
+    /// Returns the cause without the location.
+    #[cfg(test)]
+    pub(crate) fn into_error_kind(self) -> StorageErrorKind {
+        self.0.1
+    }
+
+    /// Returns whether all rows are present and unchanged, as far as that can be known.
+    pub fn is_harmless(&self) -> bool {
+        match self.error_kind() {
+            StorageErrorKind::Bolt(flaw) => flaw.is_harmless(),
+            StorageErrorKind::Trailer(flaw) => flaw.is_harmless(),
+            StorageErrorKind::Row(flaw) => flaw.is_harmless(),
+            _ => false,
+        }
+    }
+
+    /// Returns `Ok` for errors that are [`StorageError::is_harmless`].
+    pub(super) fn ignore_harmless(self) -> Result<()> {
+        if self.is_harmless() { Ok(()) } else { Err(self) }
+    }
+
+    /// Returns whether the file can no longer be read, so that continuing would only repeat the error.
+    pub fn stops_reading(&self) -> bool {
+        matches!(self.error_kind(), StorageErrorKind::File(_))
+    }
+}
+
+impl fmt::Display for StorageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = self.file_location().to_string();
+        let colon = if place.is_empty() { "" } else { ": " };
+        write!(f, "{place}{colon}{}", self.error_kind())
+    }
+}
+
+impl std::error::Error for StorageError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.error_kind().source()
+    }
+}
+
+impl ErrorInfo for StorageError {
+    fn code(&self) -> &'static str {
+        match self.error_kind() {
+            StorageErrorKind::File(StorageFileError::Read(_)) => "file_unreadable",
+            StorageErrorKind::File(StorageFileError::Write(source)) => crate::file::io_error_code(source),
+            StorageErrorKind::File(StorageFileError::NotAFile) => "not_a_file",
+            StorageErrorKind::File(StorageFileError::InUse) => "file_in_use",
+            StorageErrorKind::File(StorageFileError::Changed) => "file_changed",
+            StorageErrorKind::File(StorageFileError::KeyBucketMissing) => "store_missing",
+            StorageErrorKind::File(StorageFileError::NothingReadable) => "nothing_left",
+            StorageErrorKind::File(StorageFileError::Stopped) => "interrupted",
+            StorageErrorKind::Bolt(flaw) => flaw.code(),
+            StorageErrorKind::Trailer(flaw) => flaw.code(),
+            StorageErrorKind::Row(flaw) => flaw.code(),
+            StorageErrorKind::Record(flaw) => flaw.code(),
+            StorageErrorKind::Wal(flaw) => flaw.code(),
+            StorageErrorKind::Snap(flaw) => flaw.code(),
+            StorageErrorKind::Proto(_) => "protobuf_damaged",
+        }
+    }
+
+    fn help(&self) -> Option<String> {
+        let help = match self.error_kind() {
+            StorageErrorKind::File(StorageFileError::Read(source)) => match source.kind() {
+                ErrorKind::NotFound => "check the path; a relative path starts at the current directory",
+                ErrorKind::PermissionDenied => "run this as root or as the user that runs etcd",
+                _ => return None,
+            },
+            StorageErrorKind::File(StorageFileError::NotAFile) => {
+                "pass a snapshot file or the data dir of a stopped member; save piped data to a file first"
+            }
+            StorageErrorKind::File(StorageFileError::InUse) => {
+                "stop that etcd first, or take a snapshot with `snapshot save`"
+            }
+            StorageErrorKind::File(StorageFileError::Write(_)) => {
+                "no file was saved; free some disk space or use another disk, and try again"
+            }
+            StorageErrorKind::File(StorageFileError::Changed) => {
+                "try again when nothing writes to the file; a copy of a live database is not a backup"
+            }
+            StorageErrorKind::File(StorageFileError::KeyBucketMissing) => {
+                "this is not an etcd database; use another file"
+            }
+            StorageErrorKind::File(StorageFileError::NothingReadable) => {
+                "use another backup; `snapshot verify` shows where this one is damaged"
+            }
+            StorageErrorKind::Trailer(flaw) => flaw.help(),
+            StorageErrorKind::Wal(wal::WalError::NoSegments) => "pass the data dir of a member, or its WAL dir",
+            _ if PARTIAL_DAMAGE_CODES.contains(&self.code()) => SALVAGE_HELP,
+            StorageErrorKind::Bolt(flaw) => flaw.help()?,
+            StorageErrorKind::Row(flaw) => flaw.help()?,
+            _ => return None,
+        };
+        Some(help.to_owned())
+    }
+}

@@ -1,0 +1,245 @@
+//! Manifests: objects without what the API server and controllers set, so that they can be created again.
+
+use super::json_value::parse_json;
+use crate::units::escape_word;
+use crate::value::{Record, Value};
+
+/// Metadata that the API server sets. Owners are named by IDs that a new object does not have; the garbage collector would delete it.
+const SERVER_METADATA: [&str; 9] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+    "ownerReferences",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+/// Labels with which a job finds its pods. The API server refuses those of another job.
+const JOB_LABELS: [&str; 4] =
+    ["batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name", "controller-uid", "job-name"];
+
+/// Annotations of a finished binding. With them, a new claim whose volume does not name it is lost for good.
+const BINDING_ANNOTATIONS: [&str; 5] = [
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.beta.kubernetes.io/storage-provisioner",
+    "volume.kubernetes.io/selected-node",
+    "volume.kubernetes.io/storage-provisioner",
+];
+/// API versions that are no longer served, with their kinds if others remain, and the first minor release without them. An upgrade
+/// does not rewrite stored objects.
+const REMOVED_VERSIONS: [(&str, &[&str], u8); 27] = [
+    ("admissionregistration.k8s.io/v1beta1", &["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"], 22),
+    ("admissionregistration.k8s.io/v1beta1", &["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"], 34),
+    ("apiregistration.k8s.io/v1beta1", &[], 22),
+    ("apps/v1beta1", &[], 16),
+    ("apps/v1beta2", &[], 16),
+    ("autoscaling/v2beta1", &[], 25),
+    ("autoscaling/v2beta2", &[], 26),
+    ("batch/v1beta1", &[], 25),
+    ("certificates.k8s.io/v1beta1", &["CertificateSigningRequest"], 22),
+    ("coordination.k8s.io/v1beta1", &["Lease"], 22),
+    ("discovery.k8s.io/v1beta1", &[], 25),
+    ("events.k8s.io/v1beta1", &[], 25),
+    ("extensions/v1beta1", &["Ingress"], 22),
+    ("extensions/v1beta1", &[], 16),
+    ("flowcontrol.apiserver.k8s.io/v1alpha1", &[], 21),
+    ("flowcontrol.apiserver.k8s.io/v1beta1", &[], 26),
+    ("flowcontrol.apiserver.k8s.io/v1beta2", &[], 29),
+    ("flowcontrol.apiserver.k8s.io/v1beta3", &[], 32),
+    ("networking.k8s.io/v1beta1", &["Ingress", "IngressClass"], 22),
+    ("networking.k8s.io/v1beta1", &["IPAddress", "ServiceCIDR"], 37),
+    ("node.k8s.io/v1beta1", &[], 25),
+    ("policy/v1beta1", &[], 25),
+    ("rbac.authorization.k8s.io/v1beta1", &[], 22),
+    ("scheduling.k8s.io/v1beta1", &["PriorityClass"], 22),
+    ("storage.k8s.io/v1beta1", &["CSIDriver", "CSINode", "StorageClass", "VolumeAttachment"], 22),
+    ("storage.k8s.io/v1beta1", &["CSIStorageCapacity"], 27),
+    ("storage.k8s.io/v1beta1", &["VolumeAttributesClass"], 37),
+];
+
+/// Removes everything from an object that a new one gets anyway, or may not have. Returns warnings about the new object.
+pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
+    let [version, kind] = ["apiVersion", "kind"].map(|name| find_text(object, &[name]).unwrap_or_default().to_owned());
+    let mut warnings = Vec::from_iter(describe_removed_version(&version, &kind));
+    // A custom resource can have the name of a built-in kind.
+    match (version.split_once('/').map_or("", |(group, _)| group), kind.as_str()) {
+        ("batch", "Job") if find_field(object, &["spec", "manualSelector"]) != Some(&Value::Bool(true)) => {
+            remove_fields(object, &["spec"], &["selector"]);
+            remove_fields(object, &["spec", "template", "metadata", "labels"], &JOB_LABELS);
+            remove_fields(object, &["metadata", "labels"], &JOB_LABELS);
+        }
+        ("", "PersistentVolume" | "PersistentVolumeClaim") => {
+            remove_fields(object, &["spec", "claimRef"], &["resourceVersion", "uid"]);
+            remove_fields(object, &["metadata", "annotations"], &BINDING_ANNOTATIONS);
+        }
+        // The scheduler chooses a node again, and the priority follows from its class.
+        ("", "Pod") => remove_fields(object, &["spec"], &["ephemeralContainers", "nodeName", "priority"]),
+        ("", "Secret") if find_text(object, &["type"]) == Some("kubernetes.io/service-account-token") => {
+            remove_fields(object, &["metadata", "annotations"], &["kubernetes.io/service-account.uid"]);
+            remove_fields(object, &["data"], &["ca.crt", "token"]);
+            warnings.push(
+                "create its service account first, or the secret is deleted at once; it gets a new token".to_owned(),
+            );
+        }
+        ("", "Service") => warnings.extend(remove_addresses(object)),
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => move_unknown_fields_rule(object),
+        _ => {}
+    }
+    object.remove("status");
+    remove_fields(object, &["metadata"], &SERVER_METADATA);
+    warnings
+}
+
+/// Returns the volume that an object needs, if it is a claim.
+pub fn find_claimed_volume(object: &Record) -> Option<&str> {
+    let is_claim = find_text(object, &["kind"]) == Some("PersistentVolumeClaim");
+    find_text(object, &["spec", "volumeName"]).filter(|volume| is_claim && !volume.is_empty())
+}
+
+fn describe_removed_version(version: &str, kind: &str) -> Option<String> {
+    let removed = REMOVED_VERSIONS
+        .iter()
+        .find(|(known, kinds, _)| *known == version && (kinds.is_empty() || kinds.contains(&kind)));
+    let (kind, (.., minor)) = (escape_word(kind), removed?);
+    Some(format!(
+        "no API server since Kubernetes 1.{minor} serves {kind} as {version}: pass the manifest through `kubectl convert -f -` first"
+    ))
+}
+
+/// Removes the addresses and ports that were allocated to a service: by now they may be taken, or out of range.
+fn remove_addresses(service: &mut Record) -> Option<String> {
+    let (stored, mut removed) = (service.clone(), Vec::new());
+    let spec = service.get_record_mut("spec")?;
+    let mut remove = |record: &mut Record, name: &str| {
+        let old = record.remove(name).and_then(|old| serde_json::to_string(&old).ok());
+        removed.extend(old.map(|old| format!("{name} {}", escape_word(old.trim_matches('"')))));
+    };
+    if find_text(spec, &["clusterIP"]) != Some("None") {
+        remove(spec, "clusterIP");
+        spec.remove("clusterIPs");
+    }
+    remove(spec, "healthCheckNodePort");
+    for port in
+        spec.get_mut("ports").and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
+    {
+        if !is_node_port_chosen(&stored, port) {
+            remove(port, "nodePort");
+        }
+    }
+    (!removed.is_empty())
+        .then(|| format!("the service gets new values for {}; add those that clients depend on", removed.join(", ")))
+}
+
+/// Returns whether the author of a service has set a node port, as the records of kubectl or of the API server show.
+fn is_node_port_chosen(service: &Record, port: &Record) -> bool {
+    let applied = find_text(service, &["metadata", "annotations", "kubectl.kubernetes.io/last-applied-configuration"]);
+    if let Some(Ok(Value::Record(applied))) = applied.map(|text| parse_json(text.as_bytes()))
+        && list_records(&applied, &["spec", "ports"]).iter().any(|own| own.get("nodePort") == port.get("nodePort"))
+    {
+        return true;
+    }
+    let Some(Value::Int(number)) = port.get("port") else { return false };
+    let entry = format!(r#"k:{{"port":{number},"protocol":"{}"}}"#, find_text(port, &["protocol"]).unwrap_or("TCP"));
+    let managers = list_records(service, &["metadata", "managedFields"]);
+    managers
+        .iter()
+        .any(|manager| find_field(manager, &["fieldsV1", "f:spec", "f:ports", &entry, "f:nodePort"]).is_some())
+}
+
+/// A new definition keeps unknown fields only by a rule in the schema of each version.
+fn move_unknown_fields_rule(definition: &mut Record) {
+    let Some(spec) = definition.get_record_mut("spec") else { return };
+    if spec.remove("preserveUnknownFields") != Some(Value::Bool(true)) {
+        return;
+    }
+    for version in
+        spec.get_mut("versions").and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
+    {
+        let mut schema =
+            find_field(version, &["schema", "openAPIV3Schema"]).and_then(Value::as_record).cloned().unwrap_or_default();
+        schema.insert("type", "object");
+        let schema = keep_unknown_fields(Value::Record(schema), true);
+        version.insert("schema", Value::Record([("openAPIV3Schema", schema)].into_iter().collect()));
+    }
+}
+
+/// Sets the rule at each level, because pruning begins again below every named property. The metadata may have no rule.
+fn keep_unknown_fields(schema: Value, is_root: bool) -> Value {
+    let Value::Record(mut schema) = schema else { return schema };
+    if find_text(&schema, &["type"]) == Some("object") {
+        schema.insert("x-kubernetes-preserve-unknown-fields", true);
+    }
+    if let Some(properties) = schema.get_record_mut("properties") {
+        let inner = std::mem::take(properties).into_iter();
+        *properties =
+            inner
+                .map(|(name, inner)| {
+                    if is_root && name == "metadata" {
+                        (name, inner)
+                    } else {
+                        (name, keep_unknown_fields(inner, false))
+                    }
+                })
+                .collect();
+    }
+    for name in ["additionalProperties", "items"] {
+        if let Some(inner) = schema.get_mut(name) {
+            *inner = keep_unknown_fields(std::mem::take(inner), false);
+        }
+    }
+    Value::Record(schema)
+}
+
+fn find_field<'r>(record: &'r Record, path: &[&str]) -> Option<&'r Value> {
+    let (last, parents) = path.split_last()?;
+    parents.iter().try_fold(record, |record, name| record.get(name)?.as_record())?.get(last)
+}
+
+fn find_text<'r>(record: &'r Record, path: &[&str]) -> Option<&'r str> {
+    find_field(record, path)?.as_text()
+}
+
+fn list_records<'r>(record: &'r Record, path: &[&str]) -> Vec<&'r Record> {
+    find_field(record, path).and_then(Value::as_list).into_iter().flatten().filter_map(Value::as_record).collect()
+}
+
+fn remove_fields(record: &mut Record, path: &[&str], names: &[&str]) {
+    let Some(record) = path.iter().try_fold(record, |record, name| record.get_record_mut(name)) else { return };
+    for name in names {
+        record.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case(
+        r#"{"kind":"ConfigMap","data":{"a":"b"},"metadata":{"name":"x","uid":"u","resourceVersion":"7","labels":{"uid":"l"},
+            "ownerReferences":[{}],"creationTimestamp":null,"finalizers":["f"]},"status":{}}"#,
+        r#"{"data":{"a":"b"},"kind":"ConfigMap","metadata":{"finalizers":["f"],"labels":{"uid":"l"},"name":"x"}}"#
+    )]
+    #[case(
+        r#"{"apiVersion":"batch/v1","kind":"Job","spec":{"selector":{"a":1},"template":{"metadata":{"labels":{"controller-uid":"1","job-name":"j","app":"x"}}}}}"#,
+        r#"{"apiVersion":"batch/v1","kind":"Job","spec":{"template":{"metadata":{"labels":{"app":"x"}}}}}"#
+    )]
+    #[case(
+        r#"{"apiVersion":"batch/v1","kind":"Job","spec":{"manualSelector":true,"selector":{"a":1}}}"#,
+        r#"{"apiVersion":"batch/v1","kind":"Job","spec":{"manualSelector":true,"selector":{"a":1}}}"#
+    )]
+    #[case(
+        r#"{"kind":"PersistentVolume","spec":{"claimRef":{"name":"c","uid":"1","resourceVersion":"2"}}}"#,
+        r#"{"kind":"PersistentVolume","spec":{"claimRef":{"name":"c"}}}"#
+    )]
+    #[case(r#"{"kind":"Pod","spec":{"nodeName":"n"}}"#, r#"{"kind":"Pod","spec":{}}"#)]
+    fn only_fields_of_the_server_are_removed(#[case] object: &str, #[case] expected: &str) {
+        let Value::Record(mut object) = parse_json(object.as_bytes()).unwrap() else { panic!("not a record") };
+        remove_server_fields(&mut object);
+        assert_eq!(serde_json::to_string(&object).unwrap(), expected);
+    }
+}

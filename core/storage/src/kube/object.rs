@@ -1,0 +1,240 @@
+//! Whole objects, as `kubectl get -o json` prints them.
+
+use super::crd::{convert_definition, is_stored_definition};
+use super::decode::{DecodeError, MessageDecoder, find_bytes};
+use super::json_value::{parse_json, sort_fields};
+use super::schema::load_schema;
+use super::stored_value::{StoredValue, convert_rare_form, is_damaged};
+use crate::error::ErrorInfo;
+use crate::value::{Record, Value};
+
+/// An object, and what is missing in it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct KubernetesObject {
+    /// Fields, sorted by name at each level.
+    pub fields: Record,
+    /// Parts of the stored object that are not in the fields.
+    pub omission: Option<OmittedFields>,
+}
+
+impl KubernetesObject {
+    /// Removes the record of who set which field, which kubectl hides too.
+    pub fn remove_managed_fields(&mut self) {
+        if let Some(metadata) = self.fields.get_record_mut("metadata") {
+            metadata.remove("managedFields");
+        }
+    }
+}
+
+/// Parts of an object that this program does not know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OmittedFields {
+    /// Number of fields of newer Kubernetes releases.
+    Newer(usize),
+    /// Everything except the metadata, because the schema does not have this kind.
+    UnknownKind {
+        /// API version.
+        api_version: String,
+        /// Kind.
+        kind: String,
+    },
+}
+
+/// Reason why a value cannot be shown as an object.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoredObjectError {
+    /// The object is encrypted.
+    #[error("the object is encrypted with {provider}")]
+    Encrypted {
+        /// Kind of encryption.
+        provider: String,
+    },
+    /// The object is in CBOR.
+    #[error("the object is stored as CBOR, which is not supported")]
+    Cbor,
+    /// The value is not an object.
+    #[error("the value is not a Kubernetes object")]
+    NotAnObject,
+    /// The value is a damaged object.
+    #[error("the object is damaged: {0}")]
+    Damaged(#[from] DecodeError),
+    /// The object may be damaged, or of a form that this program does not know.
+    #[error("the object cannot be decoded: {0}")]
+    NotDecoded(DecodeError),
+}
+
+impl ErrorInfo for StoredObjectError {
+    fn code(&self) -> &'static str {
+        match self {
+            StoredObjectError::Encrypted { .. } => "object_encrypted",
+            StoredObjectError::Cbor => "object_unsupported",
+            StoredObjectError::NotAnObject | StoredObjectError::Damaged(_) | StoredObjectError::NotDecoded(_) => {
+                "object_unreadable"
+            }
+        }
+    }
+
+    fn help(&self) -> Option<String> {
+        let help = match self {
+            StoredObjectError::Encrypted { .. } | StoredObjectError::Cbor => {
+                "only an API server of the cluster can read it; `kube list` shows what its key tells"
+            }
+            StoredObjectError::NotAnObject | StoredObjectError::Damaged(_) => {
+                "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. \
+                 `kube list` shows the key"
+            }
+            StoredObjectError::NotDecoded(_) => {
+                "check it with kubectl. If the API server cannot read it either, `delete KEY --snapshot-first --allow kubernetes_key` \
+                 deletes it; `kube list` shows the key"
+            }
+        };
+        Some(help.to_owned())
+    }
+}
+
+/// Decodes a value to the object that clients of the API server see. Its version is the revision of its last change.
+///
+/// # Errors
+/// The value is encrypted, in CBOR, damaged, or no object.
+pub fn read_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, StoredObjectError> {
+    let converted = convert_rare_form(value);
+    let value = converted.as_ref().map_or(value, |(_, usual)| usual);
+    decode_object(value, mod_revision).map_err(|error| match error {
+        StoredObjectError::Damaged(reason) if !is_damaged(value) => StoredObjectError::NotDecoded(reason),
+        error => error,
+    })
+}
+
+fn decode_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, StoredObjectError> {
+    let (mut fields, omission) = match StoredValue::parse(value) {
+        StoredValue::Protobuf { api_version, kind, message } => decode_protobuf(api_version, kind, message)?,
+        StoredValue::Json(text) => match parse_json(text) {
+            Ok(Value::Record(fields)) => (fields, None),
+            _ => return Err(DecodeError::Json.into()),
+        },
+        StoredValue::Cbor => return Err(StoredObjectError::Cbor),
+        StoredValue::Encrypted { provider } => {
+            return Err(StoredObjectError::Encrypted { provider: provider.to_owned() });
+        }
+        StoredValue::Unreadable => return Err(StoredObjectError::NotAnObject),
+    };
+    if is_stored_definition(&fields) {
+        convert_definition(&mut fields);
+    }
+    set_claim_phase(&mut fields);
+    if let Some(metadata) = fields.get_record_mut("metadata") {
+        metadata.insert("resourceVersion", mod_revision.to_string());
+        *metadata = sort_fields(std::mem::take(metadata).into_iter().collect());
+    }
+    Ok(KubernetesObject { fields, omission })
+}
+
+fn decode_protobuf(
+    api_version: &str,
+    kind: &str,
+    message: &[u8],
+) -> Result<(Record, Option<OmittedFields>), DecodeError> {
+    let schema = load_schema();
+    let mut decoder = MessageDecoder::new(message.len());
+    let (mut fields, omission) = match schema.find_kind(api_version, kind) {
+        Some(id) => {
+            let fields = decoder.decode_message(id, message)?;
+            let newer = decoder.count_unknown_fields();
+            (fields, (newer > 0).then_some(OmittedFields::Newer(newer)))
+        }
+        None => {
+            let metadata = find_bytes(message, 1)?.unwrap_or_default();
+            let id = schema.metadata_type().ok_or(DecodeError::FieldType)?;
+            let metadata = Value::Record(decoder.decode_message(id, metadata)?);
+            let (api_version, kind) = (api_version.to_owned(), kind.to_owned());
+            ([("metadata", metadata)].into_iter().collect(), Some(OmittedFields::UnknownKind { api_version, kind }))
+        }
+    };
+    fields.push("apiVersion", api_version.into());
+    fields.push("kind", kind.into());
+    Ok((sort_fields(fields.into_iter().collect()), omission))
+}
+
+/// Sets the phase of a new claim, which API servers do not store.
+fn set_claim_phase(object: &mut Record) {
+    let is_claim = object.get("kind").and_then(Value::as_text) == Some("PersistentVolumeClaim")
+        && object.get("apiVersion").and_then(Value::as_text) == Some("v1");
+    if is_claim
+        && let Some(status) = object.get_record_mut("status")
+        && status.get("phase").is_none()
+    {
+        status.insert("phase", "Pending");
+        *status = sort_fields(std::mem::take(status).into_iter().collect());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::protobuf_value;
+    use crate::format::proto::MessageWriter;
+    use rstest::rstest;
+
+    fn named_object(name: &str) -> MessageWriter {
+        let metadata = MessageWriter::default().with_bytes(1, name.as_bytes()).into_bytes();
+        MessageWriter::default().with_bytes(1, &metadata)
+    }
+
+    fn read_json(value: &[u8]) -> String {
+        serde_json::to_string(&read_object(value, 7).unwrap().fields).unwrap()
+    }
+
+    #[test]
+    fn object_has_its_kind_and_version() {
+        let entry = MessageWriter::default().with_bytes(1, b"k").with_bytes(2, b"v").into_bytes();
+        let object = named_object("a").with_bytes(2, &entry).into_bytes();
+        assert_eq!(
+            read_json(&protobuf_value("v1", "ConfigMap", &object)),
+            r#"{"apiVersion":"v1","data":{"k":"v"},"kind":"ConfigMap","metadata":{"name":"a","resourceVersion":"7"}}"#
+        );
+        assert_eq!(
+            read_json(br#"{"kind":"Db","apiVersion":"e.com/v1","metadata":{"uid":"u","name":"a"}}"#),
+            r#"{"apiVersion":"e.com/v1","kind":"Db","metadata":{"name":"a","resourceVersion":"7","uid":"u"}}"#
+        );
+    }
+
+    #[test]
+    fn new_claim_is_pending() {
+        let value = protobuf_value("v1", "PersistentVolumeClaim", &named_object("a").into_bytes());
+        let object = read_object(&value, 7).unwrap().fields;
+        let phase = object.get("status").and_then(|status| status.as_record()?.get("phase"));
+        assert_eq!(phase, Some(&Value::from("Pending")));
+    }
+
+    #[test]
+    fn omitted_fields_are_reported() {
+        let newer = protobuf_value("v1", "ConfigMap", &named_object("a").with_number(60, 1).into_bytes());
+        assert_eq!(read_object(&newer, 1).unwrap().omission, Some(OmittedFields::Newer(1)));
+        let unknown =
+            protobuf_value("route.openshift.io/v1", "Route", &named_object("a").with_number(60, 1).into_bytes());
+        let object = read_object(&unknown, 7).unwrap();
+        assert!(matches!(object.omission, Some(OmittedFields::UnknownKind { kind, .. }) if kind == "Route"));
+        assert_eq!(
+            serde_json::to_string(&object.fields).unwrap(),
+            r#"{"apiVersion":"route.openshift.io/v1","kind":"Route","metadata":{"name":"a","resourceVersion":"7"}}"#
+        );
+    }
+
+    #[test]
+    fn only_certain_damage_leads_to_a_repair() {
+        let read = |object: &[u8]| read_object(&protobuf_value("v1", "Pod", object), 1).unwrap_err();
+        let errors = [read(b"\x12\x7f"), read(&named_object("a").with_bytes(2, b"\x12\x7f").into_bytes())];
+        assert!(matches!(errors, [StoredObjectError::Damaged(_), StoredObjectError::NotDecoded(_)]), "{errors:?}");
+    }
+
+    #[rstest]
+    #[case(b"k8s:enc:aescbc:v1:k:x", "object_encrypted")]
+    #[case(b"\xd9\xd9\xf7", "object_unsupported")]
+    #[case(b"12", "object_unreadable")]
+    #[case(b"{", "object_unreadable")]
+    fn other_values_are_errors(#[case] value: &[u8], #[case] code: &str) {
+        let error = read_object(value, 1).unwrap_err();
+        assert_eq!((error.code(), error.help().is_some()), (code, true));
+    }
+}

@@ -1,0 +1,16 @@
+//! etcd's files, without async code and without the network: [`mod@format`] reads and writes them, [`restore`] makes a data dir of a
+//! snapshot, and [`kube`] reads what Kubernetes stores in them.
+
+#![warn(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "stdout carries the plugin protocol; only front ends print"
+)]
+
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
+pub mod format;
+pub mod kube;
+pub mod restore;
+
+use etcdsh_base::*;

@@ -1,0 +1,394 @@
+//! Creates a data dir completely or not at all. Everything is written to a temporary folder beside it, flushed, and renamed
+//! last.
+//!
+//! | path | |
+//! | ---- | --- |
+//! | `DATA/.member.tmp-NONCE/member/` | becomes `DATA/member` with the last rename |
+//! | `DATA/.member.tmp-NONCE/wal` | for a separate WAL dir: device and inode of that folder |
+//! | `WAL/../.NAME.tmp-NONCE/` | becomes the WAL dir with the rename before |
+//!
+//! A killed process leaves these folders, perhaps a WAL dir, and no `DATA/member`. The next restore to the same data dir
+//! removes them: the folders with the same nonce, and the WAL dir only if its device and inode match. The data dir is locked in
+//! the meantime, so that no other process removes what is being written.
+
+use std::ffi::OsStr;
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags};
+
+use super::RestoreError;
+use super::raft::{FIRST_WAL_NAME, WAL_SIZE};
+use crate::error::Result;
+use crate::file::{FileWriteError, LOST_AND_FOUND, check_free_space, is_random_suffix, random_suffix, sync_folder};
+
+const DATA_DIR: &str = "data_dir";
+const WAL_DIR: &str = "wal_dir";
+/// The prefix of a temporary folder.
+const TEMPORARY_PREFIX: &str = ".member.tmp-";
+/// The prefix of old member data that a host driver renamed in its data dir.
+const ARCHIVED_PREFIX: &[u8] = b"member.aside-";
+/// The name of the file that identifies the WAL dir.
+const WAL_IDENTITY_FILE: &str = "wal";
+const FOLDER_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+
+/// Creates a data dir. Dropping it before the end removes all that was written.
+#[derive(Debug)]
+pub(super) struct DataDirBuilder {
+    data_dir: PathBuf,
+    /// The locked data dir.
+    locked_dir: File,
+    /// The folders that did not exist before, the deepest first.
+    created_dirs: Vec<PathBuf>,
+    temporary_dir: PathBuf,
+    wal: Option<WalDirBuilder>,
+    is_finished: bool,
+}
+
+/// A WAL dir outside `DATA/member`.
+#[derive(Debug)]
+struct WalDirBuilder {
+    final_dir: PathBuf,
+    temporary_dir: PathBuf,
+    is_renamed: bool,
+}
+
+impl DataDirBuilder {
+    /// Checks that the data dir can be created, removes the remains of a failed restore, and creates the temporary folders.
+    pub(super) fn prepare(data_dir: &Path, wal_dir: Option<&Path>, size: u64) -> Result<Self> {
+        let within = |wal: &&Path| wal.starts_with(data_dir);
+        if wal_dir.filter(within).is_some_and(|wal| parent_dir(wal) != data_dir || wal == data_dir.join("member")) {
+            return Err(RestoreError::WalWithin { path: data_dir.to_owned() }.into());
+        }
+        let created_dirs = data_dir.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
+        let created_dirs = created_dirs.map(Path::to_owned).collect();
+        create_dir(data_dir).map_err(io_error("create", data_dir, DATA_DIR))?;
+        let locked = File::open(data_dir).map_err(io_error("open", data_dir, DATA_DIR))?;
+        // On a file system without locks, no other process holds one.
+        if let Err(TryLockError::WouldBlock) = locked.try_lock() {
+            return Err(RestoreError::Busy { path: data_dir.to_owned() }.into());
+        }
+        let nonce = random_suffix();
+        let built = data_dir.join([TEMPORARY_PREFIX, nonce.as_str()].concat());
+        let wal = wal_dir.map(|final_dir| WalDirBuilder {
+            final_dir: final_dir.to_owned(),
+            temporary_dir: temporary_wal_dir(final_dir, &nonce),
+            is_renamed: false,
+        });
+        // From here on, an error removes what was created.
+        let builder = DataDirBuilder {
+            data_dir: data_dir.to_owned(),
+            locked_dir: locked,
+            created_dirs,
+            temporary_dir: built,
+            wal,
+            is_finished: false,
+        };
+        for leftover in find_leftovers(data_dir, wal_dir)? {
+            remove_leftover(&leftover, wal_dir);
+        }
+        if let Some(wal) = wal_dir.filter(|wal| wal.symlink_metadata().is_ok()) {
+            return Err(RestoreError::WalExists { path: wal.to_owned() }.into());
+        }
+        builder.make_folders(size)?;
+        Ok(builder)
+    }
+
+    fn make_folders(&self, size: u64) -> Result<()> {
+        let needed = size.saturating_add(if self.wal.is_none() { WAL_SIZE } else { 0 });
+        check_free_space(&self.locked_dir, &self.data_dir, needed).map_err(|error| error.for_argument(DATA_DIR))?;
+        for folder in [self.temporary_dir.clone(), self.temporary_dir.join("member"), self.snap_dir()] {
+            create_dir(&folder).map_err(io_error("create", &folder, DATA_DIR))?;
+        }
+        let wal_dir = self.wal_dir();
+        let Some(wal) = &self.wal else {
+            return create_dir(&wal_dir).map_err(io_error("create", &wal_dir, DATA_DIR));
+        };
+        create_dir(&wal_dir).map_err(io_error("create", &wal.final_dir, WAL_DIR))?;
+        let folder = File::open(&wal_dir).map_err(io_error("open", &wal.final_dir, WAL_DIR))?;
+        check_free_space(&folder, &wal.final_dir, WAL_SIZE).map_err(|error| error.for_argument(WAL_DIR))?;
+        let note = FolderIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
+        self.write_file(&self.temporary_dir.join(WAL_IDENTITY_FILE), |file| {
+            (&mut &*file).write_all(note.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
+        })
+    }
+
+    /// Returns the folder of the database and the `.snap` file.
+    pub(super) fn snap_dir(&self) -> PathBuf {
+        self.temporary_dir.join("member/snap")
+    }
+
+    /// Returns the folder of the WAL.
+    pub(super) fn wal_dir(&self) -> PathBuf {
+        self.wal.as_ref().map_or_else(|| self.temporary_dir.join("member/wal"), |wal| wal.temporary_dir.clone())
+    }
+
+    /// Creates a file, fills it with `write`, and flushes it.
+    pub(super) fn write_file<T>(&self, path: &Path, write: impl FnOnce(&File) -> Result<T>) -> Result<T> {
+        let argument = if path.starts_with(&self.temporary_dir) { DATA_DIR } else { WAL_DIR };
+        let opened = OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path);
+        let file = opened.map_err(io_error("create", path, argument))?;
+        let written = write(&file)?;
+        file.sync_all().map_err(io_error("flush", path, argument))?;
+        Ok(written)
+    }
+
+    /// Flushes the folders, and renames them to their final names.
+    pub(super) fn finish_data_dir(mut self) -> Result<()> {
+        self.rename_wal_dir()?;
+        self.rename_member_dir()
+    }
+
+    /// Renames a separate WAL dir. Before that, all contents are flushed.
+    fn rename_wal_dir(&mut self) -> Result<()> {
+        let wal_dir = self.wal_dir();
+        for folder in
+            [&wal_dir, &self.snap_dir(), &self.temporary_dir.join("member"), &self.temporary_dir, &self.data_dir]
+        {
+            sync_folder(folder).map_err(io_error("flush", folder, DATA_DIR))?;
+        }
+        for made in &self.created_dirs {
+            sync_folder(parent_dir(made)).map_err(io_error("flush", made, DATA_DIR))?;
+        }
+        let Some(wal) = &mut self.wal else { return Ok(()) };
+        rename_to_free_name(&wal.temporary_dir, &wal.final_dir).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => RestoreError::WalExists { path: wal.final_dir.clone() }.into(),
+            _ => io_error("rename", &wal.final_dir, WAL_DIR)(error),
+        })?;
+        wal.is_renamed = true;
+        sync_folder(parent_dir(&wal.final_dir)).map_err(io_error("flush", &wal.final_dir, WAL_DIR))
+    }
+
+    /// Renames the member folder, which completes the data dir.
+    fn rename_member_dir(mut self) -> Result<()> {
+        let member = self.data_dir.join("member");
+        rename_to_free_name(&self.temporary_dir.join("member"), &member).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => not_empty_error(&self.data_dir, "member"),
+            _ => io_error("rename", &member, DATA_DIR)(error),
+        })?;
+        self.is_finished = true;
+        // The file with the identity of the WAL dir is no longer needed, and does no harm.
+        let _ = std::fs::remove_dir_all(&self.temporary_dir);
+        sync_folder(&self.data_dir).map_err(|source| FileWriteError::FolderNotSynced { path: member, source }.into())
+    }
+
+    /// Leaves all files, like a killed process.
+    #[cfg(test)]
+    fn leave_unfinished(mut self) {
+        self.is_finished = true;
+    }
+}
+
+impl Drop for DataDirBuilder {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // Errors cannot be reported here. The next restore removes what is left.
+            if let Some(wal) = &self.wal {
+                let _ = std::fs::remove_dir_all(if wal.is_renamed { &wal.final_dir } else { &wal.temporary_dir });
+            }
+            let _ = std::fs::remove_dir_all(&self.temporary_dir);
+            for made in &self.created_dirs {
+                // This fails if the folder is not empty.
+                let _ = std::fs::remove_dir(made);
+            }
+        }
+        // Closing is not enough: a program that another thread is just starting still has the file.
+        let _ = self.locked_dir.unlock();
+    }
+}
+
+/// Identifies a folder by device and inode.
+#[derive(Debug, PartialEq, Eq)]
+struct FolderIdentity {
+    device: u64,
+    inode: u64,
+}
+
+impl FolderIdentity {
+    fn from_path(path: &Path) -> io::Result<Self> {
+        let meta = path.symlink_metadata()?;
+        Ok(FolderIdentity { device: meta.dev(), inode: meta.ino() })
+    }
+}
+
+impl std::fmt::Display for FolderIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:x} {:x}", self.device, self.inode)
+    }
+}
+
+/// Returns the remains of a failed restore, and checks that the data dir is empty otherwise. A WAL dir is allowed here, and
+/// checked later.
+fn find_leftovers(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>> {
+    let wal = |name: &OsStr| {
+        let temporary_dir = wal_dir.map(|wal| temporary_wal_dir(wal, ""));
+        let prefix = temporary_dir.as_deref().and_then(Path::file_name).map(OsStr::as_encoded_bytes);
+        let is_temporary = prefix.is_some_and(|prefix| name.as_encoded_bytes().starts_with(prefix));
+        wal_dir.is_some_and(|wal| parent_dir(wal) == data_dir && (wal.file_name() == Some(name) || is_temporary))
+    };
+    let (mut leftovers, mut others) = (Vec::new(), Vec::new());
+    for entry in std::fs::read_dir(data_dir).map_err(io_error("read", data_dir, DATA_DIR))? {
+        let name = entry.map_err(io_error("read", data_dir, DATA_DIR))?.file_name();
+        if name.to_str().and_then(|name| name.strip_prefix(TEMPORARY_PREFIX)).is_some_and(is_random_suffix) {
+            leftovers.push(data_dir.join(name));
+        } else if !wal(&name) && !name.as_encoded_bytes().starts_with(ARCHIVED_PREFIX) && name != LOST_AND_FOUND {
+            others.push(name.to_string_lossy().into_owned());
+        }
+    }
+    others.sort();
+    match others.first() {
+        Some(name) => Err(not_empty_error(data_dir, name)),
+        None => Ok(leftovers),
+    }
+}
+
+/// Removes the remains of a failed restore. What cannot be removed does no harm, because each restore uses new names.
+fn remove_leftover(leftover: &Path, wal_dir: Option<&Path>) {
+    let name = leftover.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let nonce = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or_default();
+    let recorded = std::fs::read_to_string(leftover.join(WAL_IDENTITY_FILE)).ok();
+    if let Some(final_dir) = wal_dir {
+        let temporary_dir = temporary_wal_dir(final_dir, nonce);
+        let is_own = FolderIdentity::from_path(final_dir).is_ok_and(|identity| Some(identity.to_string()) == recorded);
+        for folder in [Some(final_dir).filter(|_| is_own), Some(&temporary_dir)].into_iter().flatten() {
+            if has_only_first_wal_file(folder) {
+                let _ = std::fs::remove_dir_all(folder);
+            }
+        }
+    }
+    let _ = std::fs::remove_dir_all(leftover);
+}
+
+fn has_only_first_wal_file(folder: &Path) -> bool {
+    let entries = std::fs::read_dir(folder).map(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())));
+    entries.is_ok_and(|mut entries| entries.all(|name| name.is_ok_and(|name| name == FIRST_WAL_NAME)))
+}
+
+/// Returns the temporary folder of a WAL dir.
+fn temporary_wal_dir(wal_dir: &Path, nonce: &str) -> PathBuf {
+    let mut name = std::ffi::OsString::from(".");
+    name.push(wal_dir.file_name().unwrap_or_default());
+    name.push(format!(".tmp-{nonce}"));
+    parent_dir(wal_dir).join(name)
+}
+
+fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn create_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
+}
+
+/// Renames a folder if the new name is free.
+fn rename_to_free_name(from: &Path, to: &Path) -> io::Result<()> {
+    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
+        // Some file systems do not support this flag. None replaces a folder that is not empty.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput && to.symlink_metadata().is_err() => {
+            std::fs::rename(from, to)
+        }
+        other => other,
+    }
+}
+
+fn not_empty_error(data_dir: &Path, name: &str) -> crate::Error {
+    RestoreError::NotEmpty { path: data_dir.to_owned(), holds: name.to_owned() }.into()
+}
+
+pub(super) fn io_error<'p>(
+    action: &'static str,
+    path: &'p Path,
+    argument: &'static str,
+) -> impl FnOnce(io::Error) -> crate::Error + 'p {
+    move |source| crate::Error::from(FileWriteError::from_io(action, path, source)).for_argument(argument)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcdsh_base::test_errors::summarize_errors;
+
+    fn names(folder: &Path) -> Vec<String> {
+        let entries = std::fs::read_dir(folder).unwrap().flatten();
+        let mut names: Vec<_> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    fn begin_restore(data: &Path, wal: Option<&Path>) -> DataDirBuilder {
+        let builder = DataDirBuilder::prepare(data, wal, 1).unwrap();
+        builder.write_file(&builder.wal_dir().join(FIRST_WAL_NAME), |_| Ok(())).unwrap();
+        builder.write_file(&builder.snap_dir().join("db"), |_| Ok(())).unwrap();
+        builder
+    }
+
+    #[test]
+    fn remains_of_a_killed_restore_are_removed() {
+        let home = tempfile::tempdir().unwrap();
+        for (name, wal) in [("a", None), ("b", Some("wal")), ("c", Some("c/log"))] {
+            let (data, wal) = (home.path().join(name), wal.map(|wal| home.path().join(wal)));
+            let wal = wal.as_deref();
+            // Killed before the first rename, between both, and again with the remains of those.
+            begin_restore(&data, wal).leave_unfinished();
+            let mut builder = begin_restore(&data, wal);
+            builder.rename_wal_dir().unwrap();
+            assert!(wal.is_none_or(Path::exists));
+            builder.leave_unfinished();
+            begin_restore(&data, wal).leave_unfinished();
+            begin_restore(&data, wal).finish_data_dir().unwrap();
+            assert_eq!(names(&data), if name == "c" { vec!["log", "member"] } else { vec!["member"] });
+            assert_eq!(names(&data.join("member")), if wal.is_some() { vec!["snap"] } else { vec!["snap", "wal"] });
+            assert!(wal.is_none_or(|wal| names(wal) == [FIRST_WAL_NAME]));
+        }
+        assert_eq!(names(home.path()), ["a", "b", "c", "wal"]);
+    }
+
+    #[test]
+    fn new_disk_counts_as_empty_folder() {
+        let disk = tempfile::tempdir().unwrap();
+        std::fs::create_dir(disk.path().join(LOST_AND_FOUND)).unwrap();
+        begin_restore(disk.path(), None).finish_data_dir().unwrap();
+        assert_eq!(names(disk.path()), [LOST_AND_FOUND, "member"]);
+        assert_eq!(DataDirBuilder::prepare(disk.path(), None, 1).unwrap_err().code(), "file_exists");
+    }
+
+    #[test]
+    fn wal_dir_in_use_is_not_removed() {
+        let home = tempfile::tempdir().unwrap();
+        let (data, wal) = (home.path().join("data"), home.path().join("wal"));
+        let mut builder = begin_restore(&data, Some(&wal));
+        builder.rename_wal_dir().unwrap();
+        builder.leave_unfinished();
+        // A member has written to the WAL dir.
+        std::fs::write(wal.join("0000000000000001-0000000000000005.wal"), "").unwrap();
+        let refused = DataDirBuilder::prepare(&data, Some(&wal), 1).unwrap_err();
+        assert_eq!((refused.code(), refused.argument_name()), ("file_exists", Some("wal_dir")));
+        assert_eq!(names(&wal).len(), 2);
+    }
+
+    #[test]
+    fn failed_restore_leaves_nothing_and_second_one_is_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let (data, wal) = (home.path().join("a/data"), home.path().join("wal"));
+        let mut builder = begin_restore(&data, Some(&wal));
+        let busy = DataDirBuilder::prepare(&data, None, 1).unwrap_err();
+        let full = DataDirBuilder::prepare(&home.path().join("b"), None, u64::MAX / 2).unwrap_err();
+        builder.rename_wal_dir().unwrap();
+        drop(builder);
+        assert_eq!(names(home.path()), [""; 0]);
+        let busy = summarize_errors([busy]).replace(&home.path().display().to_string(), "/HOME");
+        insta::assert_snapshot!(busy, @"
+        restore_in_progress (data_dir): /HOME/a/data
+          help:
+        ");
+        assert_eq!((full.code(), full.argument_name()), ("disk_full", Some("data_dir")));
+        // Another restore was faster.
+        let builder = begin_restore(&data, Some(&wal));
+        std::fs::create_dir(data.join("member")).unwrap();
+        assert_eq!(builder.finish_data_dir().unwrap_err().code(), "file_exists");
+        assert_eq!((names(home.path()), names(&data)), (vec!["a".to_owned()], vec!["member".to_owned()]));
+    }
+}
