@@ -221,7 +221,7 @@ async fn run_change<C: ClusterChange>(
         }
         plan => plan?,
     };
-    let judged = judge::refusals::add_objections(ctx, &view, &mut plan, options.dry_run);
+    let judged = judge::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     host_checks::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;

@@ -6,7 +6,7 @@ use crate::change::differing_data::compare_statuses;
 use crate::change::etcd_rules;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::host_checks::{check_hosts_ready, to_refusal};
-use crate::change::judge::refusals::add_objections;
+use crate::change::judge::refusals::add_refusals;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::change::{
     ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, ObserveDepth, observe_cluster,
@@ -117,7 +117,7 @@ impl Operation for CanOperation {
             replace::MemberReplace::prepare_args(ctx, &mut view, to_replace_args(&args.member)).await?;
         }
         let mut plan = plan_change(&view, args.action, &args.member)?;
-        add_objections(ctx, &view, &mut plan, true).await?;
+        add_refusals(ctx, &view, &mut plan, true).await?;
         // The change itself also checks first what the hosts support.
         if let Err(error) = check_hosts_ready(ctx, &view, &mut plan, &[]).await {
             plan.objections.push(to_refusal(&error).ok_or(error)?);

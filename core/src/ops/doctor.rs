@@ -12,7 +12,7 @@ use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, Oper
 use crate::change::ClusterView;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts};
 use crate::change::judge::finding::{ClusterFinding, build_rows};
-use crate::change::judge::{DoctorRow, FindingCode, checks, gather, visit};
+use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
 use crate::change::offline::is_no_answer;
 use crate::change::revision_samples::record_revision;
 use crate::change::view::MemberView;
@@ -94,18 +94,18 @@ impl Operation for DoctorOperation {
         crate::change::offline::find_other_members(ctx).await?;
         let cluster = ctx.require_cluster()?;
         let backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
-        let (findings, members) = match gather::gather_facts(ctx, sample.to_duration(), backups).await {
+        let (findings, members) = match facts::gather_facts(ctx, sample.to_duration(), backups).await {
             Ok(facts) => judge_and_record(ctx, facts).await?,
             Err(error) if is_no_answer(&error) => {
                 (vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))], 0)
             }
-            Err(error) => match checks::check_endpoints(&gather::read_endpoints(cluster).await) {
+            Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
                 refused if refused.is_empty() => return Err(error),
                 refused => (refused, 0),
             },
         };
         let is_wanted = |finding: &ClusterFinding| {
-            !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CorruptionChecksOff)
+            !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CORRUPTION_CHECKS_OFF)
         };
         let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
         if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
@@ -121,13 +121,13 @@ impl Operation for DoctorOperation {
 async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Result<(Vec<ClusterFinding>, usize)> {
     facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
     let has = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
-    if has(&facts, FindingCode::DbNearQuota)
+    if has(&facts, FindingCode::DB_NEAR_QUOTA)
         && let Ok(space) = timeout(KEY_SCAN_TIMEOUT, analyze_space(ctx, &facts.view)).await
     {
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
     // A lower revision would replace the note that shows the loss.
-    if !has(&facts, FindingCode::RevisionLost) {
+    if !has(&facts, FindingCode::REVISION_LOST) {
         record_revision(ctx.caller_dirs(), facts.newest_view());
     }
     visit::record_visit(ctx.caller_dirs(), &facts);
@@ -175,7 +175,7 @@ fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
     }
     let message = format!("no member can be asked: {}", error.to_single_line());
     let remedy = "renew the file that `profile show` names as cert";
-    Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::ClientCertExpiring, message, remedy))
+    Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, remedy))
 }
 
 /// Returns whether the endpoints are those of the members, and not one address in front of them.

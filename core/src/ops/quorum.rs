@@ -3,7 +3,7 @@
 use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
-use crate::change::judge::gather::ask_hosts_of_unreached;
+use crate::change::judge::facts::ask_hosts_of_unreached;
 use crate::change::offline::{has_running_quorum, is_no_answer, view_of_hosts};
 use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::{ObserveDepth, observe_cluster};

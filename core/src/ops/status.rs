@@ -2,9 +2,9 @@
 
 use crate::args::NoArgs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::judge::describe_failure;
 use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::gather::add_quotas;
-use crate::change::judge::verdicts::describe_failure;
+use crate::change::judge::facts::add_quotas;
 use crate::change::offline::add_known_rows;
 use crate::change::view::{ClusterView, MemberRole, MemberView};
 use crate::change::{ObserveDepth, observe_servers};

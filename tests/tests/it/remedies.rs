@@ -49,7 +49,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 6] = [
 #[test]
 fn every_finding_has_a_tested_remedy_or_a_reason() {
     let tests = [include_str!("remedies.rs"), include_str!("doctor_faults.rs")].concat();
-    for code in FindingCode::ALL {
+    for code in FindingCode::list_all() {
         let is_tested = tests.contains(&format!("_remedy(&cluster, \"{code}\""));
         let is_listed = NOT_CARRIED_OUT.iter().any(|(_, codes)| codes.split(' ').any(|word| word == code.word()));
         assert_ne!(is_tested, is_listed, "{code}");

@@ -16,7 +16,7 @@ pub use plan_refused::PlanRefused;
 
 use crate::change::etcd_rules;
 use crate::change::judge::checks::REACH_ALL;
-use crate::change::judge::remedy::add_conditions;
+use crate::change::judge::finding::add_conditions;
 use crate::change::plan::{ChangeAction, ChangePlan, PlanStep};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::host::{DataOwner, HostProcessState};

@@ -141,7 +141,7 @@ pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
     let leader = view.find_leader().map(|leader| leader.member.id);
     let witness = list_witnesses(view).min_by_key(|m| Some(m.member.id) != leader)?;
-    let node = super::gather::metrics_node(cluster, witness)?;
+    let node = super::facts::metrics_node(cluster, witness)?;
     let read = async || {
         let deadline = cluster.call_deadline().min(Instant::now() + LINKS_TIMEOUT);
         Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))

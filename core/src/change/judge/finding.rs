@@ -1,12 +1,91 @@
-//! Findings, and their rows in `doctor`: one row for each cause, the gravest first.
+//! Findings: their codes, their rows in `doctor` with one row for each cause, and the conditions of their remedies.
 
-use super::code::FindingCode;
+use std::fmt;
+
+use super::checks::SUBJECTS;
+use crate::args::{Kind, Typed};
 use crate::change::guard::RefusalCode;
-use crate::change::view::MemberView;
+use crate::change::space::is_nearly_full;
+use crate::change::view::{ClusterView, MemberView};
 use crate::id::MemberId;
 use crate::record;
 use crate::releases::ReleaseSeverity;
+use crate::rpc::AlarmKind;
 use crate::value::{Record, Value};
+
+/// Code of a finding. Of equally grave findings, those with a lower rank are listed first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FindingCode {
+    pub(super) rank: u16,
+    pub(super) word: &'static str,
+}
+
+/// Declares the codes of a subject, each with its rank.
+macro_rules! finding_codes {
+    ($($rank:literal $name:ident = $word:literal,)*) => {
+        impl FindingCode {
+            $(pub(crate) const $name: FindingCode = FindingCode { rank: $rank, word: $word };)*
+        }
+        pub(super) const CODES: &[FindingCode] = &[$(FindingCode::$name),*];
+    };
+}
+pub(super) use finding_codes;
+
+/// The words of all subjects. Cards are constants, so they are joined at compile time.
+#[expect(clippy::indexing_slicing, reason = "a wrong index fails the build")]
+const WORDS: ([&str; 256], usize) = {
+    let (mut words, mut count, mut subjects) = ([""; 256], 0, SUBJECTS);
+    while let [subject, further @ ..] = subjects {
+        let mut codes = *subject;
+        while let [code, rest @ ..] = codes {
+            (words[count], count, codes) = (code.word, count + 1, rest);
+        }
+        subjects = further;
+    }
+    (words, count)
+};
+
+impl FindingCode {
+    pub fn list_all() -> impl Iterator<Item = FindingCode> {
+        SUBJECTS.iter().copied().flatten().copied()
+    }
+
+    pub const fn word(self) -> &'static str {
+        self.word
+    }
+}
+
+const ALL_WORDS: &[&str] = WORDS.0.split_at(WORDS.1).0;
+
+impl Typed for FindingCode {
+    const KIND: Kind = Kind::Choice(ALL_WORDS);
+}
+
+impl fmt::Display for FindingCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word)
+    }
+}
+
+impl fmt::Debug for FindingCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word)
+    }
+}
+
+impl serde::Serialize for FindingCode {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.word)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for FindingCode {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let word = String::deserialize(deserializer)?;
+        let found = FindingCode::list_all().find(|code| code.word == word);
+        found.ok_or_else(|| serde::de::Error::unknown_variant(&word, ALL_WORDS))
+    }
+}
 
 record! {
     /// A finding.
@@ -142,6 +221,56 @@ fn join_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFi
     ClusterFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
 }
 
+/// Adds its condition to each command in a remedy that another fault would refuse now.
+pub(crate) fn add_conditions(view: &ClusterView, remedy: &str) -> String {
+    // A refusal may come from a finding, which has them already.
+    if remedy.contains("` (once ") {
+        return remedy.to_owned();
+    }
+    let complete = |(number, part): (usize, &str)| match number % 2 {
+        0 => part.to_owned(),
+        _ => format!(
+            "`{part}`{}",
+            find_condition(view, part).map(|first| format!(" (once {first})")).unwrap_or_default()
+        ),
+    };
+    remedy.split('`').enumerate().map(complete).collect()
+}
+
+fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
+    let is_command = |names: &[&str]| names.iter().any(|name| command.starts_with(name));
+    let list_others = || view.voters().filter(|m| !command.split(' ').any(|word| word == m.member.command_name()));
+    let is_full = |m: &MemberView| m.size_and_quota(None).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+    let stops_each = is_command(&["defrag", "space recover"]) || command == "rolling-restart";
+    let (replaces, removes) = (is_command(&["member replace "]), is_command(&["member remove "]));
+    let affects_members = stops_each || replaces || removes || is_command(&["member promote ", "member update "]);
+    let needs_others = (replaces || is_command(&["member update "])) && view.voters().count() > 2;
+    let conditions = [
+        (
+            (affects_members || is_command(&["alarm disarm", "compact", "downgrade cancel"])) && !view.accepts_writes(),
+            "there is a quorum",
+        ),
+        (affects_members && view.downgrade_target().is_some(), "the downgrade is over"),
+        (stops_each && !view.voters().all(MemberView::is_serving), "all voters serve this machine"),
+        (
+            needs_others && list_others().filter(|m| m.is_serving()).count() < view.quorum_size(),
+            "the other voters serve this machine",
+        ),
+        (
+            (stops_each || replaces || removes)
+                && !command.contains("MEMBER")
+                && list_others().any(|m| view.has_alarm(m.member.id, AlarmKind::Corrupt)),
+            "the corrupt member is replaced",
+        ),
+        (
+            replaces && list_others().count() < view.voters().count() && view.learners().next().is_some(),
+            "no learner is left",
+        ),
+        (is_command(&["space recover"]) && view.learners().any(is_full), "no learner is left"),
+    ];
+    conditions.into_iter().find_map(|(applies, condition)| applies.then_some(condition))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,7 +279,7 @@ mod tests {
     fn finding_of_all_members_is_one_row() {
         let of = |member: &str, severity, message: &str| ClusterFinding {
             member: Some(member.to_owned()),
-            ..ClusterFinding::new(severity, FindingCode::TrafficUnencrypted, message, "use TLS")
+            ..ClusterFinding::new(severity, FindingCode::TRAFFIC_UNENCRYPTED, message, "use TLS")
         };
         let (warning, error) = (ReleaseSeverity::Warning, ReleaseSeverity::Error);
         let rows = |findings: Vec<ClusterFinding>| {

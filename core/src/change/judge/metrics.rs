@@ -39,7 +39,6 @@ pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 /// Endings of the samples of a histogram.
 const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
 
-/// A sample with its labels.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct MetricSample {
     pub(crate) labels: Vec<(String, String)>,
@@ -88,10 +87,10 @@ impl MemberMetrics {
         name: &str,
         is_wanted: impl Fn(&MetricSample) -> bool,
     ) -> Option<LatencyHistogram> {
-        let bucket = |sample: &MetricSample| Some((sample.label("le").parse().ok()?, sample.value));
+        let read_bucket = |sample: &MetricSample| Some((sample.label("le").parse().ok()?, sample.value));
         let samples = self.samples(&format!("{name}_bucket"));
         let mut buckets: Vec<(f64, f64)> =
-            samples.iter().filter(|sample| is_wanted(sample)).filter_map(bucket).collect();
+            samples.iter().filter(|sample| is_wanted(sample)).filter_map(read_bucket).collect();
         buckets.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         (!buckets.is_empty()).then_some(LatencyHistogram { buckets })
     }
@@ -99,11 +98,11 @@ impl MemberMetrics {
     /// Returns the total seconds and the number of the probes to each other member, by ID.
     pub(crate) fn list_round_trips(&self) -> BTreeMap<String, (f64, f64)> {
         let counts = self.samples(&format!("{ROUND_TRIP}_count"));
-        let with_count = |sum: &MetricSample| {
+        let add_count = |sum: &MetricSample| {
             let count = counts.iter().find(|count| count.labels == sum.labels)?;
             Some((sum.label("To").to_owned(), (sum.value, count.value)))
         };
-        self.samples(&format!("{ROUND_TRIP}_sum")).iter().filter_map(with_count).collect()
+        self.samples(&format!("{ROUND_TRIP}_sum")).iter().filter_map(add_count).collect()
     }
 
     /// Returns the time since the process started, in seconds.
@@ -113,8 +112,8 @@ impl MemberMetrics {
 
     /// Returns whether both samples are of the same process. Counters begin at 0 when a process starts.
     pub(crate) fn is_same_process(&self, earlier: &MemberMetrics) -> bool {
-        let start = |metrics: &MemberMetrics| metrics.value("process_start_time_seconds").map(f64::to_bits);
-        start(self).is_some() && start(self) == start(earlier)
+        let read_start = |metrics: &MemberMetrics| metrics.value("process_start_time_seconds").map(f64::to_bits);
+        read_start(self).is_some() && read_start(self) == read_start(earlier)
     }
 
     /// Returns by how much a counter has grown since an earlier sample of the same process.
@@ -177,7 +176,6 @@ pub(crate) struct LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    /// Builds a histogram from stored buckets.
     pub(crate) fn restore(buckets: Vec<(f64, f64)>) -> Self {
         LatencyHistogram { buckets }
     }
@@ -187,17 +185,18 @@ impl LatencyHistogram {
         &self.buckets
     }
 
-    /// Returns the number of observations.
     pub(crate) fn count(&self) -> f64 {
         self.buckets.iter().map(|(_, count)| *count).fold(0.0, f64::max)
     }
 
     /// Returns the observations since an earlier state of the same counter.
     pub(crate) fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
-        let before = |border: f64| {
+        let count_before = |border: f64| {
             earlier.buckets.iter().find(|(known, _)| known.to_bits() == border.to_bits()).map_or(0.0, |(_, n)| *n)
         };
-        LatencyHistogram { buckets: self.buckets.iter().map(|(border, n)| (*border, n - before(*border))).collect() }
+        LatencyHistogram {
+            buckets: self.buckets.iter().map(|(border, n)| (*border, n - count_before(*border))).collect(),
+        }
     }
 
     /// Returns the border that half of the observations do not exceed, in seconds.

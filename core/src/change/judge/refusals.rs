@@ -2,8 +2,8 @@
 
 use super::checks::run_checks;
 use super::facts::{ClusterFacts, PeerPort};
+use super::facts::{gather_ports, parse_peer_urls, probe_peer_url};
 use super::finding::{ClusterFinding, RefusedPlans};
-use super::gather::{gather_ports, parse_peer_urls, probe_peer_url};
 use crate::change::etcd_rules::{self, MAX_LEARNERS};
 use crate::change::guard::{RefusalCode, StepRefusal, refuse_as_server, refuse_not_reached};
 use crate::change::plan::{ChangeAction, ChangePlan};
@@ -13,33 +13,30 @@ use crate::error::Result;
 use crate::event::OperationEvent;
 
 /// Adds to a plan what the findings have against it. Only plans that start or move a member cost requests.
-///
-/// # Errors
-/// The call has no cluster.
-pub(crate) async fn add_objections(
+pub(crate) async fn add_refusals(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &mut ChangePlan,
     is_dry_run: bool,
 ) -> Result<()> {
-    let mut objections = Vec::new();
-    let starts =
+    let mut refusals = Vec::new();
+    let is_start =
         |action: &ChangeAction| matches!(action, ChangeAction::RestartMember { .. } | ChangeAction::AddMember { .. });
     // Without a quorum, the guards refuse all that is more than a start.
-    if view.accepts_writes() && list_actions(view, plan).any(starts) {
+    if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx.require_cluster()?, view).await;
-        objections.extend(refuse_by_findings(&facts, plan));
-        objections.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
+        refusals.extend(refuse_by_findings(&facts, plan));
+        refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
     }
-    objections.extend(refuse_blind_removal(view, plan));
+    refusals.extend(refuse_blind_removal(view, plan));
     for action in list_actions(view, plan) {
         if let ChangeAction::UpdatePeerUrls { id, peer_urls } = action
             && let Some(member) = view.get(*id)
         {
-            objections.extend(try_new_urls(ctx, member, peer_urls).await?);
+            refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
         }
     }
-    plan.objections.extend(objections);
+    plan.objections.extend(refusals);
     Ok(())
 }
 

@@ -192,174 +192,174 @@ fn visit(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
 type Fault = fn(&mut ClusterFacts);
 
 #[rstest]
-#[case::no_quorum(Error, FindingCode::NoQuorum, |f: &mut ClusterFacts| {
+#[case::no_quorum(Error, FindingCode::NO_QUORUM, |f: &mut ClusterFacts| {
     f.view.confirmed = false;
     let down = |id| build_member(id, TestMemberState::Down, false, None, 0);
     set_voters(f, vec![down(1), down(2), build_member(3, TestMemberState::Cut, false, None, 0)]);
 })]
-#[case::member_unhealthy(Error, FindingCode::MemberUnhealthy, |f: &mut ClusterFacts| {
+#[case::member_unhealthy(Error, FindingCode::MEMBER_UNHEALTHY, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| *m = build_member(2, TestMemberState::Down, false, Some(1), 0));
 })]
-#[case::no_tolerance(Warning, FindingCode::NoTolerance, |f: &mut ClusterFacts| set_voters(f, build_voters(2)))]
-#[case::member_unstarted(Error, FindingCode::MemberUnstarted, |f: &mut ClusterFacts| {
+#[case::no_tolerance(Warning, FindingCode::NO_TOLERANCE, |f: &mut ClusterFacts| set_voters(f, build_voters(2)))]
+#[case::member_unstarted(Error, FindingCode::MEMBER_UNSTARTED, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| *m = build_member(2, TestMemberState::Unstarted, false, Some(1), 0));
 })]
-#[case::learner_pending(Warning, FindingCode::LearnerPending, |f: &mut ClusterFacts| change_member(f, 2, |m| m.member.is_learner = true))]
-#[case::member_lagging(Warning, FindingCode::MemberLagging, |f: &mut ClusterFacts| change_status(f, 2, |s| s.raft_applied_index = 500))]
-#[case::even_voters(Info, FindingCode::EvenVoters, |f: &mut ClusterFacts| set_voters(f, build_voters(4)))]
-#[case::voters_on_one_host(Warning, FindingCode::VotersOnOneHost, |f: &mut ClusterFacts| {
+#[case::learner_pending(Warning, FindingCode::LEARNER_PENDING, |f: &mut ClusterFacts| change_member(f, 2, |m| m.member.is_learner = true))]
+#[case::member_lagging(Warning, FindingCode::MEMBER_LAGGING, |f: &mut ClusterFacts| change_status(f, 2, |s| s.raft_applied_index = 500))]
+#[case::even_voters(Info, FindingCode::EVEN_VOTERS, |f: &mut ClusterFacts| set_voters(f, build_voters(4)))]
+#[case::voters_on_one_host(Warning, FindingCode::VOTERS_ON_ONE_HOST, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.peer_urls = vec!["https://10.0.0.1:3380".to_owned()]);
 })]
-#[case::url_only_local(Warning, FindingCode::UrlOnlyLocal, |f: &mut ClusterFacts| {
+#[case::url_only_local(Warning, FindingCode::URL_ONLY_LOCAL, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.peer_urls = vec!["https://localhost:2380".to_owned()]);
 })]
-#[case::member_lists_differ(Error, FindingCode::MemberListsDiffer, |f: &mut ClusterFacts| {
+#[case::member_lists_differ(Error, FindingCode::MEMBER_LISTS_DIFFER, |f: &mut ClusterFacts| {
     f.members[1].lists = [1, 2].map(|_| Some(vec![MemberId(1), MemberId(2)]));
 })]
-#[case::data_differs(Error, FindingCode::DataDiffers, |f: &mut ClusterFacts| change_status(f, 2, |s| s.revision = Revision(999)))]
-#[case::corruption_checks_off(Info, FindingCode::CorruptionChecksOff, |f: &mut ClusterFacts| {
+#[case::data_differs(Error, FindingCode::DATA_DIFFERS, |f: &mut ClusterFacts| change_status(f, 2, |s| s.revision = Revision(999)))]
+#[case::corruption_checks_off(Info, FindingCode::CORRUPTION_CHECKS_OFF, |f: &mut ClusterFacts| {
     let off = [("etcd_server_feature_enabled{name=\"CompactHashCheck\",stage=\"BETA\"}", 0.0)];
     set_metrics(f, &off, &off);
 })]
-#[case::server_cert_expiring(Error, FindingCode::ServerCertExpiring, |f: &mut ClusterFacts| {
+#[case::server_cert_expiring(Error, FindingCode::SERVER_CERT_EXPIRING, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 5)));
 })]
-#[case::server_cert_ends_later(Warning, FindingCode::ServerCertExpiring, |f: &mut ClusterFacts| {
+#[case::server_cert_ends_later(Warning, FindingCode::SERVER_CERT_EXPIRING, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 20)));
 })]
-#[case::peer_cert_expired(Error, FindingCode::PeerCertExpiring, |f: &mut ClusterFacts| {
+#[case::peer_cert_expired(Error, FindingCode::PEER_CERT_EXPIRING, |f: &mut ClusterFacts| {
     f.members[1].peer_port = Some(PeerPort::Tls(presented("10.0.0.2", -1)));
 })]
-#[case::client_cert_expiring(Error, FindingCode::ClientCertExpiring, |f: &mut ClusterFacts| f.own_certificates = presented("me", 3).chain)]
-#[case::peer_cert_name(Error, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("a.b", 400))))]
-#[case::client_cert_name(Warning, FindingCode::CertNameMismatch, |f: &mut ClusterFacts| {
+#[case::client_cert_expiring(Error, FindingCode::CLIENT_CERT_EXPIRING, |f: &mut ClusterFacts| f.own_certificates = presented("me", 3).chain)]
+#[case::peer_cert_name(Error, FindingCode::CERT_NAME_MISMATCH, |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("a.b", 400))))]
+#[case::client_cert_name(Warning, FindingCode::CERT_NAME_MISMATCH, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("a.b", 400)));
 })]
-#[case::authority_expiring(Error, FindingCode::AuthorityExpiring, |f: &mut ClusterFacts| {
+#[case::authority_expiring(Error, FindingCode::AUTHORITY_EXPIRING, |f: &mut ClusterFacts| {
     // A self-signed certificate is its own authority.
     f.authorities = presented("ca", 20).chain;
 })]
-#[case::alarm_raised(Error, FindingCode::AlarmRaised, |f: &mut ClusterFacts| raise_alarm(f, 2, AlarmKind::NoSpace))]
-#[case::orphan_alarm(Error, FindingCode::OrphanAlarm, |f: &mut ClusterFacts| raise_alarm(f, 0xd, AlarmKind::NoSpace))]
-#[case::db_near_quota(Error, FindingCode::DbNearQuota, |f: &mut ClusterFacts| change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 86))]
-#[case::db_at_three_quarters(Warning, FindingCode::DbNearQuota, |f: &mut ClusterFacts| {
+#[case::alarm_raised(Error, FindingCode::ALARM_RAISED, |f: &mut ClusterFacts| raise_alarm(f, 2, AlarmKind::NoSpace))]
+#[case::orphan_alarm(Error, FindingCode::ORPHAN_ALARM, |f: &mut ClusterFacts| raise_alarm(f, 0xd, AlarmKind::NoSpace))]
+#[case::db_near_quota(Error, FindingCode::DB_NEAR_QUOTA, |f: &mut ClusterFacts| change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 86))]
+#[case::db_at_three_quarters(Warning, FindingCode::DB_NEAR_QUOTA, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_size = 2 * GIB / 100 * 76);
 })]
-#[case::db_full_soon(Warning, FindingCode::DbFullSoon, |f: &mut ClusterFacts| {
+#[case::db_full_soon(Warning, FindingCode::DB_FULL_SOON, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_in_use = GIB);
     visit(f, 26, GIB - 210 * (1 << 20));
 })]
-#[case::db_fragmented(Info, FindingCode::DbFragmented, |f: &mut ClusterFacts| {
+#[case::db_fragmented(Info, FindingCode::DB_FRAGMENTED, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.db_size, s.db_in_use) = (200 << 20, 100 << 20));
 })]
-#[case::history_not_compacted(Warning, FindingCode::HistoryNotCompacted, |f: &mut ClusterFacts| {
+#[case::history_not_compacted(Warning, FindingCode::HISTORY_NOT_COMPACTED, |f: &mut ClusterFacts| {
     let never = [("etcd_debugging_mvcc_compact_revision", -1.0), ("etcd_debugging_mvcc_current_revision", 3e5)];
     f.members[0].metrics = [Ok(metrics(1, &never)), Ok(metrics(1, &never))];
 })]
-#[case::disk_slow(Error, FindingCode::DiskSlow, |f: &mut ClusterFacts| {
+#[case::disk_slow(Error, FindingCode::DISK_SLOW, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1030.0)]);
 })]
-#[case::disk_was_slow(Warning, FindingCode::DiskSlow, |f: &mut ClusterFacts| {
+#[case::disk_was_slow(Warning, FindingCode::DISK_SLOW, |f: &mut ClusterFacts| {
     let total = [("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1100.0)];
     set_metrics(f, &total, &total);
 })]
-#[case::heartbeats_late(Warning, FindingCode::HeartbeatsLate, |f: &mut ClusterFacts| {
+#[case::heartbeats_late(Warning, FindingCode::HEARTBEATS_LATE, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_heartbeat_send_failures_total", 27.0)]);
 })]
-#[case::applies_slow(Info, FindingCode::AppliesSlow, |f: &mut ClusterFacts| set_metrics(f, &[], &[("etcd_server_slow_apply_total", 9.0)]))]
-#[case::entries_waiting(Error, FindingCode::AppliesSlow, |f: &mut ClusterFacts| {
+#[case::applies_slow(Info, FindingCode::APPLIES_SLOW, |f: &mut ClusterFacts| set_metrics(f, &[], &[("etcd_server_slow_apply_total", 9.0)]))]
+#[case::entries_waiting(Error, FindingCode::APPLIES_SLOW, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.raft_index, s.raft_applied_index) = (9000, 1000));
 })]
-#[case::proposals_failing(Warning, FindingCode::ProposalsFailing, |f: &mut ClusterFacts| {
+#[case::proposals_failing(Warning, FindingCode::PROPOSALS_FAILING, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_proposals_failed_total", 1.0)]);
 })]
-#[case::requests_failing(Error, FindingCode::RequestsFailing, |f: &mut ClusterFacts| {
+#[case::requests_failing(Error, FindingCode::REQUESTS_FAILING, |f: &mut ClusterFacts| {
     let handled = |code: &str| format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"Put\",grpc_type=\"unary\"}}");
     let (good, bad) = (handled("OK"), handled("ResourceExhausted"));
     set_metrics(f, &[(&good, 100.0), (&bad, 0.0)], &[(&good, 290.0), (&bad, 10.0)]);
 })]
-#[case::clients_near_limit(Warning, FindingCode::ClientsNearLimit, |f: &mut ClusterFacts| {
+#[case::clients_near_limit(Warning, FindingCode::CLIENTS_NEAR_LIMIT, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("process_open_fds", 750.0)]);
 })]
-#[case::cpu_full(Warning, FindingCode::CpuFull, |f: &mut ClusterFacts| set_metrics(f, &[], &[("process_cpu_seconds_total", 1007.0)]))]
-#[case::memory_short(Warning, FindingCode::MemoryShort, |f: &mut ClusterFacts| {
+#[case::cpu_full(Warning, FindingCode::CPU_FULL, |f: &mut ClusterFacts| set_metrics(f, &[], &[("process_cpu_seconds_total", 1007.0)]))]
+#[case::memory_short(Warning, FindingCode::MEMORY_SHORT, |f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { in_swap: Some(100 << 20), ..MachineFacts::default() }));
 })]
-#[case::disk_almost_full(Error, FindingCode::DiskAlmostFull, |f: &mut ClusterFacts| {
+#[case::disk_almost_full(Error, FindingCode::DISK_ALMOST_FULL, |f: &mut ClusterFacts| {
     let disks = vec![DiskFacts { mount: "/".to_owned(), size: 100 * GIB, available: 1 << 20 }];
     f.members[1].machine = Some(Ok(MachineFacts { disks, ..MachineFacts::default() }));
 })]
-#[case::peer_link_down(Warning, FindingCode::PeerLinkDown, |f: &mut ClusterFacts| {
+#[case::peer_link_down(Warning, FindingCode::PEER_LINK_DOWN, |f: &mut ClusterFacts| {
     let lost = [("etcd_network_active_peers{Local=\"2\",Remote=\"3\"}", 0.0)];
     set_metrics(f, &lost, &lost);
 })]
-#[case::peer_slow(Warning, FindingCode::PeerSlow, |f: &mut ClusterFacts| {
+#[case::peer_slow(Warning, FindingCode::PEER_SLOW, |f: &mut ClusterFacts| {
     let slow = [
         ("etcd_network_peer_round_trip_time_seconds_sum{To=\"3\"}", 20.0),
         ("etcd_network_peer_round_trip_time_seconds_count{To=\"3\"}", 100.0),
     ];
     set_metrics(f, &slow, &slow);
 })]
-#[case::leader_unstable(Warning, FindingCode::LeaderUnstable, |f: &mut ClusterFacts| {
+#[case::leader_unstable(Warning, FindingCode::LEADER_UNSTABLE, |f: &mut ClusterFacts| {
     f.terms = vec![(now().0 - HOUR / 3, 2)];
     change_status(f, 1, |s| s.raft_term = 9);
     let changes = [("etcd_server_leader_changes_seen_total", 8.0)];
     set_metrics(f, &changes, &changes);
 })]
-#[case::clock_off(Warning, FindingCode::ClockOff, |f: &mut ClusterFacts| f.members[1].clock_offset = Some((75.0, 75.2)))]
-#[case::versions_differ(Warning, FindingCode::VersionsDiffer, |f: &mut ClusterFacts| change_status(f, 2, |s| s.version = "3.7.3".to_owned()))]
-#[case::version_faulty(Error, FindingCode::VersionFaulty, |f: &mut ClusterFacts| {
+#[case::clock_off(Warning, FindingCode::CLOCK_OFF, |f: &mut ClusterFacts| f.members[1].clock_offset = Some((75.0, 75.2)))]
+#[case::versions_differ(Warning, FindingCode::VERSIONS_DIFFER, |f: &mut ClusterFacts| change_status(f, 2, |s| s.version = "3.7.3".to_owned()))]
+#[case::version_faulty(Error, FindingCode::VERSION_FAULTY, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.5.2".to_owned()));
 })]
-#[case::version_unsupported(Warning, FindingCode::VersionUnsupported, |f: &mut ClusterFacts| {
+#[case::version_unsupported(Warning, FindingCode::VERSION_UNSUPPORTED, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.4.45".to_owned()));
 })]
-#[case::upgrade_blocked(Info, FindingCode::UpgradeBlocked, |f: &mut ClusterFacts| {
+#[case::upgrade_blocked(Info, FindingCode::UPGRADE_BLOCKED, |f: &mut ClusterFacts| {
     (1..=3).for_each(|id| change_status(f, id, |s| s.version = "3.5.19".to_owned()));
     f.upgrade_obstacles = crate::ops::doctor::list_upgrade_obstacles(&f.view);
 })]
-#[case::downgrade_in_progress(Warning, FindingCode::DowngradeInProgress, |f: &mut ClusterFacts| {
+#[case::downgrade_in_progress(Warning, FindingCode::DOWNGRADE_IN_PROGRESS, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.downgrade_target = Some("3.5.0".to_owned()));
 })]
-#[case::settings_differ(Warning, FindingCode::SettingsDiffer, |f: &mut ClusterFacts| set_flag(f, "heartbeat-interval", "500"))]
-#[case::settings_unfit(Info, FindingCode::SettingsUnfit, |f: &mut ClusterFacts| set_flag(f, "max-request-bytes", "20971520"))]
-#[case::fsync_off(Error, FindingCode::FsyncOff, |f: &mut ClusterFacts| set_flag(f, "unsafe-no-fsync", ""))]
-#[case::fsync_seen_off(Error, FindingCode::FsyncOff, |f: &mut ClusterFacts| {
+#[case::settings_differ(Warning, FindingCode::SETTINGS_DIFFER, |f: &mut ClusterFacts| set_flag(f, "heartbeat-interval", "500"))]
+#[case::settings_unfit(Info, FindingCode::SETTINGS_UNFIT, |f: &mut ClusterFacts| set_flag(f, "max-request-bytes", "20971520"))]
+#[case::fsync_off(Error, FindingCode::FSYNC_OFF, |f: &mut ClusterFacts| set_flag(f, "unsafe-no-fsync", ""))]
+#[case::fsync_seen_off(Error, FindingCode::FSYNC_OFF, |f: &mut ClusterFacts| {
     set_metrics(f, &[], &[("etcd_server_proposals_applied_total", 5500.0)]);
 })]
-#[case::force_new_cluster(Error, FindingCode::ForceNewCluster, |f: &mut ClusterFacts| set_flag(f, "force-new-cluster", "true"))]
-#[case::client_port_open(Warning, FindingCode::ClientPortOpen, |f: &mut ClusterFacts| {
+#[case::force_new_cluster(Error, FindingCode::FORCE_NEW_CLUSTER, |f: &mut ClusterFacts| set_flag(f, "force-new-cluster", "true"))]
+#[case::client_port_open(Warning, FindingCode::CLIENT_PORT_OPEN, |f: &mut ClusterFacts| {
     f.is_auth_enabled = Some(false);
     f.members[1].client_port = Some(Ok(PresentedCertificates { asks_for_certificate: false, ..presented("10.0.0.2", 400) }));
 })]
-#[case::traffic_unencrypted(Warning, FindingCode::TrafficUnencrypted, |f: &mut ClusterFacts| {
+#[case::traffic_unencrypted(Warning, FindingCode::TRAFFIC_UNENCRYPTED, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.client_urls = vec!["http://10.0.0.2:2379".to_owned()]);
 })]
-#[case::backup_old(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
+#[case::backup_old(Error, FindingCode::BACKUP_OLD, |f: &mut ClusterFacts| {
     f.backups = list_backups(&[(3 * DAY, 5)]);
 })]
-#[case::no_backup(Error, FindingCode::BackupOld, |f: &mut ClusterFacts| {
+#[case::no_backup(Error, FindingCode::BACKUP_OLD, |f: &mut ClusterFacts| {
     f.backups = list_backups(&[]);
 })]
-#[case::values_large(Info, FindingCode::ValuesLarge, |f: &mut ClusterFacts| {
+#[case::values_large(Info, FindingCode::VALUES_LARGE, |f: &mut ClusterFacts| {
     let sizes = [("etcd_mvcc_put_total", 200.0), ("etcd_debugging_mvcc_total_put_size_in_bytes", 4e7)];
     set_metrics(f, &sizes, &sizes);
 })]
-#[case::many_watchers(Info, FindingCode::ManyWatchersOrLeases, |f: &mut ClusterFacts| {
+#[case::many_watchers(Info, FindingCode::MANY_WATCHERS_OR_LEASES, |f: &mut ClusterFacts| {
     let many = [("etcd_debugging_mvcc_watcher_total", 20_000.0)];
     set_metrics(f, &many, &many);
 })]
-#[case::store_began_anew(Error, FindingCode::RevisionLost, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1001)]))]
-#[case::loss_overtaken(Error, FindingCode::RevisionLost, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1), (DAY, 6)]))]
-#[case::host_unreadable(Warning, FindingCode::HostUnreadable, |f: &mut ClusterFacts| f.members[1].machine = Some(Err(String::new())))]
-#[case::upgrade_unfinished(Info, FindingCode::UpgradeUnfinished, |f: &mut ClusterFacts| {
+#[case::store_began_anew(Error, FindingCode::REVISION_LOST, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1001)]))]
+#[case::loss_overtaken(Error, FindingCode::REVISION_LOST, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1), (DAY, 6)]))]
+#[case::host_unreadable(Warning, FindingCode::HOST_UNREADABLE, |f: &mut ClusterFacts| f.members[1].machine = Some(Err(String::new())))]
+#[case::upgrade_unfinished(Info, FindingCode::UPGRADE_UNFINISHED, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.storage_version = Some("3.5.0".to_owned()));
 })]
-#[case::only_member_advertises_any_address(Warning, FindingCode::UrlOnlyLocal, |f: &mut ClusterFacts| {
+#[case::only_member_advertises_any_address(Warning, FindingCode::URL_ONLY_LOCAL, |f: &mut ClusterFacts| {
     set_voters(f, build_voters(1));
     change_member(f, 1, |m| m.member.client_urls = vec!["http://0.0.0.0:2379".to_owned()]);
 })]
-#[case::not_checked(Info, FindingCode::NotChecked, |f: &mut ClusterFacts| f.backups = BackupFacts::NoFolder)]
+#[case::not_checked(Info, FindingCode::NOT_CHECKED, |f: &mut ClusterFacts| f.backups = BackupFacts::NoFolder)]
 fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, #[case] fault: Fault) {
     let mut facts = healthy();
     fault(&mut facts);
@@ -374,7 +374,7 @@ fn cause_of_a_lost_link_is_named() {
     facts.members[2].peer_port = Some(PeerPort::Tls(presented("10.0.0.3", -1)));
     let lost = [("etcd_network_active_peers{Local=\"2\",Remote=\"3\"}", 0.0)];
     set_metrics(&mut facts, &lost, &lost);
-    let link = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::PeerLinkDown).unwrap();
+    let link = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::PEER_LINK_DOWN).unwrap();
     assert!(link.message.contains("infra3") && link.message.contains("certificate"), "{}", link.message);
 }
 
@@ -383,7 +383,7 @@ fn cause_of_a_lost_link_is_named() {
 fn every_code_is_documented() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/doctor.md")).unwrap();
     let missing: Vec<_> =
-        FindingCode::ALL.iter().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
+        FindingCode::list_all().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 

@@ -24,7 +24,6 @@ const VISIT_INTERVAL_NS: i64 = 3_600_000_000_000;
 /// The number of stored visits, which is over a week.
 const MAX_VISITS: usize = 200;
 
-/// The counters of one visit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct VisitRecord {
     pub(crate) form: u32,
@@ -36,7 +35,6 @@ pub(crate) struct VisitRecord {
     pub(crate) members: BTreeMap<String, VisitedMember>,
 }
 
-/// The counters of a member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct VisitedMember {
     /// The part of its database that is in use.
@@ -123,7 +121,7 @@ fn build_visit(facts: &ClusterFacts) -> Option<VisitRecord> {
 fn visit_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, VisitedMember)> {
     let db_in_use = member.known_status()?.db_in_use;
     let metrics = facts.newest_metrics();
-    let buckets = |name: &str| {
+    let list_buckets = |name: &str| {
         let histogram = metrics.and_then(|metrics| metrics.histogram(name)).unwrap_or_default();
         histogram.list_buckets().iter().copied().filter(|(border, _)| border.is_finite()).collect()
     };
@@ -132,7 +130,7 @@ fn visit_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, Vis
     let id: MemberId = member.member.id;
     Some((
         id.to_string(),
-        VisitedMember { db_in_use, started, fsync: buckets(FSYNC), commit: buckets(COMMIT), round_trips },
+        VisitedMember { db_in_use, started, fsync: list_buckets(FSYNC), commit: list_buckets(COMMIT), round_trips },
     ))
 }
 

@@ -6,7 +6,7 @@ use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, Oper
 use crate::change::differing_data::compare_statuses;
 use crate::change::downgrade::refuse_unsupported_downgrade;
 use crate::change::guard::StepRefusal;
-use crate::change::judge::gather::gather_ports_and_hosts;
+use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::CallContext;
 use crate::error::{Error, Result};

@@ -1,13 +1,23 @@
 //! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
 
-use super::super::code::FindingCode;
-use super::super::facts::{ClusterFacts, MemberFacts, to_integer};
-use super::super::finding::ClusterFinding;
-use super::super::metrics::MetricSample;
+use crate::change::judge::facts::{ClusterFacts, MemberFacts, to_integer};
+use crate::change::judge::finding::{ClusterFinding, FindingCode, finding_codes};
+use crate::change::judge::metrics::{MemberMetrics, MetricSample};
 use crate::change::view::MemberView;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 
-pub(super) fn check_load(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+finding_codes! {
+    330 HEARTBEATS_LATE = "heartbeats_late",
+    340 PROPOSALS_FAILING = "proposals_failing",
+    350 REQUESTS_FAILING = "requests_failing",
+    360 APPLIES_SLOW = "applies_slow",
+    370 CLIENTS_NEAR_LIMIT = "clients_near_limit",
+    380 CPU_FULL = "cpu_full",
+    620 VALUES_LARGE = "values_large",
+    630 MANY_WATCHERS_OR_LEASES = "many_watchers_or_leases",
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let checks = [
             check_heartbeats(facts, known),
@@ -39,40 +49,41 @@ fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluster
         facts.window.as_secs_f64()
     );
     let remedy = "give it a faster disk or more processors, as far as other findings name them";
-    Some(ClusterFinding::new(severity, FindingCode::HeartbeatsLate, message, remedy).with_evidence("late", late))
+    Some(ClusterFinding::new(severity, FindingCode::HEARTBEATS_LATE, message, remedy).with_evidence("late", late))
 }
 
 /// Number of entries that may wait to be applied, and the number from which etcd refuses requests.
 const MAX_WAITING_ENTRIES: [i64; 2] = [1_000, 5_000];
 
 fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let waiting = |view: Option<&MemberView>| {
+    let count_waiting = |view: Option<&MemberView>| {
         view.and_then(MemberView::known_status).map(|status| status.raft_index - status.raft_applied_index)
     };
-    let least = waiting(Some(member)).zip(waiting(facts.find_later(member.member.id))).map(|(a, b)| a.min(b));
+    let least =
+        count_waiting(Some(member)).zip(count_waiting(facts.find_later(member.member.id))).map(|(a, b)| a.min(b));
     let [warning, error] = MAX_WAITING_ENTRIES;
     let remedy = "find the clients that read large ranges, and check the disk of this member";
     if let Some(least) = least.filter(|least| *least >= warning) {
         let severity = if least >= error { Error } else { Warning };
         let message = format!("{least} entries wait to be applied; from {error} on it refuses requests");
         return Some(
-            ClusterFinding::new(severity, FindingCode::AppliesSlow, message, remedy).with_evidence("waiting", least),
+            ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
         );
     }
     let slow = count_new(known, "etcd_server_slow_apply_total")?;
     let message = format!("requests that took over 100 ms within {:.0} s: {slow}", facts.window.as_secs_f64());
-    Some(ClusterFinding::new(Info, FindingCode::AppliesSlow, message, remedy).with_evidence("slow", slow))
+    Some(ClusterFinding::new(Info, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("slow", slow))
 }
 
 fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let failed = count_new(known, "etcd_server_proposals_failed_total");
     let pending = known.both_metrics().and_then(|(first, later)| {
-        let pending = |metrics: &super::super::metrics::MemberMetrics| metrics.value("etcd_server_proposals_pending");
-        Some(pending(first)?.min(pending(later)?))
+        let count_pending = |metrics: &MemberMetrics| metrics.value("etcd_server_proposals_pending");
+        Some(count_pending(first)?.min(count_pending(later)?))
     });
-    let index =
+    let find_index =
         |view: Option<&MemberView>| view.and_then(MemberView::known_status).map(|status| status.raft_applied_index);
-    let stands_still = index(Some(member)) == index(facts.find_later(member.member.id));
+    let stands_still = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
     let message = match (failed, pending.map(to_integer)) {
         (Some(failed), _) => format!("writes that failed within {:.0} s: {failed}", facts.window.as_secs_f64()),
         (None, Some(pending @ 1..)) if stands_still => {
@@ -81,7 +92,7 @@ fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         _ => return None,
     };
     let remedy = "`quorum` shows whether enough voters serve";
-    Some(ClusterFinding::new(Warning, FindingCode::ProposalsFailing, message, remedy))
+    Some(ClusterFinding::new(Warning, FindingCode::PROPOSALS_FAILING, message, remedy))
 }
 
 /// Codes of failures that the server causes, as in etcd's own alerts.
@@ -93,17 +104,17 @@ const MIN_REQUESTS: f64 = 100.0;
 fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     const HANDLED: &str = "grpc_server_handled_total";
     let (first, later) = known.both_metrics()?;
-    let grown = |sample: &MetricSample| {
+    let count_growth = |sample: &MetricSample| {
         let before = first.samples(HANDLED).iter().find(|other| other.labels == sample.labels);
         sample.value - before.map_or(0.0, |before| before.value)
     };
     let unary: Vec<_> = later.samples(HANDLED).iter().filter(|s| s.label("grpc_type") == "unary").collect();
-    let of_method =
-        |method: &str| unary.iter().filter(|s| s.label("grpc_method") == method).map(|s| grown(s)).sum::<f64>();
+    let count_requests =
+        |method: &str| unary.iter().filter(|s| s.label("grpc_method") == method).map(|s| count_growth(s)).sum::<f64>();
     let failing = unary.iter().filter(|sample| FAILURE_CODES.contains(&sample.label("grpc_code")));
     let shares = failing.filter_map(|sample| {
-        let all = of_method(sample.label("grpc_method"));
-        (all >= MIN_REQUESTS).then(|| (grown(sample) / all, grown(sample), all, *sample))
+        let all = count_requests(sample.label("grpc_method"));
+        (all >= MIN_REQUESTS).then(|| (count_growth(sample) / all, count_growth(sample), all, *sample))
     });
     let (share, failed, all, sample) = shares.max_by(|(a, ..), (b, ..)| a.total_cmp(b))?;
     let severity = match share {
@@ -123,7 +134,7 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
         "Unavailable" => "`quorum` shows whether enough voters serve",
         _ => "the log of this member names the cause",
     };
-    let finding = ClusterFinding::new(severity, FindingCode::RequestsFailing, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::REQUESTS_FAILING, message, remedy);
     Some(finding.with_evidence("method", method).with_evidence("grpc_code", code).with_evidence("share", share))
 }
 
@@ -142,7 +153,7 @@ fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
     let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
     let message = format!("it has {open} open files of {limit}; from about {usable} on, new clients wait for ever");
     let remedy = "raise its limit of open files, LimitNOFILE in a systemd unit, then run `rolling-restart`";
-    let finding = ClusterFinding::new(severity, FindingCode::ClientsNearLimit, message, remedy);
+    let finding = ClusterFinding::new(severity, FindingCode::CLIENTS_NEAR_LIMIT, message, remedy);
     Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
 }
 
@@ -154,7 +165,7 @@ fn check_processors(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluster
     (used >= processors * 0.8).then(|| {
         let message = format!("it uses {used:.1} of its {processors} processors");
         let remedy = "find the clients that read large ranges, or give it more processors";
-        ClusterFinding::new(Warning, FindingCode::CpuFull, message, remedy).with_evidence("used", used)
+        ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used)
     })
 }
 
@@ -175,7 +186,7 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
         _ => return None,
     };
     let remedy = "`usage` names the largest keys; keep large data elsewhere";
-    Some(ClusterFinding::new(Info, FindingCode::ValuesLarge, message, remedy))
+    Some(ClusterFinding::new(Info, FindingCode::VALUES_LARGE, message, remedy))
 }
 
 fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
@@ -191,7 +202,7 @@ fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
     };
     let remedy = "find the clients that watch; `lease list` shows leases without keys";
     Some(
-        ClusterFinding::new(Info, FindingCode::ManyWatchersOrLeases, message, remedy)
+        ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)
             .with_evidence("watchers", watchers),
     )
 }

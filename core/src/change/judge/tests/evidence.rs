@@ -71,7 +71,7 @@ fn host_knows_better_and_no_quorum_proves_nothing() {
 fn silent_member_has_no_open_port(#[case] failure: &'static str, #[case] advice: &str) {
     let mut facts = ClusterFacts { is_auth_enabled: Some(false), ..healthy() };
     fail_with(&mut facts, 3, failure);
-    assert_eq!(codes(&facts), [(Error, FindingCode::MemberUnhealthy), (Warning, FindingCode::NoTolerance)]);
+    assert_eq!(codes(&facts), [(Error, FindingCode::MEMBER_UNHEALTHY), (Warning, FindingCode::NO_TOLERANCE)]);
     assert!(run_checks(&facts).iter().any(|found| found.remedy.contains(advice)));
 }
 
@@ -80,10 +80,10 @@ fn foreign_cluster_is_an_error() {
     let mut facts = healthy();
     let failure = MemberFailure::without_request("cluster_mismatch", "");
     facts.endpoints = vec![(Endpoint::parse("10.0.0.4:2379", false).unwrap(), Some(failure))];
-    assert_eq!(codes(&facts), [(Error, FindingCode::ForeignCluster)]);
+    assert_eq!(codes(&facts), [(Error, FindingCode::FOREIGN_CLUSTER)]);
     change_member(&mut facts, 3, |m| *m = build_member(3, TestMemberState::Unstarted, true, None, 0));
     fail_with(&mut facts, 3, "cluster_mismatch");
-    assert!(codes(&facts).contains(&(Error, FindingCode::MemberUnhealthy)));
+    assert!(codes(&facts).contains(&(Error, FindingCode::MEMBER_UNHEALTHY)));
 }
 
 #[rstest]
@@ -103,7 +103,7 @@ fn slow_network_needs_many_and_recent_probes(
     let before = facts.visits[0].members.get_mut("2").unwrap();
     before.started = Some((NOW - 864_000) as f64);
     before.round_trips.extend(visited.map(|probes| ("3".to_owned(), probes)));
-    assert_eq!(codes(&facts).contains(&(Warning, FindingCode::PeerSlow)), is_slow);
+    assert_eq!(codes(&facts).contains(&(Warning, FindingCode::PEER_SLOW)), is_slow);
 }
 
 /// The plans: restart infra1, restart infra2, replace infra2 in place, and elsewhere.

@@ -58,7 +58,7 @@ fn growth_is_measured_over_the_last_day() {
     change_status(&mut facts, 2, |status| status.db_in_use = GIB);
     visit(&mut facts, 24 * 60, GIB / 2);
     visit(&mut facts, 24, GIB / 2);
-    assert_eq!(codes(&facts), [(Warning, FindingCode::DbFullSoon)]);
+    assert_eq!(codes(&facts), [(Warning, FindingCode::DB_FULL_SOON)]);
 }
 
 /// The second look has a short time limit, which a busy member may miss.
@@ -75,7 +75,7 @@ fn slow_answer_does_not_hide_the_missing_tolerance() {
         ],
     );
     facts.later.as_mut().unwrap().members[1] = build_member(2, cut, false, Some(1), 0);
-    assert!(codes(&facts).contains(&(Warning, FindingCode::NoTolerance)));
+    assert!(codes(&facts).contains(&(Warning, FindingCode::NO_TOLERANCE)));
 }
 
 /// A state in one of the looks only is no finding.

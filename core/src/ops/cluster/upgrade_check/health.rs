@@ -11,12 +11,12 @@ use crate::change::judge::finding::ClusterFinding;
 pub(crate) fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
     let weigh = |found: ClusterFinding| {
         let (severity, code) = match found.code {
-            Code::MemberUnhealthy | Code::MemberUnstarted | Code::LearnerPending | Code::MemberNotReached => {
+            Code::MEMBER_UNHEALTHY | Code::MEMBER_UNSTARTED | Code::LEARNER_PENDING | Code::MEMBER_NOT_REACHED => {
                 (Error, found.code)
             }
-            Code::DataDiffers | Code::MemberWaiting => (Error, Code::MemberUnhealthy),
+            Code::DATA_DIFFERS | Code::MEMBER_WAITING => (Error, Code::MEMBER_UNHEALTHY),
             code if found.refusal.is_some() && facts.members.len() > 1 => (found.severity, code),
-            Code::MemberLagging | Code::HostUnreadable => (Warning, found.code),
+            Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
             _ => return None,
         };
         Some(VersionFinding { severity, code: code.to_string(), ..convert_finding(found) })
@@ -35,14 +35,14 @@ pub(super) fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFind
     all.sort_by_key(|found| found.code);
     for (code, found) in all.into_iter().map(|found| (found.code, convert_finding(found))) {
         match code {
-            Code::NoQuorum | Code::NoTolerance | Code::AlarmRaised => findings.push(found),
-            Code::OrphanAlarm => findings.push(VersionFinding { code: Code::AlarmRaised.to_string(), ..found }),
-            Code::DowngradeInProgress => {
+            Code::NO_QUORUM | Code::NO_TOLERANCE | Code::ALARM_RAISED => findings.push(found),
+            Code::ORPHAN_ALARM => findings.push(VersionFinding { code: Code::ALARM_RAISED.to_string(), ..found }),
+            Code::DOWNGRADE_IN_PROGRESS => {
                 let members = facts.view.members.iter();
                 let affected = members.filter(|m| m.known_status().is_some_and(|s| s.downgrade_target.is_some()));
                 findings.extend(affected.map(|m| VersionFinding { severity: Error, ..found.clone() }.for_member(m)));
             }
-            Code::UpgradeUnfinished => {
+            Code::UPGRADE_UNFINISHED => {
                 let message = format!("the last upgrade is not finished: {}", found.message);
                 let behind = VersionFinding::new(Warning, "storage_version_behind", message, found.remedy);
                 findings.push(VersionFinding { member: found.member, ..behind });

@@ -16,7 +16,7 @@ pub(crate) use settings::check_settings;
 use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
 use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::gather::gather_ports_and_hosts;
+use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::view::{ClusterView, MemberView};
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::CallContext;
