@@ -22,6 +22,12 @@ pub struct OperationCard {
 }
 
 impl OperationCard {
+    /// Returns the card of a planned change. It does not compile if the card says that the operation only reads.
+    pub const fn for_change(self) -> Self {
+        assert!(!matches!(self.effect, OperationEffect::Reads), "the card of a change needs `changes` or `destroys`");
+        self
+    }
+
     /// Returns the name as one identifier, for languages without spaces in names.
     pub fn to_identifier(&self) -> String {
         self.name.replace([' ', '-'], "_")

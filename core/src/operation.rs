@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use crate::args::{Args, DRY_RUN, Kind, Param, ParamList, complete_args};
-use crate::card::{Capability, OperationCard};
+use crate::card::{Capability, OperationCard, OperationEffect};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::offline;
@@ -41,8 +41,13 @@ pub struct CatalogueEntry {
     run: RunFn,
 }
 
-/// Creates the catalogue entry of an operation.
+/// Creates the catalogue entry of an operation. A catalogue with a card that is incomplete or unsafe does not compile.
 pub const fn make_entry<O: Operation>() -> CatalogueEntry {
+    assert!(!O::CARD.name.is_empty() && !O::CARD.summary.is_empty(), "a card needs a name and a summary");
+    assert!(
+        matches!(O::CARD.effect, OperationEffect::Reads) || !matches!(O::CARD.capability, Capability::Read),
+        "every script has the capability `read`, so a change needs another one"
+    );
     CatalogueEntry {
         card: O::CARD,
         param_list: ParamList::for_args::<O::Args>(),

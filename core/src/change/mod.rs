@@ -177,7 +177,7 @@ impl<A: Args> Args for ChangeArgs<A> {
 }
 
 impl<C: ClusterChange> Operation for ChangeOperation<C> {
-    const CARD: OperationCard = C::CARD;
+    const CARD: OperationCard = C::CARD.for_change();
     type Args = ChangeArgs<C::Args>;
     type Report = ChangeReport;
 

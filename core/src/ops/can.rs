@@ -1,26 +1,18 @@
 //! The operation `can`.
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
 use crate::change::etcd_rules;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::host_checks::{check_hosts_ready, to_refusal};
 use crate::change::judge::refusals::add_refusals;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
-use crate::change::{
-    ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, ObserveDepth, observe_cluster,
-    observe_member_hosts,
-};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::change::{HostClosures, observe_member_hosts};
 use crate::member::MemberRef;
-use crate::operation::Operation;
 use crate::ops::defrag;
 use crate::ops::leader::transfer::{Args as MoveArgs, LeaderMove};
 use crate::ops::member::{add, promote, remove, replace};
+use crate::ops::prelude::*;
 use crate::ops::rolling_restart::plan_member_steps;
-use crate::{args, choice, record};
 
 choice! {
     /// Change to check.
@@ -43,7 +35,6 @@ choice! {
 }
 
 args! {
-    /// Arguments of `can`.
     pub struct Args(
         /// Change to check: add, remove, promote, move_leader, restart, replace or defrag.
         action: CheckedChange,
@@ -78,7 +69,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct CanOperation;
 
 impl Operation for CanOperation {
@@ -88,19 +78,11 @@ impl Operation for CanOperation {
         details: "The command uses the plan and the safety checks of the change itself, and the rules of etcd. \
                   Nothing is changed.",
         search: &["preflight", "check", "safe", "guard", "allowed"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Check whether a member can be restarted now",
-                args: &[("action", ExampleValue::Text("restart")), ("member", ExampleValue::Text("infra2"))],
-            },
-            OperationExample {
-                about: "Check whether a member can be removed",
-                args: &[("action", ExampleValue::Text("remove")), ("member", ExampleValue::Text("infra2"))],
-            },
+            example!("Check whether a member can be restarted now", action = "restart", member = "infra2"),
+            example!("Check whether a member can be removed", action = "remove", member = "infra2"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = ChangeCheck;

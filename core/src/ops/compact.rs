@@ -1,18 +1,14 @@
 //! The operation `compact`.
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_at_time::resolve_time;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, revision_samples};
-use crate::context::CallContext;
-use crate::error::{ErrorInfo, Result};
+use crate::change::revision_samples;
+use crate::error::ErrorInfo;
 use crate::id::{ClusterId, Revision};
+use crate::ops::prelude::*;
 use crate::units::{ElapsedTime, UtcTimestamp};
 use crate::value::Value;
 
 args! {
-    /// Arguments of `compact`.
     pub struct Args() {
         /// Revision to compact to, which is the oldest that stays readable.
         revision: Option<i64>,
@@ -27,7 +23,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct CompactOperation;
 
 impl ClusterChange for CompactOperation {
@@ -39,17 +34,12 @@ impl ClusterChange for CompactOperation {
                   The database files do not shrink; run `defrag` for that. etcd does not store the time of a \
                   revision. For `--age`, the command uses the revisions that this machine records with every change.",
         search: &["etcdctl", "compaction", "history", "revision", "space", "mvcc"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Keep the last 10,000 revisions", args: &[("keep", ExampleValue::Int(10_000))] },
-            OperationExample { about: "Keep the last hour", args: &[("age", ExampleValue::Text("1hr"))] },
-            OperationExample {
-                about: "Preview a compaction to a revision",
-                args: &[("revision", ExampleValue::Int(123_456)), ("dry_run", ExampleValue::On)],
-            },
+            example!("Keep the last 10,000 revisions", keep = 10_000),
+            example!("Keep the last hour", age = "1hr"),
+            example!("Preview a compaction to a revision", revision = 123_456, dry_run = true),
         ],
+        ..destroys(Capability::Maintain)
     };
     type Args = Args;
 

@@ -2,28 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::record::list_runs;
 use crate::change::space::find_skip_reason;
 use crate::change::step_errors::NoHostDriver;
 use crate::change::view::MemberView;
-use crate::change::{
-    ChangeAction, ChangePlan, ClusterChange, ClusterView, HostClosures, HostRequirements, ObserveDepth, observe_cluster,
-};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::change::{HostClosures, HostRequirements};
 use crate::host::defragment_flag;
 use crate::member::MemberRef;
 use crate::ops::alarm::disarm::check_quota;
+use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 use crate::rule::{MemberVariables, Rule};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::wait::sleep_cancellable;
 
 args! {
-    /// Arguments of `defrag`.
     pub struct Args() {
         /// Members to defragment: names, IDs in hex, or URLs; by default all voters.
         members: Option<Vec<MemberRef>>,
@@ -36,7 +29,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct DefragOperation;
 
 impl ClusterChange for DefragOperation {
@@ -55,24 +47,13 @@ impl ClusterChange for DefragOperation {
                   that makes it defragment before it serves, from etcd 3.5 on. A static pod keeps that setting in its \
                   manifest.",
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show the order and the result of the safety checks",
-                args: &[("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Defragment members with much free space",
-                args: &[("rule", ExampleValue::Text("db_free > 200MB && db_free / db_size > 0.4"))],
-            },
-            OperationExample {
-                about: "Defragment so that clients notice as little as of a restart",
-                args: &[("restart", ExampleValue::On)],
-            },
-            OperationExample { about: "Defragment one member", args: &[("members", ExampleValue::List(&["infra2"]))] },
+            example!("Show the order and the result of the safety checks", dry_run = true),
+            example!("Defragment members with much free space", rule = "db_free > 200MB && db_free / db_size > 0.4"),
+            example!("Defragment so that clients notice as little as of a restart", restart = true),
+            example!("Defragment one member", members = &["infra2"]),
         ],
+        ..changes(Capability::Maintain)
     };
     type Args = Args;
 

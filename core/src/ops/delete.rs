@@ -4,18 +4,14 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::{refuse_kubernetes_key, refuse_unexpected_count};
 use crate::change::key_selection::{KeySelection, ObservedKeys, label_key};
 use crate::change::observe_keys::{observe_keys, observe_list, select_keys};
 use crate::change::view::MemberView;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::Revision;
+use crate::ops::prelude::*;
 use crate::ops::put::read_input;
 use crate::rpc::{KeySink, KeyValue, read_keys};
 use crate::text_file::decode_text;
@@ -26,7 +22,6 @@ use crate::value::Value;
 const MAX_DELETED_BYTES: i64 = 1 << 30;
 
 args! {
-    /// Arguments of `delete`.
     pub struct Args(
         /// Key to delete.
         key: Option<KeyBytes>,
@@ -46,7 +41,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct DeleteOperation;
 
 impl ClusterChange for DeleteOperation {
@@ -59,24 +53,13 @@ impl ClusterChange for DeleteOperation {
                   Kubernetes are refused: delete them through its API server. A list takes one transaction for \
                   128 keys, and stops at the first one that fails.",
         search: &["etcdctl", "remove", "rm", "prefix"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Write,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Delete a key", args: &[("key", ExampleValue::Text("/config/limit"))] },
-            OperationExample {
-                about: "Show what would be deleted",
-                args: &[("prefix", ExampleValue::Text("/sessions/")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Delete the 1,200 keys with a prefix",
-                args: &[("prefix", ExampleValue::Text("/sessions/")), ("expect", ExampleValue::Int(1200))],
-            },
-            OperationExample {
-                about: "Delete the 300 keys that a file names",
-                args: &[("file", ExampleValue::Text("orphans.txt")), ("expect", ExampleValue::Int(300))],
-            },
+            example!("Delete a key", key = "/config/limit"),
+            example!("Show what would be deleted", prefix = "/sessions/", dry_run = true),
+            example!("Delete the 1,200 keys with a prefix", prefix = "/sessions/", expect = 1200),
+            example!("Delete the 300 keys that a file names", file = "orphans.txt", expect = 300),
         ],
+        ..destroys(Capability::Write)
     };
     type Args = Args;
 

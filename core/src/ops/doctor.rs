@@ -6,23 +6,18 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::ClusterView;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts};
 use crate::change::judge::finding::{ClusterFinding, build_rows};
 use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
 use crate::change::offline::is_no_answer;
 use crate::change::revision_samples::record_revision;
 use crate::change::view::MemberView;
-use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::{Error, Result};
+use crate::error::Error;
 use crate::event::OperationEvent;
-use crate::operation::Operation;
 use crate::ops::backup::lookup::list_sound_backups;
 use crate::ops::cluster::upgrade_check::{ClusterInspection, check_upgrade};
+use crate::ops::prelude::*;
 use crate::ops::space::space_breakdown::analyze_space;
 use crate::profile::{Profile, discover_endpoints};
 use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
@@ -31,7 +26,6 @@ use crate::units::ElapsedTime;
 use crate::version::{Version, VersionSpec};
 
 args! {
-    /// Arguments of `doctor`.
     pub struct Args() {
         /// Findings to leave out, by code.
         ignore: Vec<FindingCode>,
@@ -44,7 +38,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct DoctorOperation;
 
 /// Time limits of the first look. A member that hangs then costs less than the time between the looks.
@@ -65,17 +58,13 @@ impl Operation for DoctorOperation {
                   at once, and again after `--sample`. Nothing is written to the cluster. Some counters of each run are kept on \
                   this machine, so that the next run can tell how fast the database grows.",
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Settings(&[]),
         examples: &[
-            OperationExample { about: "Check the whole cluster", args: &[] },
-            OperationExample {
-                about: "Leave out what is known",
-                args: &[("ignore", ExampleValue::List(&["backup_old", "traffic_unencrypted"]))],
-            },
-            OperationExample { about: "Watch the disks for a minute", args: &[("sample", ExampleValue::Text("1min"))] },
+            example!("Check the whole cluster"),
+            example!("Leave out what is known", ignore = &["backup_old", "traffic_unencrypted"]),
+            example!("Watch the disks for a minute", sample = "1min"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = Vec<DoctorRow>;

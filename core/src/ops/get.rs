@@ -1,19 +1,14 @@
 //! The operation `get`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_at_time::resolve_revision;
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::view::{KeyQuery, KeyView};
 use crate::offline;
-use crate::operation::Operation;
 use crate::ops::keys::{KeyRow, check_key, check_revision};
+use crate::ops::prelude::*;
 use crate::rpc::{RangeQuery, ReadConsistency, find_reader, name_revision_argument};
 use crate::units::{KeyBytes, UtcTimestamp};
 
 args! {
-    /// Arguments of `get`.
     pub struct Args(
         /// Key to read.
         key: KeyBytes,
@@ -27,7 +22,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct GetOperation;
 
 impl Operation for GetOperation {
@@ -37,20 +31,13 @@ impl Operation for GetOperation {
         details: "A missing key is not an error: the result is null. Keys and values that are not printable text are \
                   shown as bytes.",
         search: &["etcdctl", "read", "value", "fetch"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample { about: "Read a key", args: &[("key", ExampleValue::Text("/config/limit"))] },
-            OperationExample {
-                about: "Read a key at an older revision",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("revision", ExampleValue::Int(42))],
-            },
-            OperationExample {
-                about: "Read a key from a snapshot",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("db", ExampleValue::Text("backup.db"))],
-            },
+            example!("Read a key", key = "/config/limit"),
+            example!("Read a key at an older revision", key = "/config/limit", revision = 42),
+            example!("Read a key from a snapshot", key = "/config/limit", db = "backup.db"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = Option<KeyRow>;

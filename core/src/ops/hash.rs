@@ -2,22 +2,17 @@
 
 use std::path::Path;
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::hash::{DataConsistency, HashReport, HashRow, compare_members};
 use crate::change::revision_at_time::resolve_revision;
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::bolt::BoltFile;
 use crate::format::hashkv::compute_hashkv;
 use crate::id::Revision;
-use crate::operation::Operation;
+use crate::offline;
 use crate::ops::keys::check_revision;
+use crate::ops::prelude::*;
 use crate::units::{ElapsedTime, UtcTimestamp};
-use crate::{args, offline};
 
 args! {
-    /// Arguments of `hash`.
     pub struct Args() {
         /// Revision to hash; by default the newest.
         revision: Option<i64>,
@@ -28,7 +23,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct HashOperation;
 
 impl Operation for HashOperation {
@@ -44,17 +38,13 @@ impl Operation for HashOperation {
                   hash that its member would report. The two can differ at the compacted revision, where a member \
                   that has not restarted since then reports an earlier result.",
         search: &["etcdctl", "endpoint", "hashkv", "corruption", "consistency", "checksum", "divergence"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample { about: "Compare the data of all members", args: &[] },
-            OperationExample {
-                about: "Compare the data at a certain revision",
-                args: &[("revision", ExampleValue::Int(1200)), ("wait", ExampleValue::Text("5min"))],
-            },
-            OperationExample { about: "Hash a snapshot", args: &[("db", ExampleValue::Text("backup.db"))] },
+            example!("Compare the data of all members"),
+            example!("Compare the data at a certain revision", revision = 1200, wait = "5min"),
+            example!("Hash a snapshot", db = "backup.db"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = HashReport;

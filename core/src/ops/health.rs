@@ -2,9 +2,6 @@
 
 use futures_util::future::join_all;
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::ObserveDepth;
 use crate::change::differing_data::compare_statuses;
 use crate::change::judge::checks::run_checks;
 use crate::change::judge::facts::ClusterFacts;
@@ -13,12 +10,9 @@ use crate::change::judge::finding::ClusterFinding;
 use crate::change::judge::{describe_problem, judge_with_findings};
 use crate::change::offline::{add_known_rows, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberRole, MemberVerdict, MemberView};
-use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::Result;
 use crate::id::MemberId;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
 use crate::units::ElapsedTime;
 
@@ -55,7 +49,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct HealthOperation;
 
 impl Operation for HealthOperation {
@@ -72,10 +65,8 @@ impl Operation for HealthOperation {
                   profile configures `hosts`, the logs of members that are down are read for the reason. `quorum` \
                   shows what the result means for the cluster.",
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Check every member", args: &[] }],
+        examples: &[example!("Check every member")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<HealthRow>;

@@ -20,6 +20,7 @@ pub mod kube;
 pub mod leader;
 pub mod lease;
 pub mod member;
+mod prelude;
 pub mod profile;
 pub mod put;
 pub mod quorum;

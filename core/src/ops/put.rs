@@ -4,19 +4,16 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::execute::refuse_large_value;
 use crate::change::guard::{KubernetesUse, refuse_kubernetes_key};
 use crate::change::key_selection::{KeySelection, NewValue};
 use crate::change::observe_keys::{is_kubernetes_value, observe_keys};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::{CallContext, ResumeState};
-use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::context::ResumeState;
+use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::{LeaseId, Revision};
 use crate::ops::keys::check_key;
+use crate::ops::prelude::*;
 use crate::rpc::{KeyValue, ReadConsistency, find_reader};
 use crate::units::{ByteSize, KeyBytes};
 use crate::value::Value;
@@ -29,7 +26,6 @@ const MAX_INPUT: usize = 128 << 20;
 const REQUEST_OVERHEAD: usize = 256;
 
 args! {
-    /// Arguments of `put`.
     pub struct Args(
         /// Key to write.
         key: KeyBytes,
@@ -47,7 +43,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct PutOperation;
 
 impl ClusterChange for PutOperation {
@@ -59,27 +54,12 @@ impl ClusterChange for PutOperation {
                   brings the old value back until etcd compacts its history. Objects of Kubernetes are refused: \
                   change them through its API server. The user needs access to read the key too.",
         search: &["etcdctl", "write", "set", "store", "create"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Write,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Write a text",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("value", ExampleValue::Text("10"))],
-            },
-            OperationExample {
-                about: "Write the content of a file",
-                args: &[("key", ExampleValue::Text("/config/ca")), ("file", ExampleValue::Text("ca.pem"))],
-            },
-            OperationExample {
-                about: "Show what would be overwritten",
-                args: &[
-                    ("key", ExampleValue::Text("/config/limit")),
-                    ("value", ExampleValue::Text("10")),
-                    ("dry_run", ExampleValue::On),
-                ],
-            },
+            example!("Write a text", key = "/config/limit", value = "10"),
+            example!("Write the content of a file", key = "/config/ca", file = "ca.pem"),
+            example!("Show what would be overwritten", key = "/config/limit", value = "10", dry_run = true),
         ],
+        ..changes(Capability::Write)
     };
     type Args = Args;
 

@@ -1,17 +1,11 @@
 //! The operation `quorum`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
 use crate::change::judge::facts::ask_hosts_of_unreached;
 use crate::change::offline::{has_running_quorum, is_no_answer, view_of_hosts};
 use crate::change::report::{QuorumReport, QuorumVerdict};
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 
-/// See [`Operation::CARD`].
 pub struct QuorumOperation;
 
 impl Operation for QuorumOperation {
@@ -23,10 +17,8 @@ impl Operation for QuorumOperation {
                   even if this machine reaches no other. Members with a link to it count as healthy then. A member \
                   that was added but has not started counts as a missing voter, unless it is a learner.",
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Check the quorum", args: &[] }],
+        examples: &[example!("Check the quorum")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = QuorumReport;

@@ -1,22 +1,16 @@
 //! The operation `rolling-restart`.
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::plan::PlanStep;
 use crate::change::step_errors::NoHostDriver;
 use crate::change::view::MemberView;
-use crate::change::{
-    ChangeAction, ChangeArgs, ChangePlan, ChangeReport, ClusterChange, ClusterView, HostClosures, HostRequirements,
-};
-use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements};
+use crate::error::Error;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 use crate::units::{ClosureId, ElapsedTime};
 use crate::version::VersionSpec;
 
 args! {
-    /// Arguments of `rolling-restart`.
     pub struct Args(
         /// Closure that restarts the member whose record it gets; by default the host driver of the profile does it.
         restart: Option<ClosureId>,
@@ -30,7 +24,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct RollingRestart;
 
 impl ClusterChange for RollingRestart {
@@ -47,23 +40,12 @@ impl ClusterChange for RollingRestart {
                   restart has begun or finished. If it fails, the run stops. The run also stops if a member does not \
                   go down within `--wait`. It might otherwise go down together with the next one.",
         search: &["reboot", "rollout", "bounce", "maintenance", "upgrade", "drain"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show the order and the result of the safety checks",
-                args: &[("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Restart every member with a closure of your own",
-                args: &[("restart", ExampleValue::Closure), ("wait", ExampleValue::Text("10min"))],
-            },
-            OperationExample {
-                about: "Restart two members, as the profile says",
-                args: &[("members", ExampleValue::List(&["infra1", "infra2"])), ("settle", ExampleValue::Text("30s"))],
-            },
+            example!("Show the order and the result of the safety checks", dry_run = true),
+            example!("Restart every member with a closure of your own", restart = CLOSURE, wait = "10min"),
+            example!("Restart two members, as the profile says", members = &["infra1", "infra2"], settle = "30s"),
         ],
+        ..changes(Capability::Maintain)
     };
     type Args = Args;
 

@@ -1,19 +1,14 @@
 //! The operation `status`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::judge::describe_failure;
 use crate::change::judge::facts::ClusterFacts;
 use crate::change::judge::facts::add_quotas;
+use crate::change::observe_servers;
 use crate::change::offline::add_known_rows;
 use crate::change::view::{ClusterView, MemberRole, MemberView};
-use crate::change::{ObserveDepth, observe_servers};
-use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::Result;
 use crate::id::MemberId;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
 use crate::units::{ByteSize, ElapsedTime, ShareOfWhole};
 
@@ -60,7 +55,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct StatusOperation;
 
 impl Operation for StatusOperation {
@@ -70,10 +64,8 @@ impl Operation for StatusOperation {
         details: "Members that do not answer are listed first, with an error. If the endpoints reach only a learner or \
                   a gRPC proxy, only the member behind them is listed, without a name.",
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Show the status of every member", args: &[] }],
+        examples: &[example!("Show the status of every member")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<StatusRow>;

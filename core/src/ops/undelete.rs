@@ -2,29 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
 use crate::change::key_scan::{DeletionSummary, KeyScan};
 use crate::change::key_selection::{KeySelection, ObservedKeys};
 use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys, select_keys};
 use crate::change::revision_at_time::resolve_time;
 use crate::change::stored_keys::{ValueSource, count_missing_keys};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::Revision;
 use crate::ops::backup::known::suggest_backup;
 use crate::ops::backup::lookup::find_backup;
 use crate::ops::keys::check_revision;
+use crate::ops::prelude::*;
 use crate::rpc::{ReadConsistency, find_reader};
 use crate::units::{KeyBytes, UtcTimestamp};
 use crate::value::Value;
 
 args! {
-    /// Arguments of `undelete`.
     pub struct Args(
         /// Key to restore.
         key: Option<KeyBytes>,
@@ -42,7 +37,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UndeleteOperation;
 
 impl ClusterChange for UndeleteOperation {
@@ -54,27 +48,17 @@ impl ClusterChange for UndeleteOperation {
                   exists. Many keys are written in transactions of up to 128; an interrupted run can be resumed. Objects \
                   of Kubernetes are refused: create them again through its API server.",
         search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Write,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Restore a key that was just deleted",
-                args: &[("key", ExampleValue::Text("/config/limit"))],
-            },
-            OperationExample {
-                about: "Show which keys existed ten minutes ago and are gone",
-                args: &[
-                    ("prefix", ExampleValue::Text("/config/")),
-                    ("at", ExampleValue::Text("10min")),
-                    ("dry_run", ExampleValue::On),
-                ],
-            },
-            OperationExample {
-                about: "Restore the missing keys from a snapshot",
-                args: &[("prefix", ExampleValue::Text("/config/")), ("snapshot", ExampleValue::Text("backup.db"))],
-            },
+            example!("Restore a key that was just deleted", key = "/config/limit"),
+            example!(
+                "Show which keys existed ten minutes ago and are gone",
+                prefix = "/config/",
+                at = "10min",
+                dry_run = true
+            ),
+            example!("Restore the missing keys from a snapshot", prefix = "/config/", snapshot = "backup.db"),
         ],
+        ..changes(Capability::Write)
     };
     type Args = Args;
 

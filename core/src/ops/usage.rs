@@ -6,21 +6,16 @@ use std::cmp::Reverse;
 
 use earlier_look::{LookScope, compare_with_last};
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
-use crate::operation::Operation;
+use crate::offline;
 use crate::ops::keys::build_prefix_query;
+use crate::ops::prelude::*;
 use crate::rpc::{KeySink, KeyValue, read_keys};
 use crate::units::{ByteSize, KeyBytes, ShareOfWhole, UtcTimestamp};
 use crate::value::{Record, Value};
-use crate::{args, offline, record};
 
 args! {
-    /// Arguments of `usage`.
     pub struct Args() {
         /// Key prefix to show. The keys are grouped at least by the next level below it.
         prefix: Option<KeyBytes>,
@@ -61,7 +56,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct UsageOperation;
 
 impl Operation for UsageOperation {
@@ -73,20 +67,13 @@ impl Operation for UsageOperation {
                   `--db`. Sizes are those of the stored rows. They do not include free pages, which `defrag` \
                   releases. For a cluster, the growth since the last look is shown; the sizes of a look are kept on this machine. The command takes about one kilobyte of memory per prefix, for 100000 prefixes at most.",
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample { about: "Show the disk usage of the cluster", args: &[] },
-            OperationExample {
-                about: "Show the disk usage of Kubernetes pods by namespace",
-                args: &[("prefix", ExampleValue::Text("/registry/pods/"))],
-            },
-            OperationExample {
-                about: "Show the disk usage of a snapshot in more detail",
-                args: &[("depth", ExampleValue::Int(3)), ("db", ExampleValue::Text("backup.db"))],
-            },
+            example!("Show the disk usage of the cluster"),
+            example!("Show the disk usage of Kubernetes pods by namespace", prefix = "/registry/pods/"),
+            example!("Show the disk usage of a snapshot in more detail", depth = 3, db = "backup.db"),
         ],
+        ..READS
     };
     const CONDENSE: fn(Value) -> Value = condense_rows;
     type Args = Args;

@@ -229,7 +229,8 @@ args! {
 struct FinishOperation;
 
 impl Operation for FinishOperation {
-    const CARD: OperationCard = OperationCard { effect: OperationEffect::Changes, ..card("finish") };
+    const CARD: OperationCard =
+        OperationCard { effect: OperationEffect::Changes, capability: Capability::Maintain, ..card("finish") };
     type Args = FinishArgs;
     type Report = Numbered;
 

@@ -1,14 +1,10 @@
 //! The operation `alarm disarm`.
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::space::refuse_full_database;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::error::Result;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
 use crate::units::ByteSize;
-use crate::{args, choice};
 
 choice! {
     /// Type of an alarm that can be disarmed.
@@ -21,7 +17,6 @@ choice! {
 }
 
 args! {
-    /// Arguments of `alarm disarm`.
     pub struct Args(
         /// Affected member: name, ID in hex, or URL; by default every member with a NOSPACE alarm.
         member: Option<MemberRef>,
@@ -33,7 +28,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct AlarmDisarm;
 
 impl ClusterChange for AlarmDisarm {
@@ -45,16 +39,11 @@ impl ClusterChange for AlarmDisarm {
                   if the data of all members are equal. To disarm an alarm of a removed member, pass the ID that \
                   `alarm list` shows.",
         search: &["etcdctl", "nospace", "corrupt", "clear", "quota", "deactivate"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Disarm every NOSPACE alarm", args: &[] },
-            OperationExample {
-                about: "Disarm the CORRUPT alarm of a member",
-                args: &[("member", ExampleValue::Text("infra2")), ("kind", ExampleValue::Text("corrupt"))],
-            },
+            example!("Disarm every NOSPACE alarm"),
+            example!("Disarm the CORRUPT alarm of a member", member = "infra2", kind = "corrupt"),
         ],
+        ..changes(Capability::Maintain)
     };
     type Args = Args;
 

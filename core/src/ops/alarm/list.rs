@@ -1,16 +1,10 @@
 //! The operation `alarm list`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::schema::ClusterRecords;
 use crate::id::MemberId;
 use crate::member::Member;
 use crate::offline;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::rpc::{Alarm, AlarmKind};
 
 record! {
@@ -25,7 +19,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct AlarmList;
 
 impl Operation for AlarmList {
@@ -35,16 +28,9 @@ impl Operation for AlarmList {
         details: "An alarm stays active when its member is removed; its name is null then. The alarms are read from \
                   the members' status, which writes nothing and needs no quorum.",
         search: &["etcdctl", "nospace", "corrupt", "quota"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
-        examples: &[
-            OperationExample { about: "List the alarms", args: &[] },
-            OperationExample {
-                about: "List the alarms in a snapshot",
-                args: &[("db", ExampleValue::Text("backup.db"))],
-            },
-        ],
+        examples: &[example!("List the alarms"), example!("List the alarms in a snapshot", db = "backup.db")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<AlarmRow>;

@@ -1,14 +1,9 @@
 //! The operation `auth disable`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_access_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
-/// See [`ClusterChange::CARD`].
 pub struct AuthDisable;
 
 impl ClusterChange for AuthDisable {
@@ -18,13 +13,8 @@ impl ClusterChange for AuthDisable {
         details: "Everybody who can connect to a member then reads and writes all keys, and changes members and users. Users \
                   and roles are kept for the next `auth enable`.",
         search: &["etcdctl", "login", "rbac", "security", "off"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[
-            OperationExample { about: "Show what it opens", args: &[("dry_run", ExampleValue::On)] },
-            OperationExample { about: "Disable authentication", args: &[] },
-        ],
+        examples: &[example!("Show what it opens", dry_run = true), example!("Disable authentication")],
+        ..changes(Capability::Auth)
     };
     type Args = NoArgs;
 

@@ -1,16 +1,11 @@
 //! The operation `auth enable`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::guard::{refuse_api_server_lockout, refuse_certificate, refuse_lockout};
 use crate::change::access::login::check_login;
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
-/// See [`ClusterChange::CARD`].
 pub struct AuthEnable;
 
 impl ClusterChange for AuthEnable {
@@ -23,23 +18,16 @@ impl ClusterChange for AuthEnable {
                   certificate cannot be checked: it needs `--allow login_unverified`. If Kubernetes uses the cluster, its \
                   API servers must have a user.",
         search: &["etcdctl", "login", "rbac", "security", "on"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Check whether authentication can be enabled",
-                args: &[
-                    ("dry_run", ExampleValue::On),
-                    ("user", ExampleValue::Text("root")),
-                    ("password_file", ExampleValue::Text("root.password")),
-                ],
-            },
-            OperationExample {
-                about: "Enable authentication",
-                args: &[("user", ExampleValue::Text("root")), ("password_file", ExampleValue::Text("root.password"))],
-            },
+            example!(
+                "Check whether authentication can be enabled",
+                dry_run = true,
+                user = "root",
+                password_file = "root.password"
+            ),
+            example!("Enable authentication", user = "root", password_file = "root.password"),
         ],
+        ..changes(Capability::Auth)
     };
     type Args = NoArgs;
 

@@ -2,12 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::rpc::Node;
 use crate::units::escape_word;
 
@@ -21,7 +16,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct AuthStatus;
 
 impl Operation for AuthStatus {
@@ -30,10 +24,8 @@ impl Operation for AuthStatus {
         summary: "Show whether authentication is enabled.",
         details: "`user list` and `role list` show who may do what.",
         search: &["etcdctl", "login", "rbac", "security"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Check whether users need a password", args: &[] }],
+        examples: &[example!("Check whether users need a password")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = AuthReport;

@@ -10,16 +10,12 @@ use super::folder::{InvalidBackup, is_gone, read_folder};
 use super::foreign_snapshots::{list_others, warn_only_others};
 use super::note::BackupFile;
 use super::run::{warn_future_times, warn_lost_revisions};
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::check::check_file;
 use crate::id::{ClusterId, MemberId, Revision};
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::units::{ByteSize, UtcTimestamp, escape_text, escape_word};
-use crate::{args, offline, record};
 
 args! {
     /// Parameters of `backup list`.
@@ -74,7 +70,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct BackupList;
 
 impl Operation for BackupList {
@@ -87,23 +82,17 @@ impl Operation for BackupList {
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
                   are listed too, from the folder and its direct subfolders.",
         search: &["snapshots", "retention", "point in time"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Settings(&["folder"]),
         examples: &[
-            OperationExample { about: "List the backups", args: &[("folder", ExampleValue::Text("/backup/etcd"))] },
-            OperationExample {
-                about: "Find the backup to restore for a point in time",
-                args: &[
-                    ("folder", ExampleValue::Text("/backup/etcd")),
-                    ("at", ExampleValue::Text("2026-11-27T03:00:00Z")),
-                ],
-            },
-            OperationExample {
-                about: "Check all backups for damage",
-                args: &[("folder", ExampleValue::Text("/backup/etcd")), ("check", ExampleValue::On)],
-            },
+            example!("List the backups", folder = "/backup/etcd"),
+            example!(
+                "Find the backup to restore for a point in time",
+                folder = "/backup/etcd",
+                at = "2026-11-27T03:00:00Z"
+            ),
+            example!("Check all backups for damage", folder = "/backup/etcd", check = true),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = Vec<BackupRow>;

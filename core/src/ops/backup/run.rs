@@ -13,20 +13,15 @@ use super::known::record_folder;
 use super::list::{BackupRow, build_invalid_row, build_row};
 use super::note::{BackupFile, BackupNote};
 use super::retention::RetentionRules;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_samples::record_revision;
 use crate::change::save_snapshot::save_from_member;
-use crate::change::{ClusterView, ObserveDepth, observe_cluster};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::check::check_file;
 use crate::id::{ClusterId, Revision};
 use crate::member::MemberRef;
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::units::{ByteSize, ElapsedTime, escape_word};
-use crate::{args, choice, offline, record};
 
 args! {
     /// Parameters of `backup run`.
@@ -85,7 +80,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct BackupRun;
 
 impl Operation for BackupRun {
@@ -101,27 +95,16 @@ impl Operation for BackupRun {
                   backup with the highest revision is kept too. The newest damaged backup is kept while it is among the latest. Only one \
                   `backup run` at a time uses a folder for the same cluster. It also removes what a killed run has left.",
         search: &["snapshot", "retention", "prune", "rotate", "schedule", "cron"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Snapshot,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Save a backup, and keep one for each of the last 7 days",
-                args: &[
-                    ("folder", ExampleValue::Text("/backup/etcd")),
-                    ("keep_last", ExampleValue::Int(3)),
-                    ("keep_daily", ExampleValue::Int(7)),
-                ],
-            },
-            OperationExample {
-                about: "Show which backups would be deleted",
-                args: &[
-                    ("folder", ExampleValue::Text("/backup/etcd")),
-                    ("keep_last", ExampleValue::Int(3)),
-                    ("dry_run", ExampleValue::On),
-                ],
-            },
+            example!(
+                "Save a backup, and keep one for each of the last 7 days",
+                folder = "/backup/etcd",
+                keep_last = 3,
+                keep_daily = 7
+            ),
+            example!("Show which backups would be deleted", folder = "/backup/etcd", keep_last = 3, dry_run = true),
         ],
+        ..changes(Capability::Snapshot)
     };
     type Args = Args;
     type Report = BackupReport;

@@ -1,15 +1,10 @@
 //! The operation `change list`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::record::{RunState, list_runs, list_unreadable};
 use crate::change::report::to_i64;
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::id::ClusterId;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::units::UtcTimestamp;
 
 record! {
@@ -33,7 +28,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct ChangeList;
 
 impl Operation for ChangeList {
@@ -43,10 +37,9 @@ impl Operation for ChangeList {
         details: "Every change writes a journal before its first step, and this command reads the journals. Other \
                   users and other machines have their own.",
         search: &["audit", "history", "journal", "log", "interrupted"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample { about: "List the changes", args: &[] }],
+        examples: &[example!("List the changes")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<ChangeRunRow>;

@@ -2,22 +2,20 @@
 
 use std::marker::PhantomData;
 
-use crate::args;
 use crate::args::Kind;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::RefusalCode;
 use crate::change::record::{RunName, RunRecord, RunState, find_last_resume, find_run};
 use crate::change::step_errors::SpaceNotFreed;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
-use crate::context::{CallContext, ResumeState};
-use crate::error::{Error, ErrorInfo, Result, SendState};
-use crate::operation::{CatalogueEntry, Operation, OperationList};
+use crate::context::ResumeState;
+use crate::error::{Error, ErrorInfo, SendState};
+use crate::operation::{CatalogueEntry, OperationList};
+use crate::ops::prelude::*;
 use crate::report::{ForwardedReport, OperationOutput};
 use crate::units::ClosureId;
 use crate::value::{Record, Value};
 
 args! {
-    /// Arguments of `change resume`.
     pub struct Args(
         /// Run ID from `change list`, or a unique prefix.
         id: RunName<true>,
@@ -26,7 +24,7 @@ args! {
     ) {}
 }
 
-/// See [`Operation::CARD`]. `L` has the operations of the runs.
+/// `L` has the operations of the runs.
 pub struct ChangeResume<L>(PhantomData<L>);
 
 impl<L: OperationList> Operation for ChangeResume<L> {
@@ -38,19 +36,11 @@ impl<L: OperationList> Operation for ChangeResume<L> {
                   From another machine, which has no journal, run the original command again. Refusals that were \
                   overridden stay overridden.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show the remaining steps",
-                args: &[("id", ExampleValue::Text("20261126T031500Z-member-replace")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Resume a change",
-                args: &[("id", ExampleValue::Text("20261126T031500Z-member-replace"))],
-            },
+            example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
+            example!("Resume a change", id = "20261126T031500Z-member-replace"),
         ],
+        ..destroys(Capability::Membership)
     };
     type Args = ChangeArgs<Args>;
     type Report = ForwardedReport<ChangeReport>;

@@ -1,18 +1,13 @@
 //! The operation `change show`.
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::record::{RunName, RunState, find_run};
 use crate::change::report::to_i64;
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::id::ClusterId;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::units::UtcTimestamp;
 use crate::value::Value;
-use crate::{args, record};
 
 args! {
-    /// Arguments of `change show`.
     pub struct Args(
         /// Run ID from `change list`, or a unique prefix.
         id: RunName,
@@ -66,7 +61,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct ChangeShow;
 
 impl Operation for ChangeShow {
@@ -76,13 +70,9 @@ impl Operation for ChangeShow {
         details: "A step without an outcome was in progress when the program or its machine crashed. Only the \
                   cluster shows whether it was applied.",
         search: &["audit", "history", "journal", "log"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Show a change by the beginning of its name",
-            args: &[("id", ExampleValue::Text("20261126T031500Z-member-replace"))],
-        }],
+        examples: &[example!("Show a change by the beginning of its name", id = "20261126T031500Z-member-replace")],
+        ..READS
     };
     type Args = Args;
     type Report = RecordedRun;

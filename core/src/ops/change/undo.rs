@@ -4,24 +4,21 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::KeysChanged;
 use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
 use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
 use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys};
 use crate::change::record::{RunName, RunRecord, find_last_resume, find_run};
 use crate::change::step_errors::ClusterChanged;
 use crate::change::stored_keys::{ValueSource, count_missing_keys, is_revision_readable, read_stored_key};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, KeysChanged};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, LeaseId, Revision};
+use crate::ops::prelude::*;
 use crate::rpc::{KeyValue, ReadConsistency, find_reader};
 use crate::units::KeyBytes;
 
 args! {
-    /// Arguments of `change undo`.
     pub struct Args(
         /// Run ID from `change list`, or a unique prefix.
         id: RunName,
@@ -31,7 +28,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct ChangeUndo;
 
 impl ClusterChange for ChangeUndo {
@@ -42,19 +38,11 @@ impl ClusterChange for ChangeUndo {
                   old values come from etcd's history, until the next compaction after the run. A run with \
                   `--snapshot-first` can be reverted as long as its snapshot exists. Other changes cannot be undone.",
         search: &["revert", "restore", "undelete", "rollback"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Write,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show what would be restored",
-                args: &[("id", ExampleValue::Text("20261126T031500Z-delete")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Restore the deleted keys",
-                args: &[("id", ExampleValue::Text("20261126T031500Z-delete"))],
-            },
+            example!("Show what would be restored", id = "20261126T031500Z-delete", dry_run = true),
+            example!("Restore the deleted keys", id = "20261126T031500Z-delete"),
         ],
+        ..changes(Capability::Write)
     };
     type Args = Args;
 

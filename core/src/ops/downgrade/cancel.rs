@@ -1,11 +1,7 @@
 //! The operation `downgrade cancel`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::error::Result;
+use crate::ops::prelude::*;
 
-/// See [`ClusterChange::CARD`].
 pub struct DowngradeCancel;
 
 impl ClusterChange for DowngradeCancel {
@@ -14,10 +10,8 @@ impl ClusterChange for DowngradeCancel {
         summary: "Cancel a downgrade in progress.",
         details: "Members that run the newer version keep it. If there is no downgrade, nothing is done.",
         search: &["etcdctl", "rollback", "version", "abort"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Cancel a downgrade", args: &[] }],
+        examples: &[example!("Cancel a downgrade")],
+        ..changes(Capability::Maintain)
     };
     type Args = NoArgs;
 

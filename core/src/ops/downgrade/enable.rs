@@ -1,25 +1,19 @@
 //! The operation `downgrade enable`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::ops::downgrade::check_older_settings;
+use crate::ops::prelude::*;
 use crate::releases::ReleaseSeverity;
 use crate::releases::upgrade_steps::FIRST_WITH_DOWNGRADE;
 use crate::version::VersionSpec;
 
 args! {
-    /// Arguments of `downgrade enable`.
     pub struct Args(
         /// Target version, such as 3.5. Only the minor version of a release counts.
         version: VersionSpec,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct DowngradeEnable;
 
 impl ClusterChange for DowngradeEnable {
@@ -31,16 +25,11 @@ impl ClusterChange for DowngradeEnable {
                   a time. `rolling-restart` with a closure can do that. To stop the downgrade, use `downgrade \
                   cancel`.",
         search: &["etcdctl", "rollback", "version", "older"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Check whether the downgrade would be allowed",
-                args: &[("version", ExampleValue::Text("3.5")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample { about: "Start a downgrade to 3.5", args: &[("version", ExampleValue::Text("3.5"))] },
+            example!("Check whether the downgrade would be allowed", version = "3.5", dry_run = true),
+            example!("Start a downgrade to 3.5", version = "3.5"),
         ],
+        ..changes(Capability::Maintain)
     };
     type Args = Args;
 

@@ -1,14 +1,8 @@
 //! The operation `downgrade status`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::downgrade::{DowngradeProgress, derive_progress};
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 
-/// See [`Operation::CARD`].
 pub struct DowngradeStatus;
 
 impl Operation for DowngradeStatus {
@@ -18,10 +12,8 @@ impl Operation for DowngradeStatus {
         details: "After `downgrade enable`, the members prepare their data for the older version. When all members \
                   are ready, restart them with that version, one at a time. etcd supports this from 3.6 on.",
         search: &["etcdctl", "rollback", "version", "storage", "older"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Show the state of a downgrade", args: &[] }],
+        examples: &[example!("Show the state of a downgrade")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = DowngradeProgress;

@@ -2,24 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
 use crate::change::downgrade::refuse_unsupported_downgrade;
 use crate::change::guard::StepRefusal;
 use crate::change::judge::facts::gather_ports_and_hosts;
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::CallContext;
-use crate::error::{Error, Result};
-use crate::operation::Operation;
+use crate::error::Error;
 use crate::ops::cluster::upgrade_check::{VersionFinding, check_members};
 use crate::ops::downgrade::check_older_settings;
+use crate::ops::prelude::*;
 use crate::rpc::Node;
 use crate::units::escape_word;
 use crate::version::{Version, VersionSpec};
-use crate::{args, record};
 
 args! {
-    /// Arguments of `downgrade validate`.
     pub struct Args(
         /// Target version, such as 3.5. Only the minor version of a release counts.
         version: VersionSpec,
@@ -48,7 +43,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct DowngradeValidate;
 
 impl Operation for DowngradeValidate {
@@ -59,13 +53,8 @@ impl Operation for DowngradeValidate {
                   does the same check first. If the profile configures `hosts`, the settings of the members are \
                   checked against those of the older version.",
         search: &["etcdctl", "rollback", "version", "older"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample {
-            about: "Check a downgrade to 3.5",
-            args: &[("version", ExampleValue::Text("3.5"))],
-        }],
+        examples: &[example!("Check a downgrade to 3.5", version = "3.5")],
+        ..READS
     };
     type Args = Args;
     type Report = DowngradeValidation;

@@ -9,27 +9,25 @@ use std::sync::Arc;
 
 use self::range::{ChangeFilter, stream_changes};
 use self::watch::HistoryReader;
-use crate::args::{BadArgument, Kind, Typed};
+use crate::args::{Kind, Typed};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::key_selection::KeySelection;
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::list_revision_times;
-use crate::context::{CallContext, ReadSource};
-use crate::error::{ErrorInfo, Result};
+use crate::error::ErrorInfo;
 use crate::format::bolt::BoltFile;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
 use crate::id::{LeaseId, Revision};
 use crate::kube::object::read_object;
-use crate::operation::Operation;
+use crate::offline;
 use crate::ops::keys::check_limit;
+use crate::ops::prelude::*;
 use crate::rpc::{Cluster, KeyValue, Node};
 use crate::stream::{PageSender, RowStream};
 use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
 use crate::value::Record;
-use crate::{args, choice, offline, record};
 
 /// Approximate size in bytes of a page of rows from a file.
 const PAGE_BYTES: usize = 1 << 20;
@@ -40,7 +38,6 @@ const ROW_OVERHEAD: usize = 256;
 const MAX_KNOWN_KEYS: usize = 100_000;
 
 args! {
-    /// Arguments of `history`.
     pub struct Args(
         /// Key to read.
         key: Option<KeyBytes>,
@@ -186,7 +183,6 @@ impl HistoryRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct HistoryOperation;
 
 impl Operation for HistoryOperation {
@@ -202,35 +198,20 @@ impl Operation for HistoryOperation {
                   the versions of an existing key are read one by one, which costs the server little. For a deleted \
                   key, servers before 3.4.25 or 3.5.8 must send the changes of all keys, if the user may read them.",
         search: &["etcdctl", "watch", "versions", "revisions", "audit", "who changed", "undelete"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample {
-                about: "Read the history of a key",
-                args: &[("key", ExampleValue::Text("/config/limit"))],
-            },
-            OperationExample {
-                about: "Show what was deleted below a prefix in the last hour",
-                args: &[
-                    ("prefix", ExampleValue::Text("/config/")),
-                    ("deleted", ExampleValue::On),
-                    ("since", ExampleValue::Text("1hr")),
-                ],
-            },
-            OperationExample {
-                about: "Read the last five versions of a key",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("limit", ExampleValue::Int(5))],
-            },
-            OperationExample {
-                about: "Read the history of a key from a snapshot",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("db", ExampleValue::Text("backup.db"))],
-            },
-            OperationExample {
-                about: "Show what changed in a Kubernetes object",
-                args: &[("key", ExampleValue::Text("/registry/deployments/prod/web")), ("object", ExampleValue::On)],
-            },
+            example!("Read the history of a key", key = "/config/limit"),
+            example!(
+                "Show what was deleted below a prefix in the last hour",
+                prefix = "/config/",
+                deleted = true,
+                since = "1hr"
+            ),
+            example!("Read the last five versions of a key", key = "/config/limit", limit = 5),
+            example!("Read the history of a key from a snapshot", key = "/config/limit", db = "backup.db"),
+            example!("Show what changed in a Kubernetes object", key = "/registry/deployments/prod/web", object = true),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = RowStream<HistoryRow>;

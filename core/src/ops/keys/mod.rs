@@ -2,23 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_at_time::resolve_revision;
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::view::{self, StoredKey};
 use crate::id::{LeaseId, Revision};
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::rpc::{
     KeySink, KeyValue, NO_RANGE_END, RangeQuery, ReadConsistency, name_revision_argument, prefix_end, read_keys,
 };
 use crate::stream::{PageSender, RowStream};
 use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
-use crate::{args, offline, record};
 
 args! {
-    /// Arguments of `keys`.
     pub struct Args() {
         /// Key prefix.
         prefix: Option<KeyBytes>,
@@ -73,7 +68,6 @@ impl KeyRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct KeysOperation;
 
 impl Operation for KeysOperation {
@@ -85,23 +79,13 @@ impl Operation for KeysOperation {
                   long read, the read ends with an error. The keys of a file are sorted first: the file is read once \
                   for about every 400000 keys.",
         search: &["etcdctl", "range", "scan", "prefix", "dump", "list"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample {
-                about: "List the keys with a prefix, without values",
-                args: &[("prefix", ExampleValue::Text("/registry/pods/")), ("keys_only", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "List ten keys, starting at a certain key",
-                args: &[("from", ExampleValue::Text("/registry/")), ("limit", ExampleValue::Int(10))],
-            },
-            OperationExample {
-                about: "List the keys with a prefix in a snapshot",
-                args: &[("prefix", ExampleValue::Text("/registry/pods/")), ("db", ExampleValue::Text("backup.db"))],
-            },
+            example!("List the keys with a prefix, without values", prefix = "/registry/pods/", keys_only = true),
+            example!("List ten keys, starting at a certain key", from = "/registry/", limit = 10),
+            example!("List the keys with a prefix in a snapshot", prefix = "/registry/pods/", db = "backup.db"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = RowStream<KeyRow>;

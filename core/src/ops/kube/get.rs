@@ -3,28 +3,24 @@
 use std::collections::BTreeMap;
 
 use super::scope::ScopeRequest;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::suggest_for_encrypted;
 use crate::change::key_selection::{KeySelection, label_key};
 use crate::change::revision_at_time::resolve_revision;
 use crate::change::stored_keys::ValueSource;
-use crate::context::{CallContext, ReadSource};
-use crate::error::{ErrorInfo, Result};
+use crate::error::ErrorInfo;
 use crate::event::OperationEvent;
 use crate::format::view::select_keys;
 use crate::id::Revision;
 use crate::kube::manifest::{find_claimed_volume, remove_server_fields};
 use crate::kube::object::{OmittedFields, StoredObjectError, read_object};
 use crate::kube::stored_value::find_encryption_key;
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::report::VariableRecord;
 use crate::rpc::{find_reader, ignore_denial, name_revision_argument};
 use crate::units::{KeyBytes, UtcTimestamp, escape_word};
-use crate::{args, offline};
 
 args! {
-    /// Arguments of `kube get`.
     pub struct Args(
         /// Kind, such as `Deployment`, `deployments`, `deploy` or `databases.example.com`.
         kind: String,
@@ -53,7 +49,6 @@ type VersionedValue = (Vec<u8>, i64);
 /// The same with its key.
 type KeyedValue = (Vec<u8>, VersionedValue);
 
-/// See [`Operation::CARD`].
 pub struct KubeGet;
 
 impl Operation for KubeGet {
@@ -65,29 +60,19 @@ impl Operation for KubeGet {
                   and can be created again: write it as JSON into `kubectl create -f -`. Never write objects into \
                   etcd directly. A secret is readable in the result, unless the API server encrypts it in etcd.",
         search: &["kubernetes", "kubectl", "k8s", "object", "manifest", "yaml", "undelete", "secret", "decode"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample {
-                about: "Read a deployment",
-                args: &[
-                    ("kind", ExampleValue::Text("deployment")),
-                    ("name", ExampleValue::Text("web")),
-                    ("namespace", ExampleValue::Text("prod")),
-                ],
-            },
-            OperationExample {
-                about: "Read a deployment from a snapshot, to create it again",
-                args: &[
-                    ("kind", ExampleValue::Text("deployment")),
-                    ("name", ExampleValue::Text("web")),
-                    ("namespace", ExampleValue::Text("prod")),
-                    ("manifest", ExampleValue::On),
-                    ("db", ExampleValue::Text("backup.db")),
-                ],
-            },
+            example!("Read a deployment", kind = "deployment", name = "web", namespace = "prod"),
+            example!(
+                "Read a deployment from a snapshot, to create it again",
+                kind = "deployment",
+                name = "web",
+                namespace = "prod",
+                manifest = true,
+                db = "backup.db"
+            ),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = VariableRecord;

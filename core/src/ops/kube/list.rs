@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use super::scope::{ObjectScope, ScopeRequest};
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_at_time::resolve_revision;
-use crate::context::{CallContext, ReadSource};
-use crate::error::{CallInterrupted, Result};
+use crate::error::CallInterrupted;
 use crate::format::view;
 use crate::id::{LeaseId, Revision};
 use crate::kube::kind_names::name_of_resource;
@@ -14,16 +12,15 @@ use crate::kube::storage_key::{KubernetesKey, ObjectKey};
 use crate::kube::stored_value::{
     ObjectMetadata, StoredValue, convert_rare_form, find_encryption_key, name_stored_form,
 };
-use crate::operation::Operation;
+use crate::offline;
 use crate::ops::keys::check_limit;
+use crate::ops::prelude::*;
 use crate::rpc::{Cluster, KeySink, KeyValue, name_revision_argument, read_keys};
 use crate::stream::{PageSender, RowStream};
 use crate::units::{ByteSize, KeyBytes, UtcTimestamp, escape_word};
 use crate::value::{Record, Value};
-use crate::{args, offline, record};
 
 args! {
-    /// Arguments of `kube list`.
     pub struct Args(
         /// Kind, such as `Deployment`, `deployments`, `deploy` or `databases.example.com`; by default all.
         kind: Option<String>,
@@ -133,7 +130,6 @@ fn clean_word(word: String) -> String {
     if word.bytes().all(|byte| matches!(byte, b' '..=b'~')) { word } else { escape_word(&word) }
 }
 
-/// See [`Operation::CARD`].
 pub struct KubeList;
 
 impl Operation for KubeList {
@@ -154,20 +150,13 @@ impl Operation for KubeList {
             "stuck",
             "namespace",
         ],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample { about: "List all objects", args: &[] },
-            OperationExample {
-                about: "List the deployments of a namespace",
-                args: &[("kind", ExampleValue::Text("deployments")), ("namespace", ExampleValue::Text("prod"))],
-            },
-            OperationExample {
-                about: "List the secrets in a snapshot",
-                args: &[("kind", ExampleValue::Text("secrets")), ("db", ExampleValue::Text("backup.db"))],
-            },
+            example!("List all objects"),
+            example!("List the deployments of a namespace", kind = "deployments", namespace = "prod"),
+            example!("List the secrets in a snapshot", kind = "secrets", db = "backup.db"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = RowStream<KubernetesObjectRow>;

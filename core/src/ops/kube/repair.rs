@@ -1,25 +1,20 @@
 //! The operation `kube repair`.
 
 use super::scope::ScopeRequest;
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::suggest_for_encrypted;
 use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
 use crate::change::observe_keys::{observe_keys, select_keys};
 use crate::change::stored_keys::{ValueSource, read_stored_key};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::error::{Error, ErrorInfo, SendState};
 use crate::id::Revision;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
 use crate::kube::stored_value::{is_damaged, name_stored_form};
+use crate::ops::prelude::*;
 use crate::rpc::{KeyValue, ReadConsistency, find_reader};
 use crate::units::{ByteSize, KeyBytes};
 
 args! {
-    /// Arguments of `kube repair`.
     pub struct Args(
         /// Key of the object: the column `key` of `kube list`.
         key: KeyBytes,
@@ -29,7 +24,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct KubeRepair;
 
 impl ClusterChange for KubeRepair {
@@ -42,19 +36,11 @@ impl ClusterChange for KubeRepair {
                   key. It refuses values that an API server may be able to read: whole protobuf, JSON, YAML, \
                   these in base64, CBOR and encrypted data. Nothing is written if the key changed meanwhile.",
         search: &["kubernetes", "k8s", "unreadable", "corrupt", "malformed", "damaged", "object"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Repair,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show what would be restored or deleted",
-                args: &[("key", ExampleValue::Text("/registry/configmaps/prod/app")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Repair an object",
-                args: &[("key", ExampleValue::Text("/registry/configmaps/prod/app"))],
-            },
+            example!("Show what would be restored or deleted", key = "/registry/configmaps/prod/app", dry_run = true),
+            example!("Repair an object", key = "/registry/configmaps/prod/app"),
         ],
+        ..destroys(Capability::Repair)
     };
     type Args = Args;
 

@@ -4,18 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::scope::{ObjectScope, ScopeRequest};
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, KeyUsage, LargeKey, PrefixUsage, StoreUsage, measure_usage};
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::ObjectKey;
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::ops::usage::{UsageSum, to_signed};
 use crate::rpc::read_keys;
 use crate::units::{ByteSize, escape_word};
-use crate::{args, choice, offline, record};
 
 choice! {
     /// What the objects are grouped by.
@@ -28,7 +25,6 @@ choice! {
 }
 
 args! {
-    /// Arguments of `kube usage`.
     pub struct Args() {
         /// Group by kind or by namespace; by default by both.
         by: Option<ObjectGrouping>,
@@ -59,7 +55,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct KubeUsage;
 
 impl Operation for KubeUsage {
@@ -71,16 +66,12 @@ impl Operation for KubeUsage {
                   `masterleases`. For a cluster, all keys and values are read. A cluster does not return older \
                   revisions, so their columns are filled only for a file, passed as `--db`.",
         search: &["kubernetes", "k8s", "space", "size", "disk", "biggest", "quota", "events", "namespace"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
         examples: &[
-            OperationExample { about: "Show what fills the database", args: &[] },
-            OperationExample {
-                about: "Show the disk usage by kind in a snapshot",
-                args: &[("by", ExampleValue::Text("kind")), ("db", ExampleValue::Text("backup.db"))],
-            },
+            example!("Show what fills the database"),
+            example!("Show the disk usage by kind in a snapshot", by = "kind", db = "backup.db"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = Vec<KubernetesUsageRow>;

@@ -1,21 +1,15 @@
 //! The operation `leader move`. `move` is a Rust keyword, so the file has another name.
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::error::Result;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `leader move`.
     pub struct Args(
         /// New leader: member name, ID in hex, or URL; by default the healthy follower with the smallest lag.
         member: Option<MemberRef>,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct LeaderMove;
 
 impl ClusterChange for LeaderMove {
@@ -25,16 +19,11 @@ impl ClusterChange for LeaderMove {
         details: "The current leader is detected. Learners, members that lag behind, and members that do not serve \
                   linearizable reads are refused. If the chosen member is already the leader, nothing is done.",
         search: &["etcdctl", "transfer", "election", "handover"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Transfer leadership to the best follower", args: &[] },
-            OperationExample {
-                about: "Transfer leadership to a certain member",
-                args: &[("member", ExampleValue::Text("infra2"))],
-            },
+            example!("Transfer leadership to the best follower"),
+            example!("Transfer leadership to a certain member", member = "infra2"),
         ],
+        ..changes(Capability::Maintain)
     };
     type Args = Args;
 

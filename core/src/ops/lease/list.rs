@@ -5,17 +5,13 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::id::LeaseId;
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::rpc::LiveLease;
 use crate::stream::RowStream;
 use crate::units::ElapsedTime;
-use crate::{offline, record};
 
 /// Limit for parallel queries, because the leader answers all of them.
 const MAX_PARALLEL_QUERIES: usize = 32;
@@ -60,7 +56,6 @@ impl From<LeaseKeyCount> for LeaseRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct LeaseList;
 
 impl Operation for LeaseList {
@@ -70,16 +65,9 @@ impl Operation for LeaseList {
         details: "A cluster is queried for each lease, and leases that expire meanwhile are left out. A file does \
                   not say when its leases expire, because their time starts again when a member becomes the leader.",
         search: &["etcdctl", "ttl", "timetolive", "expire"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
-        examples: &[
-            OperationExample { about: "List the leases", args: &[] },
-            OperationExample {
-                about: "List the leases in a snapshot",
-                args: &[("db", ExampleValue::Text("backup.db"))],
-            },
-        ],
+        examples: &[example!("List the leases"), example!("List the leases in a snapshot", db = "backup.db")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = RowStream<LeaseRow>;

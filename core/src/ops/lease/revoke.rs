@@ -1,23 +1,18 @@
 //! The operation `lease revoke`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::lease::LeaseNotFound;
 use crate::change::access::observe::observe_lease;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::error::Error;
 use crate::id::LeaseId;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `lease revoke`.
     pub struct Args(
         /// Lease ID in hex, as `lease list` shows it.
         lease: LeaseId,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct LeaseRevoke;
 
 impl ClusterChange for LeaseRevoke {
@@ -27,16 +22,11 @@ impl ClusterChange for LeaseRevoke {
         details: "The plan says how many keys are deleted, and names the first ones. The leases of a Kubernetes API server and of \
                   a running change are not revoked.",
         search: &["etcdctl", "expire", "delete", "release", "lock"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Write,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show which keys would be deleted",
-                args: &[("lease", ExampleValue::Text("694d5765fc71500b")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample { about: "Revoke a lease", args: &[("lease", ExampleValue::Text("694d5765fc71500b"))] },
+            example!("Show which keys would be deleted", lease = "694d5765fc71500b", dry_run = true),
+            example!("Revoke a lease", lease = "694d5765fc71500b"),
         ],
+        ..destroys(Capability::Write)
     };
     type Args = Args;
 

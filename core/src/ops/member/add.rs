@@ -1,14 +1,10 @@
 //! The operation `member add`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::endpoint::parse_peer_urls;
-use crate::error::Result;
 use crate::member::check_member_name;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `member add`.
     pub struct Args(
         /// Name of the new member.
         name: String,
@@ -20,7 +16,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct MemberAdd;
 
 impl ClusterChange for MemberAdd {
@@ -33,26 +28,16 @@ impl ClusterChange for MemberAdd {
                   cost the cluster its quorum. Promote it with `member promote` when it has caught up. Adding the \
                   same peer URLs again before the member has started changes nothing and returns the same settings.",
         search: &["etcdctl", "join", "grow", "scale"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show what adding a learner would do",
-                args: &[
-                    ("name", ExampleValue::Text("infra4")),
-                    ("peer_urls", ExampleValue::List(&["https://10.0.0.4:2380"])),
-                    ("dry_run", ExampleValue::On),
-                ],
-            },
-            OperationExample {
-                about: "Add a learner",
-                args: &[
-                    ("name", ExampleValue::Text("infra4")),
-                    ("peer_urls", ExampleValue::List(&["https://10.0.0.4:2380"])),
-                ],
-            },
+            example!(
+                "Show what adding a learner would do",
+                name = "infra4",
+                peer_urls = &["https://10.0.0.4:2380"],
+                dry_run = true
+            ),
+            example!("Add a learner", name = "infra4", peer_urls = &["https://10.0.0.4:2380"]),
         ],
+        ..changes(Capability::Membership)
     };
     type Args = Args;
 

@@ -1,16 +1,10 @@
 //! The operation `member list`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::schema::ClusterRecords;
 use crate::id::MemberId;
 use crate::member::Member;
 use crate::offline;
-use crate::operation::Operation;
-use crate::{choice, record};
+use crate::ops::prelude::*;
 
 choice! {
     /// Start state of a member.
@@ -42,7 +36,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct MemberList;
 
 impl Operation for MemberList {
@@ -52,16 +45,9 @@ impl Operation for MemberList {
         details: "A quorum confirms the list. Without a quorum, it is the list that one member last knew; `quorum` \
                   shows whether there is one. For a file, it is the list stored in the file.",
         search: &["etcdctl", "peers", "nodes", "urls"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
-        examples: &[
-            OperationExample { about: "List the members", args: &[] },
-            OperationExample {
-                about: "List the members in a snapshot",
-                args: &[("db", ExampleValue::Text("backup.db"))],
-            },
-        ],
+        examples: &[example!("List the members"), example!("List the members in a snapshot", db = "backup.db")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<MemberListRow>;

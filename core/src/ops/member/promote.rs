@@ -1,21 +1,15 @@
 //! The operation `member promote`.
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::error::Result;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `member promote`.
     pub struct Args(
         /// Learner to promote: name, ID in hex, or URL.
         member: MemberRef,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct MemberPromote;
 
 impl ClusterChange for MemberPromote {
@@ -28,10 +22,8 @@ impl ClusterChange for MemberPromote {
                   missing. A learner that does not answer is refused. A member that is already a voter is refused \
                   too, because that is usually a mistake.",
         search: &["etcdctl", "voter", "learner", "vote"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Promote a learner", args: &[("member", ExampleValue::Text("infra4"))] }],
+        examples: &[example!("Promote a learner", member = "infra4")],
+        ..changes(Capability::Membership)
     };
     type Args = Args;
 

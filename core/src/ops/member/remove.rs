@@ -1,21 +1,16 @@
 //! The operation `member remove`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::plan::plan_disarming;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::error::Result;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `member remove`.
     pub struct Args(
         /// Member name, ID in hex, or URL.
         member: MemberRef,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct MemberRemove;
 
 impl ClusterChange for MemberRemove {
@@ -26,16 +21,11 @@ impl ClusterChange for MemberRemove {
                   data dir. If the member is the leader, leadership is transferred first. Alarms of removed members \
                   are disarmed. The removal is refused if the remaining voters would have no quorum.",
         search: &["etcdctl", "evict", "shrink", "delete"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show what the removal would do",
-                args: &[("member", ExampleValue::Text("infra2")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample { about: "Remove a member", args: &[("member", ExampleValue::Text("infra2"))] },
+            example!("Show what the removal would do", member = "infra2", dry_run = true),
+            example!("Remove a member", member = "infra2"),
         ],
+        ..destroys(Capability::Membership)
     };
     type Args = Args;
 

@@ -7,29 +7,21 @@ mod objections;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::hash::compare_for_plan;
 use crate::change::plan::{MemberSelector, PlanStep, plan_disarming};
 use crate::change::step_errors::NoHostDriver;
 use crate::change::view::{MemberView, same_urls};
-use crate::change::{
-    ChangeAction, ChangePlan, ClusterChange, ClusterView, HostAccess, HostClosures, HostRequirements,
-    observe_member_hosts,
-};
-use crate::context::CallContext;
+use crate::change::{HostAccess, HostClosures, HostRequirements, observe_member_hosts};
 use crate::endpoint::parse_peer_urls;
-use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
 use crate::id::MemberId;
 use crate::member::{MemberRef, NoSuchMember, check_member_name};
+use crate::ops::prelude::*;
 use crate::units::ClosureId;
 use crate::value::Value;
 use crate::wait::{MAX_PAUSE, sleep_cancellable};
 
 args! {
-    /// Arguments of `member replace`.
     pub struct Args(
         /// Member name, ID in hex, or URL.
         member: MemberRef,
@@ -45,7 +37,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct MemberReplace;
 
 impl ClusterChange for MemberReplace {
@@ -61,24 +52,17 @@ impl ClusterChange for MemberReplace {
                   set_data_aside or start. Data is never deleted. After an interruption, run the command again or \
                   use `change resume`: completed steps are detected and skipped.",
         search: &["recover", "repair", "broken", "rejoin", "wipe", "heal", "swap"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show what replacing a member would do",
-                args: &[("member", ExampleValue::Text("infra2")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample { about: "Replace a broken member", args: &[("member", ExampleValue::Text("infra2"))] },
-            OperationExample {
-                about: "Move a member to another machine",
-                args: &[
-                    ("member", ExampleValue::Text("infra2")),
-                    ("name", ExampleValue::Text("infra4")),
-                    ("peer_urls", ExampleValue::List(&["https://10.0.0.4:2380"])),
-                ],
-            },
+            example!("Show what replacing a member would do", member = "infra2", dry_run = true),
+            example!("Replace a broken member", member = "infra2"),
+            example!(
+                "Move a member to another machine",
+                member = "infra2",
+                name = "infra4",
+                peer_urls = &["https://10.0.0.4:2380"]
+            ),
         ],
+        ..destroys(Capability::Membership)
     };
     type Args = Args;
 

@@ -1,14 +1,10 @@
 //! The operation `member update`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
 use crate::endpoint::parse_peer_urls;
-use crate::error::Result;
 use crate::member::MemberRef;
+use crate::ops::prelude::*;
 
 args! {
-    /// Arguments of `member update`.
     pub struct Args(
         /// Member name, ID in hex, or URL.
         member: MemberRef,
@@ -18,7 +14,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct MemberUpdate;
 
 impl ClusterChange for MemberUpdate {
@@ -28,17 +23,13 @@ impl ClusterChange for MemberUpdate {
         details: "The member must also listen on the new URLs: change its own configuration too. The checks assume \
                   that the member may drop out. The other voters, if there are any, must have a quorum without it.",
         search: &["etcdctl", "address", "rename", "host"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Membership,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample {
-            about: "Show what a new peer URL would do",
-            args: &[
-                ("member", ExampleValue::Text("infra2")),
-                ("peer_urls", ExampleValue::List(&["https://10.0.0.5:2380"])),
-                ("dry_run", ExampleValue::On),
-            ],
-        }],
+        examples: &[example!(
+            "Show what a new peer URL would do",
+            member = "infra2",
+            peer_urls = &["https://10.0.0.5:2380"],
+            dry_run = true
+        )],
+        ..changes(Capability::Membership)
     };
     type Args = Args;
 

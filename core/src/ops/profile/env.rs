@@ -1,17 +1,12 @@
 //! The operation `profile env`.
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::profile::Profile;
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
-use crate::{args, record};
 
 args! {
-    /// Arguments of `profile env`.
     pub struct Args() {
         /// Include the password or token. Without it, etcdctl asks for the password.
         secrets: bool,
@@ -29,7 +24,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct ProfileEnv;
 
 impl Operation for ProfileEnv {
@@ -39,13 +33,9 @@ impl Operation for ProfileEnv {
         details: "In a POSIX shell, `eval \"$(etcdsh profile env -o raw)\"` sets them; in Nushell, pipe the column variables to \
                   load-env. etcdctl has no settings for `--server-name` and `--tls-pin`.",
         search: &["etcdctl", "environment", "export", "variables", "settings"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Settings(&[]),
-        examples: &[OperationExample {
-            about: "Show the variables for a profile",
-            args: &[("profile", ExampleValue::Text("prod"))],
-        }],
+        examples: &[example!("Show the variables for a profile", profile = "prod")],
+        ..READS
     };
     type Args = Args;
     type Report = EtcdctlEnvironment;

@@ -1,12 +1,7 @@
 //! The operation `profile list`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::profile::describe_profiles;
-use crate::record;
 
 record! {
     /// A profile.
@@ -25,7 +20,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct ProfileList;
 
 impl Operation for ProfileList {
@@ -34,10 +28,9 @@ impl Operation for ProfileList {
         summary: "List the profiles, including those of sandboxes.",
         details: "Nothing is connected. The names are those that `--profile` accepts, so one line can visit all clusters.",
         search: &["clusters", "fleet", "config", "context", "settings"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Settings(&[]),
-        examples: &[OperationExample { about: "List all profiles", args: &[] }],
+        examples: &[example!("List all profiles")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<ProfileRow>;

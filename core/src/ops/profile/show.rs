@@ -1,11 +1,6 @@
 //! The operation `profile show`.
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::units::escape_word;
 
 record! {
@@ -20,7 +15,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct ProfileShow;
 
 impl Operation for ProfileShow {
@@ -29,16 +23,12 @@ impl Operation for ProfileShow {
         summary: "Show the connection settings in force, and where each comes from.",
         details: "It shows what a call with the same flags would use. Nothing is connected, and no password is shown.",
         search: &["config", "settings", "endpoints", "environment", "debug"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Settings(&[]),
         examples: &[
-            OperationExample { about: "Show which cluster a call without flags would use", args: &[] },
-            OperationExample {
-                about: "Show the settings of a profile",
-                args: &[("profile", ExampleValue::Text("prod"))],
-            },
+            example!("Show which cluster a call without flags would use"),
+            example!("Show the settings of a profile", profile = "prod"),
         ],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<SettingRow>;

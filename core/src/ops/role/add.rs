@@ -1,23 +1,17 @@
 //! The operation `role add`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_access_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::ops::user::check_new_name;
 use crate::rpc::AccessChange;
 
 args! {
-    /// Arguments of `role add`.
     pub struct Args(
         /// Name of the role.
         role: String,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct RoleAdd;
 
 impl ClusterChange for RoleAdd {
@@ -26,10 +20,8 @@ impl ClusterChange for RoleAdd {
         summary: "Add a role.",
         details: "It has no permissions at first; `role grant` adds them.",
         search: &["etcdctl", "auth", "create", "rbac"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Add a role", args: &[("role", ExampleValue::Text("reader"))] }],
+        examples: &[example!("Add a role", role = "reader")],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

@@ -1,23 +1,17 @@
 //! The operation `role delete`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::escape_word;
 
 args! {
-    /// Arguments of `role delete`.
     pub struct Args(
         /// Name of the role.
         role: String,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct RoleDelete;
 
 impl ClusterChange for RoleDelete {
@@ -26,16 +20,11 @@ impl ClusterChange for RoleDelete {
         summary: "Delete a role.",
         details: "All users that have it lose its permissions. The plan names them.",
         search: &["etcdctl", "auth", "remove", "rbac"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show which users would lose the role",
-                args: &[("role", ExampleValue::Text("reader")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample { about: "Delete a role", args: &[("role", ExampleValue::Text("reader"))] },
+            example!("Show which users would lose the role", role = "reader", dry_run = true),
+            example!("Delete a role", role = "reader"),
         ],
+        ..destroys(Capability::Auth)
     };
     type Args = Args;
 

@@ -1,18 +1,13 @@
 //! The operation `role grant`.
 
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::format::schema::KeyAccess;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::KeyBytes;
 
 args! {
-    /// Arguments of `role grant`.
     pub struct Args(
         /// Name of the role.
         role: String,
@@ -32,7 +27,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct RoleGrant;
 
 impl ClusterChange for RoleGrant {
@@ -42,27 +36,11 @@ impl ClusterChange for RoleGrant {
         details: "It replaces the access that the role has to exactly the same keys. Users with several roles have the \
                   permissions of all of them.",
         search: &["etcdctl", "grant-permission", "auth", "permission", "rbac", "add"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Let a role read all keys with a prefix",
-                args: &[
-                    ("role", ExampleValue::Text("reader")),
-                    ("access", ExampleValue::Text("read")),
-                    ("prefix", ExampleValue::Text("/config/")),
-                ],
-            },
-            OperationExample {
-                about: "Let a role read and write all keys",
-                args: &[
-                    ("role", ExampleValue::Text("writer")),
-                    ("access", ExampleValue::Text("readwrite")),
-                    ("all", ExampleValue::On),
-                ],
-            },
+            example!("Let a role read all keys with a prefix", role = "reader", access = "read", prefix = "/config/"),
+            example!("Let a role read and write all keys", role = "writer", access = "readwrite", all = true),
         ],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

@@ -2,15 +2,10 @@
 
 use futures_util::future::try_join_all;
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::schema::{self, ClusterRecords, KeyAccess};
 use crate::offline;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::units::{KeyBytes, escape_word};
-use crate::{choice, record};
 
 choice! {
     /// Keys that a permission covers.
@@ -76,7 +71,6 @@ fn to_role_permission(record: schema::PermissionRecord) -> RolePermission {
     RolePermission { access, scope, key: KeyBytes(key), range_end }
 }
 
-/// See [`Operation::CARD`].
 pub struct RoleList;
 
 impl Operation for RoleList {
@@ -85,16 +79,9 @@ impl Operation for RoleList {
         summary: "List roles and their permissions.",
         details: "The role root has full access. It is shown so even if etcd stores no permission for it.",
         search: &["etcdctl", "auth", "permissions", "rbac"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
-        examples: &[
-            OperationExample { about: "List the roles", args: &[] },
-            OperationExample {
-                about: "List the roles in a snapshot",
-                args: &[("db", ExampleValue::Text("backup.db"))],
-            },
-        ],
+        examples: &[example!("List the roles"), example!("List the roles in a snapshot", db = "backup.db")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<RoleRow>;

@@ -1,17 +1,13 @@
 //! The operation `role revoke`.
 
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::{ErrorInfo, Result, SendState};
+use crate::error::{ErrorInfo, SendState};
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::KeyBytes;
 
 args! {
-    /// Arguments of `role revoke`.
     pub struct Args(
         /// Name of the role.
         role: String,
@@ -29,7 +25,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct RoleRevoke;
 
 impl ClusterChange for RoleRevoke {
@@ -38,13 +33,8 @@ impl ClusterChange for RoleRevoke {
         summary: "Revoke a role's access to keys.",
         details: "It revokes one permission as `role list` shows it. Other permissions of the role may cover the same keys.",
         search: &["etcdctl", "revoke-permission", "auth", "permission", "rbac", "remove"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample {
-            about: "Revoke the access to all keys with a prefix",
-            args: &[("role", ExampleValue::Text("reader")), ("prefix", ExampleValue::Text("/config/"))],
-        }],
+        examples: &[example!("Revoke the access to all keys with a prefix", role = "reader", prefix = "/config/")],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

@@ -1,14 +1,9 @@
 //! The operation `sandbox break`. `break` is a Rust keyword, so the file has another name.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{Breakage, MemberRow, SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox break`.
     pub struct Args(
         /// Member name.
         member: SandboxMemberName,
@@ -20,7 +15,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxBreak;
 
 impl Operation for SandboxBreak {
@@ -36,13 +30,13 @@ impl Operation for SandboxBreak {
                   would have no quorum. To repair the member, run `member remove`, `member add` with the same peer \
                   URL, `sandbox wipe`, `sandbox join` with the start configuration, and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Break a member like a virtual machine that was reverted to a snapshot",
-            args: &[("member", ExampleValue::Text("infra2")), ("how", ExampleValue::Text("stale-data"))],
-        }],
+        examples: &[example!(
+            "Break a member like a virtual machine that was reverted to a snapshot",
+            member = "infra2",
+            how = "stale-data"
+        )],
+        ..destroys(Capability::Sandbox)
     };
     type Args = Args;
     type Report = MemberRow;

@@ -1,15 +1,10 @@
 //! The operation `sandbox join`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 use crate::units::ElapsedTime;
 
 args! {
-    /// Arguments of `sandbox join`.
     pub struct Args(
         /// Member name, as passed to `member add`.
         member: SandboxMemberName,
@@ -23,7 +18,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxJoin;
 
 impl Operation for SandboxJoin {
@@ -34,16 +28,13 @@ impl Operation for SandboxJoin {
                   again. It must be down and have no data dir; `sandbox wipe` archives an old one. The peer URL of a \
                   new member must be at 127.0.0.1.",
         search: &["add", "existing", "initial-cluster", "replace", "start"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Start a member that was removed, added again and wiped",
-            args: &[
-                ("member", ExampleValue::Text("infra2")),
-                ("initial_cluster", ExampleValue::Text("infra1=https://127.0.0.1:2380,infra2=https://127.0.0.1:2480")),
-            ],
-        }],
+        examples: &[example!(
+            "Start a member that was removed, added again and wiped",
+            member = "infra2",
+            initial_cluster = "infra1=https://127.0.0.1:2380,infra2=https://127.0.0.1:2480"
+        )],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = MemberRow;

@@ -1,14 +1,9 @@
 //! The operation `sandbox kill`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox kill`.
     pub struct Args(
         /// Member name.
         member: SandboxMemberName,
@@ -18,7 +13,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxKill;
 
 impl Operation for SandboxKill {
@@ -27,10 +21,9 @@ impl Operation for SandboxKill {
         summary: "Kill a member with SIGKILL.",
         details: "This simulates a power failure. The data stay. To start the member again, use `sandbox restart`.",
         search: &["crash", "SIGKILL"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample { about: "Kill a member", args: &[("member", ExampleValue::Text("infra2"))] }],
+        examples: &[example!("Kill a member", member = "infra2")],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = MemberRow;

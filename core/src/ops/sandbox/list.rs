@@ -1,21 +1,15 @@
 //! The operation `sandbox list`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, Sandbox, SandboxName};
 
 args! {
-    /// Arguments of `sandbox list`.
     pub struct Args() {
         /// Name of the test cluster to list; by default all.
         name: Option<SandboxName>,
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxList;
 
 impl Operation for SandboxList {
@@ -25,16 +19,12 @@ impl Operation for SandboxList {
         details: "The list shows the state of the processes only. To check whether the members serve, run `health` \
                   with the profile of the test cluster.",
         search: &["status", "processes", "ps"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample { about: "List the members of all test clusters", args: &[] },
-            OperationExample {
-                about: "List the members of one test cluster",
-                args: &[("name", ExampleValue::Text("sandbox"))],
-            },
+            example!("List the members of all test clusters"),
+            example!("List the members of one test cluster", name = "sandbox"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = Vec<MemberRow>;

@@ -1,14 +1,9 @@
 //! The operation `sandbox pause`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox pause`.
     pub struct Args(
         /// Member name.
         member: SandboxMemberName,
@@ -18,7 +13,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxPause;
 
 impl Operation for SandboxPause {
@@ -28,10 +22,9 @@ impl Operation for SandboxPause {
         details: "A suspended member keeps its connections but answers nothing, like a member with a frozen disk or \
                   virtual machine. To continue it, use `sandbox resume`.",
         search: &["freeze", "hang", "SIGSTOP", "suspend"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample { about: "Suspend a member", args: &[("member", ExampleValue::Text("infra2"))] }],
+        examples: &[example!("Suspend a member", member = "infra2")],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = MemberRow;

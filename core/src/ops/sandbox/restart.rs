@@ -1,15 +1,10 @@
 //! The operation `sandbox restart`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 use crate::units::ElapsedTime;
 
 args! {
-    /// Arguments of `sandbox restart`.
     pub struct Args(
         /// Name of the member to restart; all members by default.
         member: Option<SandboxMemberName>,
@@ -23,7 +18,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxRestart;
 
 impl Operation for SandboxRestart {
@@ -34,13 +28,12 @@ impl Operation for SandboxRestart {
                   quorum. If several are down, restart all of them at once, or pass `--wait 0sec`. A member that \
                   exits or does not serve in time causes an error and is left as it is.",
         search: &["up", "again", "reboot"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample { about: "Restart a member", args: &[("member", ExampleValue::Text("infra2"))] },
-            OperationExample { about: "Restart the whole cluster, for example after a reboot", args: &[] },
+            example!("Restart a member", member = "infra2"),
+            example!("Restart the whole cluster, for example after a reboot"),
         ],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = Vec<MemberRow>;

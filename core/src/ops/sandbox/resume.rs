@@ -1,14 +1,9 @@
 //! The operation `sandbox resume`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox resume`.
     pub struct Args(
         /// Member name.
         member: SandboxMemberName,
@@ -18,19 +13,16 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxResume;
 
 impl Operation for SandboxResume {
     const CARD: OperationCard = OperationCard {
         name: "sandbox resume",
         summary: "Resume a suspended member.",
-        details: "",
         search: &["continue", "unfreeze", "SIGCONT"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample { about: "Resume a member", args: &[("member", ExampleValue::Text("infra2"))] }],
+        examples: &[example!("Resume a member", member = "infra2")],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = MemberRow;

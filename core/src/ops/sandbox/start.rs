@@ -1,15 +1,10 @@
 //! The operation `sandbox start`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxOptions};
 use crate::units::ElapsedTime;
 
 args! {
-    /// Arguments of `sandbox start`.
     pub struct Args() {
         /// Name of the test cluster and of its profile.
         name: String = "sandbox",
@@ -26,7 +21,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxStart;
 
 impl Operation for SandboxStart {
@@ -39,21 +33,18 @@ impl Operation for SandboxStart {
                   through the profile of the same name. If a member does not start, all members are stopped, and the \
                   error shows the end of its log.",
         search: &["try", "test", "demo", "playground", "local", "cluster"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample { about: "Start three members with TLS", args: &[] },
-            OperationExample {
-                about: "Start one member of another version, with plain HTTP",
-                args: &[
-                    ("name", ExampleValue::Text("old")),
-                    ("members", ExampleValue::Int(1)),
-                    ("etcd", ExampleValue::Text("3.5")),
-                    ("no_tls", ExampleValue::On),
-                ],
-            },
+            example!("Start three members with TLS"),
+            example!(
+                "Start one member of another version, with plain HTTP",
+                name = "old",
+                members = 1,
+                etcd = "3.5",
+                no_tls = true
+            ),
         ],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = Vec<MemberRow>;

@@ -1,14 +1,9 @@
 //! The operation `sandbox stop`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::sandbox::{MemberRow, SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox stop`.
     pub struct Args(
         /// Name of the member to stop; its data stay. By default the whole test cluster is stopped and deleted.
         member: Option<SandboxMemberName>,
@@ -20,7 +15,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxStop;
 
 impl Operation for SandboxStop {
@@ -31,16 +25,12 @@ impl Operation for SandboxStop {
                   deleted. It is no error if there is no such test cluster. A single member, or a cluster with \
                   `--keep`, is asked to stop, and killed only if it still runs after ten seconds.",
         search: &["remove", "delete", "clean", "down"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample { about: "Stop and delete the test cluster", args: &[] },
-            OperationExample {
-                about: "Stop one member and keep its data",
-                args: &[("member", ExampleValue::Text("infra2"))],
-            },
+            example!("Stop and delete the test cluster"),
+            example!("Stop one member and keep its data", member = "infra2"),
         ],
+        ..destroys(Capability::Sandbox)
     };
     type Args = Args;
     type Report = Vec<MemberRow>;

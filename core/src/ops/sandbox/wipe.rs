@@ -2,16 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::sandbox::{SandboxMemberName, SandboxName};
 
 args! {
-    /// Arguments of `sandbox wipe`.
     pub struct Args(
         /// Member name.
         member: SandboxMemberName,
@@ -35,7 +29,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SandboxWipe;
 
 impl Operation for SandboxWipe {
@@ -45,13 +38,9 @@ impl Operation for SandboxWipe {
         details: "The member must be down. Nothing is deleted: the old data dir stays next to the new one, with the \
                   time in its name.",
         search: &["data", "move", "aside", "empty"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Archive the data of a member that is down",
-            args: &[("member", ExampleValue::Text("infra2"))],
-        }],
+        examples: &[example!("Archive the data of a member that is down", member = "infra2")],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = ArchivedDataDir;

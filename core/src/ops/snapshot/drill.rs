@@ -6,24 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result};
+use crate::error::{Error, ErrorInfo};
 use crate::event::OperationEvent;
 use crate::format::bolt::BoltFile;
 use crate::format::snapshot_stats::read_snapshot_stats;
 use crate::format::store::open_store;
 use crate::id::Revision;
 use crate::offline::{self, StopOnDrop};
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;
 use crate::restore::{KeptAlarms, RestoreSpec, restore_data_dir};
 use crate::sandbox::{DataSeed, EphemeralSandbox, Sandbox, SandboxOptions, SeedTarget};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::version::Version;
 use crate::wait::{MAX_PAUSE, WaitTimedOut, sleep};
-use crate::{args, record};
 
 mod compare;
 
@@ -89,7 +85,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotDrill;
 
 impl Operation for SnapshotDrill {
@@ -101,23 +96,17 @@ impl Operation for SnapshotDrill {
                   killed drill are removed by the next one. Each member needs disk space for a copy of the data, in the folder of the \
                   sandboxes. Authentication and alarms are disabled in the copies.",
         search: &["test", "rehearse", "backup", "recover", "rto", "exercise"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Sandbox,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample {
-                about: "Test the restore of a snapshot",
-                args: &[("file", ExampleValue::Text("backup.db"))],
-            },
-            OperationExample {
-                about: "Test it with three members and another etcd version",
-                args: &[
-                    ("file", ExampleValue::Text("backup.db")),
-                    ("members", ExampleValue::Int(3)),
-                    ("etcd", ExampleValue::Text("3.7")),
-                ],
-            },
+            example!("Test the restore of a snapshot", file = "backup.db"),
+            example!(
+                "Test it with three members and another etcd version",
+                file = "backup.db",
+                members = 3,
+                etcd = "3.7"
+            ),
         ],
+        ..changes(Capability::Sandbox)
     };
     type Args = Args;
     type Report = DrillReport;

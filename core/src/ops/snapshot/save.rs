@@ -3,16 +3,12 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::observe_servers;
 use crate::change::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
-use crate::change::{ObserveDepth, observe_servers};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::file::NewFile;
 use crate::member::MemberRef;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::units::ElapsedTime;
 
 args! {
@@ -30,7 +26,6 @@ args! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotSave;
 
 impl Operation for SnapshotSave {
@@ -41,16 +36,12 @@ impl Operation for SnapshotSave {
                   complete. Only its owner can read it, because it contains all data of the cluster. An existing file is replaced only \
                   with `--force`.",
         search: &["etcdctl", "backup", "dump", "export"],
-        effect: OperationEffect::Reads,
         capability: Capability::Snapshot,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Save a snapshot", args: &[("path", ExampleValue::Text("backup.db"))] },
-            OperationExample {
-                about: "Save a snapshot from a specific member",
-                args: &[("path", ExampleValue::Text("backup.db")), ("member", ExampleValue::Text("infra2"))],
-            },
+            example!("Save a snapshot", path = "backup.db"),
+            example!("Save a snapshot from a specific member", path = "backup.db", member = "infra2"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = SavedSnapshot;

@@ -2,14 +2,11 @@
 
 use std::path::PathBuf;
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::format::snapshot_stats::read_snapshot_stats;
 use crate::id::Revision;
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::units::ByteSize;
-use crate::{args, offline, record};
 
 args! {
     /// Parameters of `snapshot status`.
@@ -41,7 +38,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotStatus;
 
 impl Operation for SnapshotStatus {
@@ -51,13 +47,9 @@ impl Operation for SnapshotStatus {
         details: "The values are those of `etcdutl snapshot status`. The SHA-256 at the end of the file is verified, and a damaged file \
                   is refused. To list everything that is wrong with it, run `snapshot verify`.",
         search: &["etcdutl", "backup", "hash", "revision", "size"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Show the status of a snapshot",
-            args: &[("file", ExampleValue::Text("backup.db"))],
-        }],
+        examples: &[example!("Show the status of a snapshot", file = "backup.db")],
+        ..READS
     };
     type Args = Args;
     type Report = SnapshotSummary;

@@ -2,19 +2,14 @@
 
 use std::path::PathBuf;
 
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::revision_at_time::resolve_time;
 use crate::change::space::{is_nearly_full, refuse_unknown_space, suggest_remedy};
 use crate::change::view::MemberView;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::id::Revision;
 use crate::ops::alarm::disarm::check_quota;
 use crate::ops::defrag::{describe_downtime, find_copy_speed};
+use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 use crate::ops::space::space_breakdown;
 use crate::rpc::AlarmKind;
@@ -22,7 +17,6 @@ use crate::units::{ByteSize, UtcTimestamp};
 use crate::value::Value;
 
 args! {
-    /// Arguments of `space recover`.
     pub struct Args() {
         /// Number of revisions to keep before the newest.
         keep: i64 = "0",
@@ -37,7 +31,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct SpaceRecover;
 
 impl ClusterChange for SpaceRecover {
@@ -51,19 +44,11 @@ impl ClusterChange for SpaceRecover {
                   values stay. If the current values alone fill the quota, the command says so: delete keys or raise \
                   the quota.",
         search: &["nospace", "quota", "full", "database space exceeded", "mvcc", "alarm"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Maintain,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Show the steps and what uses the space",
-                args: &[("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Recover, and keep the last 1,000 revisions",
-                args: &[("keep", ExampleValue::Int(1_000))],
-            },
+            example!("Show the steps and what uses the space", dry_run = true),
+            example!("Recover, and keep the last 1,000 revisions", keep = 1_000),
         ],
+        ..destroys(Capability::Maintain)
     };
     type Args = Args;
 

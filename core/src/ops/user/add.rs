@@ -1,20 +1,15 @@
 //! The operation `user add`.
 
 use super::check_new_name;
-use crate::args;
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::PasswordRequest;
 use crate::change::access::error::UserExists;
 use crate::change::access::new_password::SecretFile;
 use crate::change::access::observe::add_access_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, PasswordRequest};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::quote_argument;
 
 args! {
-    /// Arguments of `user add`.
     pub struct Args(
         /// Name of the user.
         name: String,
@@ -26,7 +21,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UserAdd;
 
 impl ClusterChange for UserAdd {
@@ -36,19 +30,11 @@ impl ClusterChange for UserAdd {
         details: "The password is never an argument, and is not stored on this machine. To resume an interrupted run, enter it \
                   again. The user may do nothing until it has a role. While authentication is disabled, users have no effect.",
         search: &["etcdctl", "auth", "account", "create", "rbac"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Add a user, and enter the password",
-                args: &[("name", ExampleValue::Text("ann"))],
-            },
-            OperationExample {
-                about: "Add a user with the password in a file",
-                args: &[("name", ExampleValue::Text("ann")), ("new_password_file", ExampleValue::Text("ann.password"))],
-            },
+            example!("Add a user, and enter the password", name = "ann"),
+            example!("Add a user with the password in a file", name = "ann", new_password_file = "ann.password"),
         ],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

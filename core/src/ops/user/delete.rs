@@ -1,22 +1,16 @@
 //! The operation `user delete`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
 args! {
-    /// Arguments of `user delete`.
     pub struct Args(
         /// Name of the user.
         name: String,
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UserDelete;
 
 impl ClusterChange for UserDelete {
@@ -26,10 +20,8 @@ impl ClusterChange for UserDelete {
         details: "Programs that use it lose their access at once. The user of this connection is not deleted, and neither is \
                   root, which etcd needs for authentication.",
         search: &["etcdctl", "auth", "account", "remove", "rbac"],
-        effect: OperationEffect::Destroys,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample { about: "Delete a user", args: &[("name", ExampleValue::Text("ann"))] }],
+        examples: &[example!("Delete a user", name = "ann")],
+        ..destroys(Capability::Auth)
     };
     type Args = Args;
 

@@ -1,16 +1,11 @@
 //! The operation `user grant`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::ROOT;
 use crate::change::access::observe::add_access_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
 args! {
-    /// Arguments of `user grant`.
     pub struct Args(
         /// Name of the user.
         name: String,
@@ -19,22 +14,15 @@ args! {
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UserGrant;
 
 impl ClusterChange for UserGrant {
     const CARD: OperationCard = OperationCard {
         name: "user grant",
         summary: "Grant a role to a user.",
-        details: "",
         search: &["etcdctl", "grant-role", "auth", "permission", "rbac", "add"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample {
-            about: "Grant a role to a user",
-            args: &[("name", ExampleValue::Text("ann")), ("role", ExampleValue::Text("reader"))],
-        }],
+        examples: &[example!("Grant a role to a user", name = "ann", role = "reader")],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

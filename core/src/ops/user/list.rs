@@ -2,14 +2,9 @@
 
 use futures_util::future::try_join_all;
 
-use crate::args::NoArgs;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::{CallContext, ReadSource};
-use crate::error::Result;
 use crate::format::schema::ClusterRecords;
 use crate::offline;
-use crate::operation::Operation;
-use crate::record;
+use crate::ops::prelude::*;
 use crate::units::escape_word;
 
 record! {
@@ -31,7 +26,6 @@ impl UserRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct UserList;
 
 impl Operation for UserList {
@@ -40,16 +34,9 @@ impl Operation for UserList {
         summary: "List users and their roles.",
         details: "Passwords and their hashes are never shown. Users can exist while authentication is disabled.",
         search: &["etcdctl", "auth", "accounts", "rbac"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterOrFile,
-        examples: &[
-            OperationExample { about: "List the users", args: &[] },
-            OperationExample {
-                about: "List the users in a snapshot",
-                args: &[("db", ExampleValue::Text("backup.db"))],
-            },
-        ],
+        examples: &[example!("List the users"), example!("List the users in a snapshot", db = "backup.db")],
+        ..READS
     };
     type Args = NoArgs;
     type Report = Vec<UserRow>;

@@ -1,19 +1,15 @@
 //! The operation `user password`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
+use crate::change::PasswordRequest;
 use crate::change::access::ROOT;
 use crate::change::access::error::UserWithoutPassword;
 use crate::change::access::login::lacks_password;
 use crate::change::access::new_password::SecretFile;
 use crate::change::access::observe::add_access_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, PasswordRequest};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
 args! {
-    /// Arguments of `user password`.
     pub struct Args(
         /// Name of the user.
         name: String,
@@ -23,7 +19,6 @@ args! {
     }
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UserPassword;
 
 impl ClusterChange for UserPassword {
@@ -33,16 +28,11 @@ impl ClusterChange for UserPassword {
         details: "Programs that use the old password cannot log in any more. The password is never an argument, and is not \
                   stored on this machine. To resume an interrupted run, enter it again.",
         search: &["etcdctl", "passwd", "auth", "change", "reset", "rotate"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Enter a new password", args: &[("name", ExampleValue::Text("ann"))] },
-            OperationExample {
-                about: "Set the password in a file",
-                args: &[("name", ExampleValue::Text("ann")), ("new_password_file", ExampleValue::Text("ann.password"))],
-            },
+            example!("Enter a new password", name = "ann"),
+            example!("Set the password in a file", name = "ann", new_password_file = "ann.password"),
         ],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

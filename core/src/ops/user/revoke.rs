@@ -1,15 +1,10 @@
 //! The operation `user revoke`.
 
-use crate::args;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::access::observe::add_lockout_inputs;
-use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView};
-use crate::context::CallContext;
-use crate::error::Result;
+use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
 args! {
-    /// Arguments of `user revoke`.
     pub struct Args(
         /// Name of the user.
         name: String,
@@ -18,7 +13,6 @@ args! {
     ) {}
 }
 
-/// See [`ClusterChange::CARD`].
 pub struct UserRevoke;
 
 impl ClusterChange for UserRevoke {
@@ -27,13 +21,8 @@ impl ClusterChange for UserRevoke {
         summary: "Revoke a role from a user.",
         details: "The user keeps the permissions of its other roles.",
         search: &["etcdctl", "revoke-role", "auth", "permission", "rbac", "remove"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Auth,
-        target: OperationTarget::Cluster,
-        examples: &[OperationExample {
-            about: "Revoke a role from a user",
-            args: &[("name", ExampleValue::Text("ann")), ("role", ExampleValue::Text("reader"))],
-        }],
+        examples: &[example!("Revoke a role from a user", name = "ann", role = "reader")],
+        ..changes(Capability::Auth)
     };
     type Args = Args;
 

@@ -2,17 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result};
+use crate::error::{Error, ErrorInfo};
 use crate::format::wal::{RecordUsage, WalSummary, summarize_wal};
 use crate::id::{ClusterId, MemberId};
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::units::ByteSize;
-use crate::{args, record};
 
 args! {
-    /// Arguments of `wal list`.
     pub struct Args(
         /// Data dir of a member, or its WAL dir.
         folder: PathBuf,
@@ -106,7 +102,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct WalList;
 
 impl Operation for WalList {
@@ -117,13 +112,9 @@ impl Operation for WalList {
                   its member may be running. The newest entries may be missing then. The database may lack the last \
                   entries of the WAL, which it has not applied yet.",
         search: &["etcd-dump-logs", "raft", "entries", "log", "etcdutl"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::Nothing,
-        examples: &[OperationExample {
-            about: "Show the WAL of a member",
-            args: &[("folder", ExampleValue::Text("/var/lib/etcd"))],
-        }],
+        examples: &[example!("Show the WAL of a member", folder = "/var/lib/etcd")],
+        ..READS
     };
     type Args = Args;
     type Report = WalReport;

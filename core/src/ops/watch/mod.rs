@@ -7,22 +7,16 @@ mod reader;
 use std::sync::Arc;
 
 use self::reader::{ChangeReader, WatchLimits};
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::revision_at_time::resolve_revision;
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::id::{LeaseId, Revision};
-use crate::operation::Operation;
 use crate::ops::history::KeyChangeKind;
 use crate::ops::keys::{check_key, check_limit};
+use crate::ops::prelude::*;
 use crate::rpc::{KeyChange, WatchQuery, prefix_end};
 use crate::stream::RowStream;
 use crate::units::{ElapsedTime, KeyBytes, UtcTimestamp};
-use crate::{args, record};
 
 args! {
-    /// Arguments of `watch`.
     pub struct Args(
         /// Key to watch.
         key: Option<KeyBytes>,
@@ -82,7 +76,6 @@ impl From<KeyChange> for WatchRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct WatchOperation;
 
 impl Operation for WatchOperation {
@@ -94,20 +87,12 @@ impl Operation for WatchOperation {
                   changes were compacted before they could be read, or if the endpoints lead to another cluster, it ends \
                   with an error. The error names the revision from which a new watch misses nothing.",
         search: &["etcdctl", "follow", "tail", "events", "changes", "subscribe"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Watch a key", args: &[("key", ExampleValue::Text("/config/limit"))] },
-            OperationExample {
-                about: "Watch all keys with a prefix, from a revision on",
-                args: &[("prefix", ExampleValue::Text("/config/")), ("revision", ExampleValue::Int(123_456))],
-            },
-            OperationExample {
-                about: "Wait for the next change of a key",
-                args: &[("key", ExampleValue::Text("/config/limit")), ("limit", ExampleValue::Int(1))],
-            },
+            example!("Watch a key", key = "/config/limit"),
+            example!("Watch all keys with a prefix, from a revision on", prefix = "/config/", revision = 123_456),
+            example!("Wait for the next change of a key", key = "/config/limit", limit = 1),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = RowStream<WatchRow>;

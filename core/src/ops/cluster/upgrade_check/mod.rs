@@ -13,23 +13,17 @@ pub(crate) use health::check_members;
 pub(crate) use inspect::{ClusterInspection, inspect_cluster};
 pub(crate) use settings::check_settings;
 
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
 use crate::change::differing_data::compare_statuses;
 use crate::change::judge::facts::ClusterFacts;
 use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::view::{ClusterView, MemberView};
-use crate::change::{ObserveDepth, observe_cluster};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 pub use crate::releases::ReleaseSeverity;
 use crate::releases::release_bugs::RELEASE_BUGS;
 use crate::releases::{NEWEST_KNOWN_VERSION, upgrade_steps};
 use crate::version::{Version, VersionSpec};
-use crate::{args, record};
 
 args! {
-    /// Arguments of `cluster upgrade-check`.
     pub struct Args(
         /// Target version: a minor version such as 3.6, or a release such as 3.6.16; by default the next minor version.
         version: Option<VersionSpec>,
@@ -52,7 +46,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct UpgradeCheck;
 
 impl Operation for UpgradeCheck {
@@ -65,16 +58,11 @@ impl Operation for UpgradeCheck {
                   and their leftovers of the v2 API are checked too. Otherwise the findings say what was not \
                   checked.",
         search: &["preflight", "version", "compatible", "minor", "skew", "release"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
-        target: OperationTarget::Cluster,
         examples: &[
-            OperationExample { about: "Check before the next minor version", args: &[] },
-            OperationExample {
-                about: "Check before a certain release",
-                args: &[("version", ExampleValue::Text("3.6.16"))],
-            },
+            example!("Check before the next minor version"),
+            example!("Check before a certain release", version = "3.6.16"),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = UpgradeReport;

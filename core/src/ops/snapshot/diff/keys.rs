@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use super::{Args, DiffTarget, DifferenceSink, compare_files, compare_with_cluster};
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::format::diff::{self, KeyDifference};
 use crate::format::view::StoredKey;
 use crate::id::{LeaseId, Revision};
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::stream::RowStream;
 use crate::units::{ByteSize, KeyBytes};
-use crate::{choice, offline, record};
 
 /// The number of rows per page.
 const PAGE: usize = 256;
@@ -89,7 +86,6 @@ impl From<KeyDifference> for KeyDiffRow {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotDiffKeys;
 
 impl Operation for SnapshotDiffKeys {
@@ -99,23 +95,17 @@ impl Operation for SnapshotDiffKeys {
         details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their revisions and values on \
                   both sides. A key that was written again with the same value is `touched`.",
         search: &["compare", "changes", "divergence", "backup"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterIf(&["live"]),
         examples: &[
-            OperationExample {
-                about: "List the changes between two snapshots",
-                args: &[("a", ExampleValue::Text("monday.db")), ("b", ExampleValue::Text("tuesday.db"))],
-            },
-            OperationExample {
-                about: "List the changes below a prefix since a revision, in one snapshot",
-                args: &[
-                    ("a", ExampleValue::Text("backup.db")),
-                    ("revision_a", ExampleValue::Int(1200)),
-                    ("prefix", ExampleValue::Text("/config/")),
-                ],
-            },
+            example!("List the changes between two snapshots", a = "monday.db", b = "tuesday.db"),
+            example!(
+                "List the changes below a prefix since a revision, in one snapshot",
+                a = "backup.db",
+                revision_a = 1200,
+                prefix = "/config/"
+            ),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = RowStream<KeyDiffRow>;

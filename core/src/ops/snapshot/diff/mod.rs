@@ -9,10 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::{CallInterrupted, Error, Result};
+use crate::error::{CallInterrupted, Error};
 use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
 use crate::format::diff::{
@@ -24,12 +21,12 @@ use crate::format::storage_error::{self, StorageError, StorageErrorKind};
 use crate::format::store::open_store;
 use crate::format::view::{KeyQuery, KeyView, StoredKey};
 use crate::id::Revision;
-use crate::operation::Operation;
+use crate::offline;
 use crate::ops::keys::build_prefix_query;
+use crate::ops::prelude::*;
 use crate::ops::usage::build_grouping;
 use crate::rpc::{Cluster, KeySink, KeyValue, read_keys};
 use crate::units::{ByteSize, KeyBytes};
-use crate::{args, offline, record};
 
 args! {
     /// Parameters of `snapshot diff`.
@@ -104,7 +101,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotDiff;
 
 impl Operation for SnapshotDiff {
@@ -115,19 +111,12 @@ impl Operation for SnapshotDiff {
                   histories differ. To list the keys, run `snapshot diff keys`. Memory use grows by 8 bytes for each key that differs, \
                   not with the size of the files.",
         search: &["compare", "changes", "divergence", "backup"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterIf(&["live"]),
         examples: &[
-            OperationExample {
-                about: "Compare two snapshots",
-                args: &[("a", ExampleValue::Text("monday.db")), ("b", ExampleValue::Text("tuesday.db"))],
-            },
-            OperationExample {
-                about: "Count the changes in the cluster since a snapshot",
-                args: &[("a", ExampleValue::Text("backup.db")), ("live", ExampleValue::On)],
-            },
+            example!("Compare two snapshots", a = "monday.db", b = "tuesday.db"),
+            example!("Count the changes in the cluster since a snapshot", a = "backup.db", live = true),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = DiffReport;

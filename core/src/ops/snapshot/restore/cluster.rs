@@ -1,11 +1,8 @@
 //! `restore cluster`: the restore on all machines, under a name that says so.
 
 use super::plan::{self, RestorePlan, SnapshotRestorePlan};
-use crate::args::{self, BadArgument, Param};
-use crate::card::{ExampleValue, OperationCard, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::operation::Operation;
+use crate::args::{self, Param};
+use crate::ops::prelude::*;
 use crate::value::{Record, Value};
 
 /// The parameters of `snapshot restore plan` without its last two, which choose what it does.
@@ -25,7 +22,6 @@ impl args::Args for Args {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct RestoreCluster;
 
 impl Operation for RestoreCluster {
@@ -39,14 +35,8 @@ impl Operation for RestoreCluster {
         search: &["disaster", "quorum loss"],
         target: OperationTarget::Cluster,
         examples: &[
-            OperationExample {
-                about: "Run all checks, and show the plan",
-                args: &[("file", ExampleValue::Text("backup.db")), ("dry_run", ExampleValue::On)],
-            },
-            OperationExample {
-                about: "Restore a cluster that has lost its quorum",
-                args: &[("file", ExampleValue::Text("backup.db"))],
-            },
+            example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
+            example!("Restore a cluster that has lost its quorum", file = "backup.db"),
         ],
         ..SnapshotRestorePlan::CARD
     };

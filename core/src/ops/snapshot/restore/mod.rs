@@ -26,18 +26,14 @@ use tokio::time::timeout;
 use advice::{list_recommendations, read_owner, suggest_chown};
 use error::RestoreRefusal;
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, MemberId, Revision};
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::version::VersionSpec;
-use crate::{args, choice, offline, record};
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -131,7 +127,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotRestore;
 
 impl Operation for SnapshotRestore {
@@ -143,34 +138,22 @@ impl Operation for SnapshotRestore {
                   peer URL of the new cluster is in use: the two clusters could mix. Restore every member from the same file, with the \
                   same `--initial-cluster` and `--initial-cluster-token`.",
         search: &["etcdutl", "recover", "backup", "disaster"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Restore,
         target: OperationTarget::Nothing,
         examples: &[
-            OperationExample {
-                about: "Restore a cluster of one member",
-                args: &[("file", ExampleValue::Text("backup.db")), ("data_dir", ExampleValue::Text("restored"))],
-            },
-            OperationExample {
-                about: "Restore one of three members, and make watchers resync",
-                args: &[
-                    ("file", ExampleValue::Text("backup.db")),
-                    ("name", ExampleValue::Text("infra1")),
-                    (
-                        "initial_cluster",
-                        ExampleValue::List(&[
-                            "infra1=https://10.0.0.1:2380",
-                            "infra2=https://10.0.0.2:2380",
-                            "infra3=https://10.0.0.3:2380",
-                        ]),
-                    ),
-                    ("initial_cluster_token", ExampleValue::Text("prod-2026-11-27")),
-                    ("data_dir", ExampleValue::Text("/var/lib/etcd")),
-                    ("bump_revision", ExampleValue::Int(1_000_000_000)),
-                    ("mark_compacted", ExampleValue::On),
-                ],
-            },
+            example!("Restore a cluster of one member", file = "backup.db", data_dir = "restored"),
+            example!(
+                "Restore one of three members, and make watchers resync",
+                file = "backup.db",
+                name = "infra1",
+                initial_cluster =
+                    &["infra1=https://10.0.0.1:2380", "infra2=https://10.0.0.2:2380", "infra3=https://10.0.0.3:2380",],
+                initial_cluster_token = "prod-2026-11-27",
+                data_dir = "/var/lib/etcd",
+                bump_revision = 1_000_000_000,
+                mark_compacted = true
+            ),
         ],
+        ..changes(Capability::Restore)
     };
     type Args = Args;
     type Report = RestoredDataDir;

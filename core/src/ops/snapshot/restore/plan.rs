@@ -13,22 +13,17 @@ use super::report::{self, RestoreState, build_member_row};
 use super::staging::RestoreSource;
 use super::token::TokenInputs;
 use super::{find_url_in_use, generate_token, lineage, old_cluster, parse_initial_cluster, topology};
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::change::ClusterView;
-use crate::context::CallContext;
-use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::MemberDriver;
 use crate::id::{ClusterId, MemberId, Revision};
-use crate::operation::Operation;
+use crate::offline;
+use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::{ClusterCheck, check_wait};
 use crate::restore::{self, KeptAlarms, NewCluster, RestoreSpec};
 use crate::units::ElapsedTime;
 use crate::value::{Value, to_value};
 use crate::version::VersionSpec;
-use crate::{args, choice, offline, record};
 
 choice! {
     /// Checks of `snapshot restore plan` that the user can override.
@@ -149,7 +144,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotRestorePlan;
 
 impl Operation for SnapshotRestorePlan {
@@ -164,34 +158,23 @@ impl Operation for SnapshotRestorePlan {
                   renamed, never deleted. To resume an interrupted restore, run it again with its token: members that are already \
                   restored keep their data.",
         search: &["etcdutl", "recover", "disaster", "quorum loss", "backup", "cluster"],
-        effect: OperationEffect::Changes,
-        capability: Capability::Restore,
         target: OperationTarget::ClusterIf(&["live", "hosts"]),
         examples: &[
-            OperationExample {
-                about: "Show how to restore the cluster of a snapshot",
-                args: &[("file", ExampleValue::Text("backup.db"))],
-            },
-            OperationExample {
-                about: "Create the data dirs of three new members",
-                args: &[
-                    ("file", ExampleValue::Text("backup.db")),
-                    (
-                        "initial_cluster",
-                        ExampleValue::List(&[
-                            "infra1=https://10.0.0.1:2380",
-                            "infra2=https://10.0.0.2:2380",
-                            "infra3=https://10.0.0.3:2380",
-                        ]),
-                    ),
-                    ("data_dirs", ExampleValue::Text("restored")),
-                ],
-            },
-            OperationExample {
-                about: "Restore a cluster that has lost its quorum, on all its machines",
-                args: &[("file", ExampleValue::Text("backup.db")), ("hosts", ExampleValue::On)],
-            },
+            example!("Show how to restore the cluster of a snapshot", file = "backup.db"),
+            example!(
+                "Create the data dirs of three new members",
+                file = "backup.db",
+                initial_cluster =
+                    &["infra1=https://10.0.0.1:2380", "infra2=https://10.0.0.2:2380", "infra3=https://10.0.0.3:2380",],
+                data_dirs = "restored"
+            ),
+            example!(
+                "Restore a cluster that has lost its quorum, on all its machines",
+                file = "backup.db",
+                hosts = true
+            ),
         ],
+        ..changes(Capability::Restore)
     };
     type Args = Args;
     type Report = RestorePlan;

@@ -8,19 +8,16 @@ mod wal_checks;
 
 use std::path::PathBuf;
 
-use crate::args::BadArgument;
-use crate::card::{Capability, ExampleValue, OperationCard, OperationEffect, OperationExample, OperationTarget};
-use crate::context::CallContext;
-use crate::error::{ErrorInfo, Result};
+use crate::error::ErrorInfo;
 use crate::format::check::{self, FileCheckReport, check_file};
 use crate::format::leases::read_leases;
 use crate::format::storage_error::{SALVAGE_HELP, StorageError};
 use crate::id::Revision;
 use crate::member::Member;
+use crate::offline;
 use crate::offline::snapshot_folder::{find_snapshots, suggest_file};
-use crate::operation::Operation;
+use crate::ops::prelude::*;
 use crate::units::{ByteSize, escape_word};
-use crate::{args, choice, offline, record};
 
 args! {
     /// Parameters of `snapshot verify`.
@@ -119,7 +116,6 @@ record! {
     }
 }
 
-/// See [`Operation::CARD`].
 pub struct SnapshotVerify;
 
 impl Operation for SnapshotVerify {
@@ -130,16 +126,12 @@ impl Operation for SnapshotVerify {
                   alarms and versions. For a data dir, the WAL and the .snap files are checked too. The file is never changed. A file in \
                   use by a running etcd is refused: save a snapshot of that member instead.",
         search: &["etcdutl", "backup", "check", "corruption", "sha256", "integrity", "bbolt"],
-        effect: OperationEffect::Reads,
-        capability: Capability::Read,
         target: OperationTarget::ClusterIf(&["live"]),
         examples: &[
-            OperationExample { about: "Verify a snapshot", args: &[("file", ExampleValue::Text("backup.db"))] },
-            OperationExample {
-                about: "Check a snapshot, and compare its history with the cluster",
-                args: &[("file", ExampleValue::Text("backup.db")), ("live", ExampleValue::On)],
-            },
+            example!("Verify a snapshot", file = "backup.db"),
+            example!("Check a snapshot, and compare its history with the cluster", file = "backup.db", live = true),
         ],
+        ..READS
     };
     type Args = Args;
     type Report = VerifyReport;

@@ -1,0 +1,84 @@
+//! What nearly every operation needs, and the short forms of its card.
+//!
+//! A card ends with `..READS`, `..changes(capability)` or `..destroys(capability)`. There is no default for the effect or the
+//! capability, so neither can be forgotten.
+
+pub(crate) use crate::args::{BadArgument, NoArgs};
+pub(crate) use crate::card::{Capability, OperationCard, OperationTarget};
+use crate::card::{ExampleValue, OperationEffect};
+pub(crate) use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, ObserveDepth, observe_cluster};
+pub(crate) use crate::context::{CallContext, ReadSource};
+pub(crate) use crate::error::Result;
+pub(crate) use crate::operation::Operation;
+pub(crate) use crate::{args, choice, record};
+
+/// The rest of the card of an operation that only reads a running cluster.
+pub(crate) const READS: OperationCard = OperationCard {
+    name: "",
+    summary: "",
+    details: "",
+    search: &[],
+    effect: OperationEffect::Reads,
+    capability: Capability::Read,
+    target: OperationTarget::Cluster,
+    examples: &[],
+};
+
+/// The rest of the card of an operation that changes a running cluster.
+pub(crate) const fn changes(capability: Capability) -> OperationCard {
+    OperationCard { effect: OperationEffect::Changes, capability, ..READS }
+}
+
+/// The rest of the card of an operation that deletes something for good.
+pub(crate) const fn destroys(capability: Capability) -> OperationCard {
+    OperationCard { effect: OperationEffect::Destroys, capability, ..READS }
+}
+
+/// An example of a card: `example!("Keep the last revisions", keep = 1000, dry_run = true)`. A value is a text, an integer, `true`,
+/// a list of texts as `&["a", "b"]`, or `CLOSURE`.
+macro_rules! example {
+    ($about:expr $(, $name:ident = $value:expr)* $(,)?) => {
+        $crate::card::OperationExample {
+            about: $about,
+            args: &[$((stringify!($name), $crate::ops::prelude::ExampleLiteral($value).into_value())),*],
+        }
+    };
+}
+pub(crate) use example;
+
+/// A closure in an example.
+pub(crate) const CLOSURE: ExampleValue = ExampleValue::Closure;
+
+/// Chooses the kind of an example's value by its type. A trait cannot do that in a constant.
+pub(crate) struct ExampleLiteral<T>(pub T);
+
+impl ExampleLiteral<&'static str> {
+    pub(crate) const fn into_value(self) -> ExampleValue {
+        ExampleValue::Text(self.0)
+    }
+}
+
+impl ExampleLiteral<i64> {
+    pub(crate) const fn into_value(self) -> ExampleValue {
+        ExampleValue::Int(self.0)
+    }
+}
+
+impl ExampleLiteral<bool> {
+    pub(crate) const fn into_value(self) -> ExampleValue {
+        assert!(self.0, "an example leaves out a switch that is off");
+        ExampleValue::On
+    }
+}
+
+impl<const N: usize> ExampleLiteral<&'static [&'static str; N]> {
+    pub(crate) const fn into_value(self) -> ExampleValue {
+        ExampleValue::List(self.0)
+    }
+}
+
+impl ExampleLiteral<ExampleValue> {
+    pub(crate) const fn into_value(self) -> ExampleValue {
+        self.0
+    }
+}
