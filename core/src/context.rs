@@ -297,31 +297,13 @@ impl WaitingCall for CallContext<'_> {
     }
 }
 
-/// The front end has no way to ask for a secret.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("a password is needed, and there is no terminal or standard input to read it from")]
+#[info(code = "password_missing", sent = SendState::Never)]
+#[help("pass a file with the password as `--new-password-file`")]
 struct SecretUnavailable;
 
-impl ErrorInfo for SecretUnavailable {
-    fn code(&self) -> &'static str {
-        "password_missing"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("pass a file with the password as `--new-password-file`".to_owned())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("this operation was called without a cluster")]
+#[info(code = "internal")]
 struct ClusterMissing;
-
-impl ErrorInfo for ClusterMissing {
-    fn code(&self) -> &'static str {
-        "internal"
-    }
-}

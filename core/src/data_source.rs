@@ -113,28 +113,13 @@ impl OperationTarget {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("`{operation}` needs a cluster, not the file {}", path.display())]
+#[info(code = "not_on_a_file", argument = "db")]
+#[help("pass `--profile` or `--endpoints`; to create a cluster from a snapshot, use `snapshot restore plan`")]
 struct ClusterRequired {
     operation: &'static str,
     path: PathBuf,
-}
-
-impl ErrorInfo for ClusterRequired {
-    fn code(&self) -> &'static str {
-        "not_on_a_file"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("db")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(
-            "pass `--profile` or `--endpoints`; to create a cluster from a snapshot, use `snapshot restore plan`"
-                .to_owned(),
-        )
-    }
 }
 
 #[cfg(test)]

@@ -287,21 +287,13 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the folder {} has no etcd database", path.display())]
+#[info(code = "no_database")]
+#[help(if let Some(snapshot) = snapshot, suggest_file(snapshot))]
+#[help("pass a snapshot file, or a data dir, which contains member/snap/db")]
 struct DatabaseNotFound {
     path: PathBuf,
     /// A snapshot in the folder.
     snapshot: Option<PathBuf>,
-}
-
-impl ErrorInfo for DatabaseNotFound {
-    fn code(&self) -> &'static str {
-        "no_database"
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = "pass a snapshot file, or a data dir, which contains member/snap/db";
-        Some(self.snapshot.as_deref().map_or_else(|| help.to_owned(), suggest_file))
-    }
 }

@@ -78,24 +78,11 @@ mod tests {
         spans
     }
 
-    #[derive(Debug, thiserror::Error)]
+    #[derive(Debug, thiserror::Error, ErrorInfo)]
     #[error("no answer from infra1")]
+    #[info(code = "unreachable", member = "infra1".to_owned(), sent = SendState::Maybe)]
+    #[help("start it")]
     struct NoAnswer(#[source] std::io::Error);
-
-    impl ErrorInfo for NoAnswer {
-        fn code(&self) -> &'static str {
-            "unreachable"
-        }
-        fn help(&self) -> Option<String> {
-            Some("start it".to_owned())
-        }
-        fn member(&self) -> Option<String> {
-            Some("infra1".to_owned())
-        }
-        fn send_state(&self) -> Option<SendState> {
-            Some(SendState::Maybe)
-        }
-    }
 
     #[test]
     fn an_error_labels_its_argument() {

@@ -10,29 +10,15 @@ use nu_protocol::{IntoSpanned, PipelineData, Span, Value as NuValue};
 
 use crate::settings::wrap_shell_error;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_password", sent = SendState::Never)]
 enum SecretInputError {
     #[error("the two entries differ")]
+    #[help("nothing was changed; try again")]
     Different,
     #[error("the input of the command is not text")]
+    #[help("send the password as UTF-8 text, or pass a file")]
     NotText,
-}
-
-impl ErrorInfo for SecretInputError {
-    fn code(&self) -> &'static str {
-        "invalid_password"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            SecretInputError::Different => "nothing was changed; try again".to_owned(),
-            SecretInputError::NotText => "send the password as UTF-8 text, or pass a file".to_owned(),
-        })
-    }
 }
 
 /// Reads a secret. `what` says which. If there is no input, it is entered twice, because nobody sees a typing error.

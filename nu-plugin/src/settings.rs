@@ -99,22 +99,11 @@ pub(crate) fn wrap_shell_error(error: ShellError) -> Error {
     Error::from_closure(error.to_string(), error)
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("$env.config.plugins.etcd should be a record, not {0}")]
+#[info(code = "invalid_config")]
+#[help("for example {{endpoints: [\"10.0.0.1:2379\"], profiles: {{prod: {{endpoints: [\"10.1.0.1:2379\"]}}}}}}")]
 struct ConfigNotRecord(&'static str);
-
-impl ErrorInfo for ConfigNotRecord {
-    fn code(&self) -> &'static str {
-        "invalid_config"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(
-            "for example {endpoints: [\"10.0.0.1:2379\"], profiles: {prod: {endpoints: [\"10.1.0.1:2379\"]}}}"
-                .to_owned(),
-        )
-    }
-}
 
 #[cfg(test)]
 mod tests {

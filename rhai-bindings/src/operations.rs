@@ -147,47 +147,23 @@ pub fn check_allowed(session: &ScriptSession, capability: Capability, function: 
     Ok(())
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("this script was called with --dry-run, but does not read its options")]
+#[info(code = "dry_run_ignored")]
+#[help("remove --dry-run, or read it in the script: options(#{{ dry_run: false }})")]
 struct DryRunIgnored;
 
-impl ErrorInfo for DryRunIgnored {
-    fn code(&self) -> &'static str {
-        "dry_run_ignored"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("remove --dry-run, or read it in the script: options(#{ dry_run: false })".to_owned())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("this script is not allowed to use {function}, which needs the capability {capability}")]
+#[info(code = "not_allowed")]
+#[help("run the script with --allow {capability}")]
 struct CapabilityMissing {
     capability: Capability,
     function: String,
 }
 
-impl ErrorInfo for CapabilityMissing {
-    fn code(&self) -> &'static str {
-        "not_allowed"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(format!("run the script with --allow {}", self.capability))
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the closure for {0} should take one parameter")]
+#[info(code = "invalid_argument")]
+#[help("write it as |it| …")]
 struct ClosureArityError(String);
-
-impl ErrorInfo for ClosureArityError {
-    fn code(&self) -> &'static str {
-        "invalid_argument"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("write it as |it| …".to_owned())
-    }
-}

@@ -78,58 +78,38 @@ enum OptionType {
 }
 
 /// Error in the arguments of a script.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_argument")]
 enum ScriptOptionError {
     #[error("there is no option {option}")]
+    #[info(argument = option.as_str())]
+    #[help(if *is_of_run, "this is an option of `etcdsh run`; put it before the script: etcdsh run {option} … FILE")]
+    #[help(if let Some(near) = near, "did you mean {near}?")]
+    #[help("usage: {usage}")]
     Unknown { option: String, is_of_run: bool, near: Option<String>, usage: String },
     #[error("the option {option} should be {expected}, not {found:?}")]
+    #[info(argument = option.as_str())]
     Value { option: String, expected: &'static str, found: String },
     #[error("the option {option} needs a value")]
+    #[info(argument = option.as_str())]
+    #[help("use {option} VALUE or {option}=VALUE")]
     NoValue { option: String },
     #[error("the option {option} is given twice")]
+    #[info(argument = option.as_str())]
+    #[help("pass it once, either after the script or with --set")]
     Twice { option: String },
     #[error("the argument {word} is missing")]
+    #[info(argument = word.as_str())]
+    #[help("usage: {usage}")]
     Missing { word: String, usage: String },
     #[error("unexpected argument {word:?}")]
+    #[info(argument = word.as_str())]
+    #[help("usage: {usage}")]
     TooMany { word: String, usage: String },
     #[error("this script does not support --dry-run")]
+    #[info(argument = option.as_str())]
+    #[help("remove {option}; if it belongs to the command in the arguments, put -- before that command")]
     NoDryRun { option: String },
-}
-
-impl ErrorInfo for ScriptOptionError {
-    fn code(&self) -> &'static str {
-        "invalid_argument"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            ScriptOptionError::Unknown { option: name, .. }
-            | ScriptOptionError::NoDryRun { option: name }
-            | ScriptOptionError::Value { option: name, .. }
-            | ScriptOptionError::NoValue { option: name }
-            | ScriptOptionError::Twice { option: name }
-            | ScriptOptionError::Missing { word: name, .. }
-            | ScriptOptionError::TooMany { word: name, .. } => Some(name),
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        match self {
-            ScriptOptionError::Unknown { option, is_of_run: true, .. } => {
-                Some(format!("this is an option of `etcdsh run`; put it before the script: etcdsh run {option} … FILE"))
-            }
-            ScriptOptionError::Unknown { near: Some(near), .. } => Some(format!("did you mean {near}?")),
-            ScriptOptionError::Unknown { usage, .. }
-            | ScriptOptionError::Missing { usage, .. }
-            | ScriptOptionError::TooMany { usage, .. } => Some(format!("usage: {usage}")),
-            ScriptOptionError::NoDryRun { option } => Some(format!(
-                "remove {option}; if it belongs to the command in the arguments, put -- before that command"
-            )),
-            ScriptOptionError::NoValue { option } => Some(format!("use {option} VALUE or {option}=VALUE")),
-            ScriptOptionError::Twice { .. } => Some("pass it once, either after the script or with --set".to_owned()),
-            ScriptOptionError::Value { .. } => None,
-        }
-    }
 }
 
 fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<Map> {

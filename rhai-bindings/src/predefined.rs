@@ -145,16 +145,8 @@ fn captured_handle(name: &str, index: usize, context: &EvalContext<'_, '_, '_, '
     (copy.is::<Cluster>() || copy.is::<stream::Rows>()).then_some(copy)
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the script defines its own `etcd`, but this function would use the default cluster")]
+#[info(code = "ambiguous_cluster")]
+#[help("pass the cluster as a parameter: fn f(etcd) {{ … }}")]
 struct AmbiguousCluster;
-
-impl ErrorInfo for AmbiguousCluster {
-    fn code(&self) -> &'static str {
-        "ambiguous_cluster"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("pass the cluster as a parameter: fn f(etcd) { … }".to_owned())
-    }
-}

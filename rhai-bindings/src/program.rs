@@ -52,34 +52,22 @@ etcdsh_core::record! {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 enum RunProgramError {
     #[error("no program to run")]
+    #[info(code = "invalid_argument")]
+    #[help("pass an array: run([\"systemctl\", \"stop\", \"etcd\"])")]
     Empty,
     #[error("cannot start {program}")]
+    #[info(code = "command_failed")]
+    #[help("check that the program and its working directory exist")]
     Start { program: String, source: std::io::Error },
     #[error("cannot get the result of {program}")]
+    #[info(code = "command_failed")]
     Lost { program: String, source: std::io::Error },
     #[error("{program} did not exit within {limit}")]
+    #[info(code = "command_timeout")]
     Timeout { program: String, limit: ElapsedTime },
-}
-
-impl ErrorInfo for RunProgramError {
-    fn code(&self) -> &'static str {
-        match self {
-            RunProgramError::Empty => "invalid_argument",
-            RunProgramError::Start { .. } | RunProgramError::Lost { .. } => "command_failed",
-            RunProgramError::Timeout { .. } => "command_timeout",
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        match self {
-            RunProgramError::Empty => Some("pass an array: run([\"systemctl\", \"stop\", \"etcd\"])".into()),
-            RunProgramError::Start { .. } => Some("check that the program and its working directory exist".into()),
-            RunProgramError::Lost { .. } | RunProgramError::Timeout { .. } => None,
-        }
-    }
 }
 
 /// Registers the function.

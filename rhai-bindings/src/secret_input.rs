@@ -17,32 +17,17 @@ use crate::interrupt::InterruptState;
 /// Interval for checking whether Ctrl-C was pressed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(sent = SendState::Never)]
 enum SecretInputError {
     #[error("the two entries differ")]
+    #[info(code = "invalid_password")]
+    #[help("nothing was changed; try again")]
     Different,
     #[error("cannot read a secret from the standard input")]
+    #[info(code = "unreadable")]
+    #[help("pass a file instead")]
     Unreadable(#[from] io::Error),
-}
-
-impl ErrorInfo for SecretInputError {
-    fn code(&self) -> &'static str {
-        match self {
-            SecretInputError::Different => "invalid_password",
-            SecretInputError::Unreadable(_) => "unreadable",
-        }
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            SecretInputError::Different => "nothing was changed; try again".to_owned(),
-            SecretInputError::Unreadable(_) => "pass a file instead".to_owned(),
-        })
-    }
 }
 
 /// Reads a secret. `what` says which. On a terminal, it is entered twice, because nobody sees a typing error.

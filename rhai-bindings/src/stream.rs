@@ -22,30 +22,16 @@ struct RowsState {
     stream: Mutex<Option<ValueStream>>,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 enum RowsError {
     #[error("the rows of {0} were already read by a loop")]
+    #[info(code = "stream_taken")]
+    #[help("rows can be read once; keep them with .to_array(), or call the operation again")]
     Taken(&'static str),
     #[error("cannot take {0} rows")]
+    #[info(code = "invalid_argument")]
+    #[help("pass a number that is not negative")]
     Negative(INT),
-}
-
-impl ErrorInfo for RowsError {
-    fn code(&self) -> &'static str {
-        match self {
-            RowsError::Taken(_) => "stream_taken",
-            RowsError::Negative(_) => "invalid_argument",
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            RowsError::Taken(_) => {
-                "rows can be read once; keep them with .to_array(), or call the operation again".into()
-            }
-            RowsError::Negative(_) => "pass a number that is not negative".into(),
-        })
-    }
 }
 
 impl Rows {

@@ -28,6 +28,15 @@ pub fn read_sources(folder: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
+/// Returns the sources of core and of both front ends without their test files, sorted by path.
+pub fn read_product_sources() -> Vec<(PathBuf, String)> {
+    let mut files: Vec<_> = ["core", "nu-plugin/src", "rhai-bindings/src"].into_iter().flat_map(read_sources).collect();
+    // The messages of the derive are for the compiler's user.
+    files.retain(|(path, _)| !is_test_file(path) && !path.starts_with("core/derive"));
+    files.sort();
+    files
+}
+
 /// Checks whether a source file has only tests.
 pub fn is_test_file(path: &Path) -> bool {
     path.iter().any(|part| part == "tests" || part == "tests.rs" || part == "exhaustive.rs" || part == "fixtures.rs")

@@ -1,8 +1,10 @@
-//! Error type of core. Each area has its own `thiserror` enum. `ErrorInfo` adds a stable code and help to it. [`Error`] carries any
-//! of them to a front end, with context such as the argument or the endpoint.
+//! Error type of core. Each area declares its errors with their text (`#[error]`), code (`#[info]`) and remedy (`#[help]`): see the
+//! derive [`macro@ErrorInfo`]. [`Error`] carries any of them to a front end, with context such as the argument or the endpoint.
 
 use std::any::Any;
 use std::fmt;
+
+pub use etcdsh_derive::ErrorInfo;
 
 /// Result type of core.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -180,6 +182,11 @@ impl Error {
         (!help.is_empty()).then(|| help.join("; "))
     }
 
+    /// Returns the advice and a separator, to stand before more advice. Without advice, the text is empty.
+    pub fn help_before(&self, separator: &str) -> String {
+        self.help().map(|help| help + separator).unwrap_or_default()
+    }
+
     /// Returns the parameter that the error is about.
     pub fn argument_name(&self) -> Option<&str> {
         self.0.argument.as_deref().or_else(|| self.0.info.argument_name())
@@ -306,46 +313,22 @@ impl std::error::Error for Error {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("internal error: {0}")]
+#[info(code = "internal")]
+#[help("this is a bug in etcdsh; report it with the command that caused it")]
 struct InternalError(String);
 
-impl ErrorInfo for InternalError {
-    fn code(&self) -> &'static str {
-        "internal"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("this is a bug in etcdsh; report it with the command that caused it".to_owned())
-    }
-}
-
 /// A closure returned an error.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{0}")]
+#[info(code = "closure_failed")]
 struct ClosureFailed(String);
 
-impl ErrorInfo for ClosureFailed {
-    fn code(&self) -> &'static str {
-        "closure_failed"
-    }
-}
-
-/// The call was interrupted.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("interrupted")]
+#[info(code = "interrupted")]
 pub struct CallInterrupted;
-
-impl CallInterrupted {
-    /// Code that tells an interruption from a failure.
-    pub const CODE: &str = "interrupted";
-}
-
-impl ErrorInfo for CallInterrupted {
-    fn code(&self) -> &'static str {
-        Self::CODE
-    }
-}
 
 /// Finds the known name that is most similar, if it is similar enough and no other is equally similar. For infra4, none of infra1,
 /// infra2 and infra3 is suggested.
@@ -370,6 +353,37 @@ fn is_similar(name: &str, known: &str) -> bool {
 mod tests {
     use super::*;
     use rstest::rstest;
+
+    #[derive(Debug, thiserror::Error, ErrorInfo)]
+    #[error("it failed")]
+    #[info(code = "usual", argument = "name")]
+    #[help("the usual remedy")]
+    enum DeclaredError {
+        #[info(sent = SendState::Never, retryable, member)]
+        #[help(if let Some(near) = near, "did you mean {near}?")]
+        Named { member: String, near: Option<&'static str> },
+        #[info(code = if *_0 > 1 { "many" } else { "one" }, argument = None)]
+        #[help(if *_0 > 1, "remove {}", _0 - 1)]
+        Counted(u8),
+    }
+
+    #[test]
+    fn variant_takes_from_its_enum_what_it_does_not_declare() {
+        let named = |near| Error::from(DeclaredError::Named { member: "infra1".to_owned(), near });
+        let error = named(None);
+        assert_eq!((error.code(), error.argument_name(), error.is_retryable()), ("usual", Some("name"), true));
+        assert_eq!((error.send_state(), error.member().as_deref()), (Some(SendState::Never), Some("infra1")));
+        assert_eq!(error.help().unwrap(), "the usual remedy");
+        assert_eq!(named(Some("infra2")).help().unwrap(), "did you mean infra2?");
+    }
+
+    #[test]
+    fn variant_with_its_own_code_has_only_its_own_remedies() {
+        let (one, many) = (Error::from(DeclaredError::Counted(1)), Error::from(DeclaredError::Counted(3)));
+        assert_eq!((one.code(), one.help(), one.argument_name()), ("one", None, None));
+        assert_eq!((many.code(), many.help().as_deref()), ("many", Some("remove 2")));
+        assert_eq!((many.send_state(), many.member(), many.is_retryable()), (None, None, false));
+    }
 
     #[rstest]
     #[case("infra4", &["infra1", "infra2", "infra3"], None)]

@@ -136,52 +136,23 @@ impl Typed for MemberRef {
 }
 
 /// An error for a selection that does not match exactly one member.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[info(argument = "member")]
 pub enum NoSuchMember {
-    /// No member matches.
     #[error("no member is named {wanted:?}; the members are {candidates}")]
-    Unknown {
-        /// Given name, ID or URL.
-        wanted: String,
-        /// Most similar name.
-        suggestion: Option<String>,
-        /// All members.
-        candidates: String,
-    },
-    /// Several members match.
+    #[info(code = Self::UNKNOWN)]
+    #[help(if let Some(near) = suggestion && !near.is_empty(), "did you mean {near}?")]
+    #[help("use the name, ID in hex, or URL of a member")]
+    Unknown { wanted: String, suggestion: Option<String>, candidates: String },
     #[error("several members are named {wanted:?}: {candidates}")]
-    Ambiguous {
-        /// Given name, ID or URL.
-        wanted: String,
-        /// Matching members.
-        candidates: String,
-    },
+    #[info(code = "member_ambiguous")]
+    #[help("use the ID of the member")]
+    Ambiguous { wanted: String, candidates: String },
 }
 
 impl NoSuchMember {
     /// Code for a selection that matches no member.
     pub const UNKNOWN: &str = "member_not_found";
-}
-
-impl ErrorInfo for NoSuchMember {
-    fn code(&self) -> &'static str {
-        match self {
-            NoSuchMember::Unknown { .. } => Self::UNKNOWN,
-            NoSuchMember::Ambiguous { .. } => "member_ambiguous",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("member")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            NoSuchMember::Unknown { suggestion: Some(near), .. } if !near.is_empty() => format!("did you mean {near}?"),
-            NoSuchMember::Unknown { .. } => "use the name, ID in hex, or URL of a member".to_owned(),
-            NoSuchMember::Ambiguous { .. } => "use the ID of the member".to_owned(),
-        })
-    }
 }
 
 #[cfg(test)]

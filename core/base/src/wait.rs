@@ -119,28 +119,13 @@ pub async fn sleep(span: Duration) {
     tokio::time::sleep(span).await;
 }
 
-/// A condition was not true within the timeout.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("timed out after {bound}, waiting until {what}; last status: {last}")]
+#[info(code = "wait_timeout", retryable)]
 pub struct WaitTimedOut {
     what: String,
     bound: ElapsedTime,
     last: String,
-}
-
-impl WaitTimedOut {
-    /// Code of a timeout.
-    pub const CODE: &str = "wait_timeout";
-}
-
-impl ErrorInfo for WaitTimedOut {
-    fn code(&self) -> &'static str {
-        Self::CODE
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
 }
 
 #[cfg(test)]

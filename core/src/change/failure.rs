@@ -3,8 +3,10 @@
 use crate::error::{Error, ErrorInfo, SendState};
 
 /// The failure of a request to a member.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[error("{message}")]
+#[info(code = *code, sent = *sent)]
+#[help(help.clone())]
 pub struct MemberFailure {
     /// The stable error code.
     pub code: &'static str,
@@ -30,20 +32,5 @@ impl From<Error> for MemberFailure {
     fn from(error: Error) -> Self {
         let sent = error.send_state().unwrap_or(SendState::Answered);
         MemberFailure { code: error.code(), message: error.to_single_line(), help: error.help(), sent }
-    }
-}
-
-/// The failure of one member can be the error of the whole command.
-impl ErrorInfo for MemberFailure {
-    fn code(&self) -> &'static str {
-        self.code
-    }
-
-    fn help(&self) -> Option<String> {
-        self.help.clone()
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(self.sent)
     }
 }

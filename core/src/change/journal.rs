@@ -142,20 +142,11 @@ pub(super) fn format_file_time() -> String {
     chrono::Utc::now().format(FILE_TIME_FORMAT).to_string()
 }
 
-/// The journal could not be written.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot write the journal {}", path.display())]
+#[info(code = "journal_failed")]
+#[help("a change needs a journal; free space there, or set XDG_STATE_HOME to another folder")]
 pub struct JournalFailed {
     path: PathBuf,
     source: std::io::Error,
-}
-
-impl ErrorInfo for JournalFailed {
-    fn code(&self) -> &'static str {
-        "journal_failed"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("a change needs a journal; free space there, or set XDG_STATE_HOME to another folder".to_owned())
-    }
 }

@@ -192,20 +192,8 @@ impl ChangeSink for FirstChange {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the store was compacted while its history was read")]
+#[info(code = "compacted", retryable)]
+#[help("run the command again to read the remaining history")]
 struct CompactedDuringScan;
-
-impl ErrorInfo for CompactedDuringScan {
-    fn code(&self) -> &'static str {
-        "compacted"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("run the command again to read the remaining history".to_owned())
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
-}

@@ -314,50 +314,20 @@ fn explain_missing_lock(error: &Error) -> String {
     format!("other changes are not locked out: {}", error.to_single_line())
 }
 
-/// The user lacks the permissions for the following steps.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("this user may not change the cluster, so no member is taken down")]
+#[info(code = "permission_denied", sent = SendState::Never)]
+#[help("use a user with the role root")]
 struct MissingRootRole {
     source: Error,
 }
 
-impl ErrorInfo for MissingRootRole {
-    fn code(&self) -> &'static str {
-        "permission_denied"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("use a user with the role root".to_owned())
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-}
-
-/// Another change holds the lock.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("another change is in progress: {holder}")]
+#[info(code = "change_under_way", sent = SendState::Never, retryable)]
+#[help("wait until it ends; `change list` shows it on the machine where it runs")]
 struct ChangeInProgress {
     holder: String,
-}
-
-impl ErrorInfo for ChangeInProgress {
-    fn code(&self) -> &'static str {
-        "change_under_way"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("wait until it ends; `change list` shows it on the machine where it runs".to_owned())
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
 }
 
 #[cfg(test)]

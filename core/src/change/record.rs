@@ -260,52 +260,22 @@ pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
 }
 
 /// The ID matches no run, or several.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(argument = "id")]
 pub enum RunLookupError {
-    /// No run matches.
     #[error("no run matches {wanted:?}")]
-    Unknown {
-        /// The given id.
-        wanted: String,
-        /// A similar id.
-        suggestion: Option<String>,
-    },
-    /// Several runs match.
+    #[info(code = "run_not_found")]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help("`change list` shows the runs; a unique prefix is enough")]
+    Unknown { wanted: String, suggestion: Option<String> },
     #[error("several runs match {wanted:?}")]
-    Several {
-        /// The given id.
-        wanted: String,
-    },
-    /// The journal of the run is damaged.
+    #[info(code = "run_ambiguous")]
+    #[help("`change list` shows the runs; a unique prefix is enough")]
+    Several { wanted: String },
     #[error("cannot read the journal of run {id}")]
-    Unreadable {
-        /// The ID of the run.
-        id: String,
-    },
-}
-
-impl ErrorInfo for RunLookupError {
-    fn code(&self) -> &'static str {
-        match self {
-            RunLookupError::Unknown { .. } => "run_not_found",
-            RunLookupError::Several { .. } => "run_ambiguous",
-            RunLookupError::Unreadable { .. } => "run_unreadable",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("id")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            RunLookupError::Unknown { suggestion: Some(near), .. } => format!("did you mean {near}?"),
-            RunLookupError::Unreadable { .. } => {
-                "its first line is damaged; run the operation again, which skips steps that are already done".to_owned()
-            }
-            _ => "`change list` shows the runs; a unique prefix is enough".to_owned(),
-        })
-    }
+    #[info(code = "run_unreadable")]
+    #[help("its first line is damaged; run the operation again, which skips steps that are already done")]
+    Unreadable { id: String },
 }
 
 #[cfg(test)]

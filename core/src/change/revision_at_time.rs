@@ -67,9 +67,10 @@ pub(crate) fn resolve_time(
     Ok(found)
 }
 
-/// No revision of a time is known.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the revision of cluster {cluster} at {} is unknown on this machine{}", format_minutes(at.0), self.describe_oldest())]
+#[info(code = "time_unknown", argument = *argument)]
+#[help("every change records the revision; use a later time, or a revision: `history KEY` shows those of a key")]
 struct RevisionTimeUnknown {
     argument: &'static str,
     at: UtcTimestamp,
@@ -80,22 +81,6 @@ struct RevisionTimeUnknown {
 impl RevisionTimeUnknown {
     fn describe_oldest(&self) -> String {
         self.oldest.map(|time| format!("; the oldest known time is {}", format_minutes(time.0))).unwrap_or_default()
-    }
-}
-
-impl ErrorInfo for RevisionTimeUnknown {
-    fn code(&self) -> &'static str {
-        "time_unknown"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some(self.argument)
-    }
-
-    fn help(&self) -> Option<String> {
-        let help =
-            "every change records the revision; use a later time, or a revision: `history KEY` shows those of a key";
-        Some(help.to_owned())
     }
 }
 

@@ -199,9 +199,14 @@ const CHUNKS_AHEAD: usize = 64;
 /// The number of bytes between two progress reports.
 const PROGRESS_INTERVAL: u64 = 8 << 20;
 
-/// A stream that ended too early.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the snapshot ended after {done} of {total} bytes")]
+#[info(
+    code = if *stalled { "snapshot_stalled" } else { "snapshot_cut" }, endpoint = source.endpoint(),
+    sent = source.send_state(), retryable
+)]
+#[help(if *stalled, "no file was saved. Use another member, or wait longer for a slow one with `snapshot save FILE --idle 5m`")]
+#[help("no file was saved. Try again, with another member if it fails again")]
 struct SnapshotInterrupted {
     done: u64,
     total: u64,
@@ -221,68 +226,19 @@ impl SnapshotInterrupted {
     }
 }
 
-impl ErrorInfo for SnapshotInterrupted {
-    fn code(&self) -> &'static str {
-        if self.stalled { "snapshot_stalled" } else { "snapshot_cut" }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = if self.stalled {
-            "no file was saved. Use another member, or wait longer for a slow one with `snapshot save FILE --idle 5m`"
-        } else {
-            "no file was saved. Try again, with another member if it fails again"
-        };
-        Some(help.to_owned())
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        self.source.send_state()
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        self.source.endpoint()
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot save a snapshot from {member}: it does not respond")]
+#[info(code = "member_unfit", argument = "member")]
+#[help("run the command without `--member` to use the best member, or check all members with `health`")]
 struct MemberNotResponding {
     member: String,
 }
 
-impl ErrorInfo for MemberNotResponding {
-    fn code(&self) -> &'static str {
-        "member_unfit"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("member")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("run the command without `--member` to use the best member, or check all members with `health`".to_owned())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("no healthy voter can send a snapshot")]
+#[info(code = "no_quorum")]
+#[help("`snapshot save FILE --member MEMBER` reads from a member that still responds; it may lack the newest writes")]
 struct NoSnapshotSource;
-
-impl ErrorInfo for NoSnapshotSource {
-    fn code(&self) -> &'static str {
-        "no_quorum"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(
-            "`snapshot save FILE --member MEMBER` reads from a member that still responds; it may lack the newest writes".to_owned(),
-        )
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -7,9 +7,14 @@ use crate::value::{Record, Value};
 /// Follows the command that resumes a run. A plain command writes its command line in place of it.
 pub const SAME_CLOSURE: &str = " with the same closure";
 
-/// A change stopped before its last step.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{operation} stopped after {done} of {of} steps")]
+#[info(
+    code = source.code(), argument = source.argument_name(), member = source.member(), endpoint = source.endpoint(),
+    sent = source.send_state(), retryable = source.is_retryable(), outcome = report.as_ref().and_then(describe_report),
+    report = report.clone()
+)]
+#[help(self.suggest_resume())]
 pub struct ChangeStopped {
     pub(crate) operation: String,
     pub(crate) done: usize,
@@ -28,14 +33,8 @@ impl ChangeStopped {
         let journal = self.report.as_ref()?.as_record()?.get("journal")?.as_text()?;
         Some(std::path::Path::new(journal).file_stem()?.to_string_lossy().into_owned())
     }
-}
 
-impl ErrorInfo for ChangeStopped {
-    fn code(&self) -> &'static str {
-        self.source.code()
-    }
-
-    fn help(&self) -> Option<String> {
+    fn suggest_resume(&self) -> Option<String> {
         let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
             (_, true) => Some("run it again to plan from the current state of the cluster".to_owned()),
             (help, _) => help,
@@ -53,39 +52,12 @@ impl ErrorInfo for ChangeStopped {
             (help, None) => help,
         }
     }
-
-    fn outcome_text(&self) -> Option<String> {
-        self.report.as_ref().and_then(describe_report)
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        self.source.send_state()
-    }
-
-    fn is_retryable(&self) -> bool {
-        self.source.is_retryable()
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        self.source.endpoint()
-    }
-
-    fn member(&self) -> Option<String> {
-        self.source.member()
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        self.source.argument_name()
-    }
-
-    fn partial_report(&self) -> Option<Value> {
-        self.report.clone()
-    }
 }
 
 /// Ctrl-C was pressed after the last step. An interrupted shell shows no result, so this error carries the report.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("interrupted, but {operation} had already finished")]
+#[info(code = CallInterrupted::CODE, outcome = describe_report(report), report = report.clone())]
 struct InterruptedTooLate {
     operation: &'static str,
     report: Value,
@@ -95,20 +67,6 @@ struct InterruptedTooLate {
 pub(crate) fn interrupted_after_end(operation: &'static str, report: Value) -> Error {
     let rehearsed = matches!(&report, Value::Record(report) if report.get("executed") == Some(&Value::Bool(false)));
     if rehearsed { CallInterrupted.into() } else { InterruptedTooLate { operation, report }.into() }
-}
-
-impl ErrorInfo for InterruptedTooLate {
-    fn code(&self) -> &'static str {
-        CallInterrupted::CODE
-    }
-
-    fn outcome_text(&self) -> Option<String> {
-        describe_report(&self.report)
-    }
-
-    fn partial_report(&self) -> Option<Value> {
-        Some(self.report.clone())
-    }
 }
 
 /// Describes the result of a change: a line for each step, and the path of the journal. A report without these is shown by its plain

@@ -54,20 +54,12 @@ pub(crate) fn suggest_file(snapshot: &Path) -> String {
     format!("pass the snapshot file: {}", snapshot.display())
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot use the database in {}", path.display())]
+#[info(code = source.code())]
+#[help(suggest_file(snapshot))]
 struct UnusableFolder {
     path: PathBuf,
     snapshot: PathBuf,
     source: Error,
-}
-
-impl ErrorInfo for UnusableFolder {
-    fn code(&self) -> &'static str {
-        self.source.code()
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(suggest_file(&self.snapshot))
-    }
 }

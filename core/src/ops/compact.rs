@@ -103,27 +103,13 @@ impl ClusterChange for CompactOperation {
     }
 }
 
-/// No recorded revision is old enough.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the revision of cluster {cluster} {age} ago is unknown on this machine")]
+#[info(code = "age_unknown", argument = "age")]
+#[help("every change records the revision from now on; run the command again later, or pass `--keep` or `--revision`")]
 struct RevisionAgeUnknown {
     age: ElapsedTime,
     cluster: ClusterId,
-}
-
-impl ErrorInfo for RevisionAgeUnknown {
-    fn code(&self) -> &'static str {
-        "age_unknown"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("age")
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = "every change records the revision from now on; run the command again later, or pass `--keep` or `--revision`";
-        Some(help.to_owned())
-    }
 }
 
 #[cfg(test)]

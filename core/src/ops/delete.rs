@@ -185,28 +185,12 @@ impl KeySink for SizeCounter {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the keys {} are too large to be deleted at once: more than {}", keys.label(), ByteSize(MAX_DELETED_BYTES))]
+#[info(code = "too_large", argument = "prefix", sent = SendState::Never)]
+#[help("the members would load all of them into memory; use longer prefixes, which `usage` shows")]
 struct TooMuchAtOnce {
     keys: KeySelection,
-}
-
-impl ErrorInfo for TooMuchAtOnce {
-    fn code(&self) -> &'static str {
-        "too_large"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("prefix")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("the members would load all of them into memory; use longer prefixes, which `usage` shows".to_owned())
-    }
 }
 
 #[cfg(test)]

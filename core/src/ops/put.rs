@@ -192,9 +192,10 @@ fn explain_resume(keys: &KeySelection, source: Error) -> Error {
     PutNotResumable { keys: keys.clone(), source: Some(source) }.into()
 }
 
-/// The value is not known any more, or the key was changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the write of {} cannot be resumed: {}", keys.label(), self.reason())]
+#[info(code = "not_resumable", sent = SendState::Never)]
+#[help("`history {key}` shows whether it was written; if not, run `put {key} VALUE` again", key = keys.to_arguments())]
 struct PutNotResumable {
     keys: KeySelection,
     source: Option<Error>,
@@ -206,46 +207,15 @@ impl PutNotResumable {
     }
 }
 
-impl ErrorInfo for PutNotResumable {
-    fn code(&self) -> &'static str {
-        "not_resumable"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        let key = self.keys.to_arguments();
-        Some(format!("`history {key}` shows whether it was written; if not, run `put {key} VALUE` again"))
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot read the {what} from {place}")]
+#[info(code = "file_unreadable", argument = *argument, sent = SendState::Never)]
+#[help("check the path and its permissions")]
 struct InputUnreadable {
     argument: &'static str,
     what: &'static str,
     place: String,
     source: std::io::Error,
-}
-
-impl ErrorInfo for InputUnreadable {
-    fn code(&self) -> &'static str {
-        "file_unreadable"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some(self.argument)
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("check the path and its permissions".to_owned())
-    }
 }
 
 #[cfg(test)]

@@ -185,8 +185,11 @@ fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: &Path)
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the history has no deletion of {}{}", keys.label(), self.describe_start())]
+#[info(code = "nothing_deleted", sent = SendState::Never)]
+#[help(if compacted.is_some(), suggest_snapshot(keys, backup.as_deref()))]
+#[help("check the key; `history KEY` shows all its changes")]
 struct NoDeletionFound {
     keys: KeySelection,
     compacted: Option<Revision>,
@@ -205,46 +208,13 @@ fn suggest_snapshot(keys: &KeySelection, backup: Option<&Path>) -> String {
     format!("restore from a snapshot: `undelete {} --snapshot {file}`", keys.to_arguments())
 }
 
-impl ErrorInfo for NoDeletionFound {
-    fn code(&self) -> &'static str {
-        "nothing_deleted"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self.compacted {
-            Some(_) => suggest_snapshot(&self.keys, self.backup.as_deref()),
-            None => "check the key; `history KEY` shows all its changes".to_owned(),
-        })
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the old values of {} are compacted", keys.label())]
+#[info(code = "compacted", argument = "revision", sent = SendState::Never)]
+#[help(suggest_snapshot(keys, backup.as_deref()))]
 struct HistoryCompacted {
     keys: KeySelection,
     backup: Option<PathBuf>,
-}
-
-impl ErrorInfo for HistoryCompacted {
-    fn code(&self) -> &'static str {
-        "compacted"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("revision")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(suggest_snapshot(&self.keys, self.backup.as_deref()))
-    }
 }
 
 #[cfg(test)]

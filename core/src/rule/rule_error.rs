@@ -126,57 +126,20 @@ impl From<RuleError> for BadArgument {
 }
 
 /// Reason why a rule cannot be evaluated for a member.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[info(argument = "rule")]
 pub enum RuleEvaluationError {
-    /// The member does not report a value that the rule needs.
     #[error("the rule needs {variable}, which is unknown for {member}")]
-    UnknownValue {
-        /// Variable in the rule.
-        variable: &'static str,
-        /// Member.
-        member: String,
-    },
-    /// The rule divides by a value that is zero for this member.
+    #[info(code = "rule_value_unknown", member)]
+    #[help(
+        if variables::needs_quota(variable),
+        "members report their quota since 3.6; for older ones, pass the value of their --quota-backend-bytes, for example `--quota 8GiB`"
+    )]
+    #[help(if *variable == "storage_version", "members report it since 3.6; use the variable version")]
+    #[help("`status` shows the values that each member reports")]
+    UnknownValue { variable: &'static str, member: String },
     #[error("the rule divides by zero at character {place} for {member}")]
-    DivisionByZero {
-        /// Position in the rule.
-        place: usize,
-        /// Member.
-        member: String,
-    },
-}
-
-impl ErrorInfo for RuleEvaluationError {
-    fn code(&self) -> &'static str {
-        match self {
-            RuleEvaluationError::UnknownValue { .. } => "rule_value_unknown",
-            RuleEvaluationError::DivisionByZero { .. } => "rule_divides_by_zero",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("rule")
-    }
-
-    fn member(&self) -> Option<String> {
-        match self {
-            RuleEvaluationError::UnknownValue { member, .. } | RuleEvaluationError::DivisionByZero { member, .. } => {
-                Some(member.clone())
-            }
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            RuleEvaluationError::UnknownValue { variable, .. } if variables::needs_quota(variable) => {
-                "members report their quota since 3.6; for older ones, pass the value of their --quota-backend-bytes, for example `--quota 8GiB`"
-            }
-            RuleEvaluationError::UnknownValue { variable: "storage_version", .. } => {
-                "members report it since 3.6; use the variable version"
-            }
-            RuleEvaluationError::UnknownValue { .. } => "`status` shows the values that each member reports",
-            RuleEvaluationError::DivisionByZero { .. } => "check for zero first, for example db_size > 0 && …",
-        };
-        Some(help.to_owned())
-    }
+    #[info(code = "rule_divides_by_zero", member)]
+    #[help("check for zero first, for example db_size > 0 && …")]
+    DivisionByZero { place: usize, member: String },
 }

@@ -7,153 +7,90 @@ use crate::error::{CallInterrupted, Error, ErrorInfo};
 use crate::wait::WaitTimedOut;
 
 /// An error of a sandbox.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 pub enum SandboxError {
-    /// The name is in use.
     #[error("the sandbox {name:?} already exists")]
-    Exists {
-        /// The sandbox's name.
-        name: String,
-    },
-    /// There is no sandbox with this name.
+    #[info(code = "sandbox_exists", argument = "name")]
+    #[help(
+        "see its members with `sandbox list{option}`, start it again with `sandbox restart{option}`, or delete it with `sandbox \
+         stop{option}`",
+        option = format_name_option(name)
+    )]
+    Exists { name: String },
     #[error("there is no sandbox named {name:?}")]
-    NotFound {
-        /// The requested name.
-        name: String,
-        /// The names of all sandboxes.
-        known: String,
-    },
-    /// The sandbox has no member with this name.
+    #[info(code = "sandbox_not_found", argument = "name")]
+    #[help(if known.is_empty(), "start one with `sandbox start`")]
+    #[help("pass one as `--name`: {known}")]
+    NotFound { name: String, known: String },
     #[error("the sandbox {sandbox:?} has no member {member:?}; its members are {known}")]
-    MemberNotFound {
-        /// The sandbox.
-        sandbox: String,
-        /// The requested name.
-        member: String,
-        /// The most similar name.
-        suggestion: Option<String>,
-        /// The names of all members.
-        known: String,
-    },
-    /// No etcd was found.
+    #[info(code = "member_not_found", argument = "member", member)]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    MemberNotFound { sandbox: String, member: String, suggestion: Option<String>, known: String },
     #[error("no etcd{} was found{}", wanted.as_ref().map(|w| format!(" {w}")).unwrap_or_default(), format_found_versions(found))]
-    EtcdNotFound {
-        /// The requested version.
-        wanted: Option<String>,
-        /// The versions that were found.
-        found: Vec<String>,
-    },
-    /// The argument etcd is empty.
+    #[info(code = "etcd_not_found", argument = "etcd")]
+    #[help("build it with `cargo xtask setup`, or set ETCDSH_ETCD_DIR to the folders that contain it")]
+    EtcdNotFound { wanted: Option<String>, found: Vec<String> },
     #[error("the argument etcd is empty")]
+    #[info(code = "invalid_argument", argument = "etcd")]
+    #[help("pass a version such as 3.6 or the path of an etcd binary, or leave it out for the default")]
     EtcdEmpty,
-    /// A binary does not identify itself as etcd.
     #[error("{} cannot be used as etcd: {problem}", path.display())]
-    EtcdUnusable {
-        /// The binary.
-        path: PathBuf,
-        /// The problem.
-        problem: String,
-    },
-    /// A member's process exited unexpectedly.
+    #[info(code = "etcd_unusable", argument = "etcd")]
+    #[help("pass a version such as 3.6, or the path of an etcd binary")]
+    EtcdUnusable { path: PathBuf, problem: String },
     #[error("{member} exited{}; last lines of its log {}:\n{}", format_exit_code(*exit_code), log.display(), lines.join("\n"))]
-    MemberExited {
-        /// The member.
-        member: String,
-        /// The exit code, if it is known.
-        exit_code: Option<i64>,
-        /// The last lines of its log.
-        lines: Vec<String>,
-        /// The log file.
-        log: PathBuf,
-    },
-    /// A damaged member kept running.
+    #[info(code = "sandbox_member_ended", member)]
+    #[help(
+        "if its data is lost, replace the member with a new one: `member remove`, `member add`, `sandbox wipe`, `sandbox join`, \
+         `member promote`"
+    )]
+    MemberExited { member: String, exit_code: Option<i64>, lines: Vec<String>, log: PathBuf },
     #[error("{member} kept running for {seconds} s although {how}")]
-    MemberSurvived {
-        /// The member.
-        member: String,
-        /// The damage, in words.
-        how: &'static str,
-        /// The seconds that it was watched.
-        seconds: u64,
-    },
-    /// A member is in the wrong state for an action.
+    #[info(code = "sandbox_member_survived", member)]
+    MemberSurvived { member: String, how: &'static str, seconds: u64 },
     #[error("{member} is {state}")]
-    WrongMemberState {
-        /// The member.
-        member: String,
-        /// Its state.
-        state: &'static str,
-        /// The help text.
-        help: &'static str,
-    },
-    /// A member that should join already has data.
+    #[info(code = "sandbox_state", argument = "member", member)]
+    #[help("{help}")]
+    WrongMemberState { member: String, state: &'static str, help: &'static str },
     #[error("{member} already has a data dir: {}", path.display())]
-    DataDirExists {
-        /// The member.
-        member: String,
-        /// Its data dir.
-        path: PathBuf,
-    },
-    /// The other members would have no quorum.
+    #[info(code = "sandbox_state", argument = "member", member)]
+    #[help("archive it with `sandbox wipe`, then join again")]
+    DataDirExists { member: String, path: PathBuf },
     #[error("without {member}, {healthy} of {voters} voters would be healthy; quorum needs {quorum}")]
-    NoQuorum {
-        /// The member.
-        member: String,
-        /// The number of other members that are healthy.
-        healthy: usize,
-        /// The number of voters.
-        voters: usize,
-        /// The number of voters that a quorum needs.
-        quorum: usize,
-    },
+    #[info(code = "no_quorum", argument = "member", member)]
+    #[help("start the other members, or a sandbox with more members")]
+    NoQuorum { member: String, healthy: usize, voters: usize, quorum: usize },
     /// Members cannot serve, because too few are running for a quorum.
     #[error("{members} did not serve: {shortage}")]
-    NotServing {
-        /// The members that were waited for.
-        members: String,
-        /// The members that are missing for a quorum.
-        shortage: QuorumShortage,
-        /// The timeout, with the last known state.
-        source: Error,
-    },
-    /// Ctrl-C was pressed.
+    #[info(code = WaitTimedOut::CODE, retryable)]
+    #[help(shortage.help_text())]
+    NotServing { members: String, shortage: QuorumShortage, source: Error },
     #[error("interrupted")]
-    Interrupted {
-        /// The state that was left.
-        left: String,
-    },
-    /// Another command has locked the sandbox.
+    #[info(code = CallInterrupted::CODE, outcome = left.clone())]
+    Interrupted { left: String },
     #[error("another command is changing the sandbox {name:?}")]
-    Busy {
-        /// The sandbox.
-        name: String,
-    },
-    /// An operation on a file or process failed.
+    #[info(code = "sandbox_busy", argument = "name", retryable)]
+    #[help("wait until that command has finished")]
+    Busy { name: String },
     #[error("cannot {what}")]
-    Io {
-        /// The operation.
-        what: String,
-        /// The cause.
-        source: std::io::Error,
-    },
-    /// A certificate could not be created.
+    #[info(code = "sandbox_failed")]
+    Io { what: String, source: std::io::Error },
     #[error("cannot create a certificate")]
-    Certificate {
-        /// The cause.
-        source: rcgen::Error,
-    },
-    /// The state file cannot be read.
+    #[info(code = "sandbox_failed")]
+    Certificate { source: rcgen::Error },
     #[error("{} is not a valid sandbox state file", path.display())]
-    Unreadable {
-        /// The state file.
-        path: PathBuf,
-        /// The cause.
-        source: serde_json::Error,
-    },
+    #[info(code = "sandbox_failed")]
+    #[help("kill its processes by hand, and delete its folder")]
+    Unreadable { path: PathBuf, source: serde_json::Error },
 }
 
 fn format_exit_code(exit_code: Option<i64>) -> String {
     exit_code.map(|code| format!(" with exit code {code}")).unwrap_or_default()
+}
+
+/// Without the option, commands use the default sandbox.
+fn format_name_option(name: &str) -> String {
+    if name == super::DEFAULT_NAME { String::new() } else { format!(" --name {name}") }
 }
 
 fn format_found_versions(found: &[String]) -> String {
@@ -182,100 +119,5 @@ pub(super) fn members_were(members: &[String]) -> String {
 impl From<rcgen::Error> for SandboxError {
     fn from(source: rcgen::Error) -> Self {
         SandboxError::Certificate { source }
-    }
-}
-
-impl ErrorInfo for SandboxError {
-    fn code(&self) -> &'static str {
-        match self {
-            SandboxError::Exists { .. } => "sandbox_exists",
-            SandboxError::NotFound { .. } => "sandbox_not_found",
-            SandboxError::MemberNotFound { .. } => "member_not_found",
-            SandboxError::EtcdNotFound { .. } => "etcd_not_found",
-            SandboxError::EtcdEmpty => "invalid_argument",
-            SandboxError::EtcdUnusable { .. } => "etcd_unusable",
-            SandboxError::MemberExited { .. } => "sandbox_member_ended",
-            SandboxError::MemberSurvived { .. } => "sandbox_member_survived",
-            SandboxError::WrongMemberState { .. } | SandboxError::DataDirExists { .. } => "sandbox_state",
-            SandboxError::NoQuorum { .. } => "no_quorum",
-            SandboxError::NotServing { .. } => WaitTimedOut::CODE,
-            SandboxError::Interrupted { .. } => CallInterrupted::CODE,
-            SandboxError::Busy { .. } => "sandbox_busy",
-            SandboxError::Io { .. } | SandboxError::Certificate { .. } | SandboxError::Unreadable { .. } => {
-                "sandbox_failed"
-            }
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            SandboxError::Exists { .. } | SandboxError::NotFound { .. } | SandboxError::Busy { .. } => Some("name"),
-            SandboxError::EtcdNotFound { .. } | SandboxError::EtcdEmpty | SandboxError::EtcdUnusable { .. } => {
-                Some("etcd")
-            }
-            SandboxError::MemberNotFound { .. }
-            | SandboxError::WrongMemberState { .. }
-            | SandboxError::DataDirExists { .. }
-            | SandboxError::NoQuorum { .. } => Some("member"),
-            _ => None,
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            SandboxError::Exists { name } => {
-                // Without the option, these commands use the default sandbox.
-                let option = if name == super::DEFAULT_NAME { String::new() } else { format!(" --name {name}") };
-                format!(
-                    "see its members with `sandbox list{option}`, start it again with `sandbox restart{option}`, or delete it with \
-                     `sandbox stop{option}`"
-                )
-            }
-            SandboxError::NotFound { known, .. } if known.is_empty() => "start one with `sandbox start`".to_owned(),
-            SandboxError::NotFound { known, .. } => format!("pass one as `--name`: {known}"),
-            SandboxError::MemberNotFound { suggestion: Some(near), .. } => format!("did you mean {near}?"),
-            SandboxError::EtcdNotFound { .. } => {
-                "build it with `cargo xtask setup`, or set ETCDSH_ETCD_DIR to the folders that contain it".to_owned()
-            }
-            SandboxError::EtcdEmpty => {
-                "pass a version such as 3.6 or the path of an etcd binary, or leave it out for the default".to_owned()
-            }
-            SandboxError::EtcdUnusable { .. } => "pass a version such as 3.6, or the path of an etcd binary".to_owned(),
-            SandboxError::MemberExited { .. } => {
-                "if its data is lost, replace the member with a new one: `member remove`, `member add`, `sandbox wipe`, `sandbox join`, \
-                 `member promote`"
-                    .to_owned()
-            }
-            SandboxError::WrongMemberState { help, .. } => (*help).to_owned(),
-            SandboxError::DataDirExists { .. } => "archive it with `sandbox wipe`, then join again".to_owned(),
-            SandboxError::NoQuorum { .. } => "start the other members, or a sandbox with more members".to_owned(),
-            SandboxError::NotServing { shortage, .. } => shortage.help_text(),
-            SandboxError::Busy { .. } => "wait until that command has finished".to_owned(),
-            SandboxError::Unreadable { .. } => "kill its processes by hand, and delete its folder".to_owned(),
-            _ => return None,
-        })
-    }
-
-    fn member(&self) -> Option<String> {
-        match self {
-            SandboxError::MemberNotFound { member, .. }
-            | SandboxError::MemberExited { member, .. }
-            | SandboxError::MemberSurvived { member, .. }
-            | SandboxError::WrongMemberState { member, .. }
-            | SandboxError::DataDirExists { member, .. }
-            | SandboxError::NoQuorum { member, .. } => Some(member.clone()),
-            _ => None,
-        }
-    }
-
-    fn outcome_text(&self) -> Option<String> {
-        match self {
-            SandboxError::Interrupted { left } => Some(left.clone()),
-            _ => None,
-        }
-    }
-
-    fn is_retryable(&self) -> bool {
-        matches!(self, SandboxError::Busy { .. } | SandboxError::NotServing { .. })
     }
 }

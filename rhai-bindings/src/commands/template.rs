@@ -129,8 +129,9 @@ fn format_field(value: &Value) -> String {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the command {command:?} failed{}{}", describe_status(*status), describe_output(output))]
+#[info(code = "command_failed")]
 struct CommandFailed {
     command: String,
     status: Option<i64>,
@@ -143,12 +144,6 @@ fn describe_status(status: Option<i64>) -> String {
 
 fn describe_output(output: &str) -> String {
     if output.is_empty() { String::new() } else { format!(": {output}") }
-}
-
-impl ErrorInfo for CommandFailed {
-    fn code(&self) -> &'static str {
-        "command_failed"
-    }
 }
 
 #[cfg(test)]

@@ -54,19 +54,11 @@ fn split_line(line: &str) -> Result<Vec<String>, &'static str> {
     shell_words::split(line).map_err(|_| "a quotation mark has no partner")
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the variable `etcd` is not a cluster")]
+#[info(code = "ambiguous_cluster")]
+#[help("choose a cluster with .use PROFILE")]
 struct EtcdNotCluster;
-
-impl ErrorInfo for EtcdNotCluster {
-    fn code(&self) -> &'static str {
-        "ambiguous_cluster"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("choose a cluster with .use PROFILE".to_owned())
-    }
-}
 
 impl InteractiveShell {
     /// Runs a plain command on the cluster in `etcd`, or on the one that its own options select.

@@ -184,27 +184,11 @@ impl Operation for Forever {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the stream broke")]
+#[info(code = "broken", member = "infra1".to_owned(), retryable)]
+#[help("mend it")]
 struct Broken;
-
-impl ErrorInfo for Broken {
-    fn code(&self) -> &'static str {
-        "broken"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("mend it".to_owned())
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
-
-    fn member(&self) -> Option<String> {
-        Some("infra1".to_owned())
-    }
-}
 
 /// Fails with an error that has all details.
 pub(super) struct Fails;

@@ -9,7 +9,7 @@ use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
 use etcdsh_core::data_source::OfflineArgs;
 use etcdsh_core::profile::{ConnectionSettings, HostSettings};
 use etcdsh_core::report::Column;
-use etcdsh_tests::pages::{is_test_file, read_sources, work_tree_root};
+use etcdsh_tests::pages::{read_product_sources, work_tree_root};
 use etcdsh_tests::{find_nu, find_program};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use serde_json::Value;
@@ -214,7 +214,11 @@ impl WordScan {
         for (index, token) in tokens.iter().enumerate() {
             match token {
                 TokenTree::Group(group) if name_before(index, 1) == "#" => {
-                    is_test |= group.stream().to_string() == "cfg (test)"
+                    let attribute = group.stream().to_string();
+                    is_test |= attribute == "cfg (test)";
+                    if attribute.starts_with("info") {
+                        self.read(group.stream(), "");
+                    }
                 }
                 TokenTree::Group(group) => {
                     let is_block = group.delimiter() == Delimiter::Brace;
@@ -237,7 +241,8 @@ impl WordScan {
                     let Ok(syn::Lit::Str(text)) = syn::parse_str(&literal.to_string()) else { continue };
                     let is_constant = name_before(index, 1) == "="
                         && (2..8).any(|back| WORD_CONSTANTS.contains(&name_before(index, back).as_str()));
-                    let is_field = name_before(index, 1) == ":" && name_before(index, 2) == "code";
+                    let is_field =
+                        [":", "="].contains(&name_before(index, 1).as_str()) && name_before(index, 2) == "code";
                     self.add(text.value(), WORD_FUNCTIONS.contains(&context) || is_constant || is_field);
                 }
                 TokenTree::Punct(mark) if mark.as_char() == ';' => (function, is_test) = (String::new(), false),
@@ -258,10 +263,7 @@ impl WordScan {
     /// Reads the sources of core and of both front ends.
     fn of_sources() -> Self {
         let mut scan = WordScan::default();
-        for folder in ["core", "nu-plugin/src", "rhai-bindings/src"] {
-            let files = read_sources(folder).into_iter().filter(|(path, _)| !is_test_file(path));
-            files.for_each(|(_, text)| scan.read(text.parse().unwrap(), ""));
-        }
+        read_product_sources().iter().for_each(|(_, text)| scan.read(text.parse().unwrap(), ""));
         scan
     }
 }

@@ -8,11 +8,9 @@ use std::collections::BTreeSet;
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
 
-use self::scan::{CodeScan, TextMap};
+use self::scan::CodeScan;
 use self::tokens::is_code;
-use etcdsh_tests::pages::compare_page;
-use etcdsh_tests::pages::is_test_file;
-use etcdsh_tests::pages::{read_sources, work_tree_root};
+use etcdsh_tests::pages::{compare_page, read_product_sources, work_tree_root};
 
 const HEAD: &str = "\
 # Errors
@@ -57,25 +55,10 @@ fn without_duplicates<'t>(texts: impl IntoIterator<Item = &'t String>) -> Vec<St
 /// Returns the rows of the page, sorted by code.
 fn list_rows(scan: &CodeScan) -> Vec<PageRow> {
     let mut rows = Vec::new();
-    for (key, messages) in &scan.messages {
-        let owner = key.split(':').next().unwrap_or_default();
-        let find = |map: &TextMap| {
-            [key.as_str(), owner].into_iter().filter_map(|name| map.get(name)).find(|texts| !texts.is_empty()).cloned()
-        };
-        let codes = find(&scan.codes).unwrap_or_default();
-        for (place, code) in codes.iter().enumerate() {
-            let mut remedies = find(&scan.remedies).or_else(|| scan.remedies.get(code).cloned()).unwrap_or_default();
-            // In a struct, one condition can choose both the code and the remedy.
-            if key.ends_with(':') && codes.len() > 1 && codes.len() == remedies.len() {
-                remedies = vec![remedies.swap_remove(place)];
-            }
-            add_row(&mut rows, code, messages, &remedies);
-        }
-    }
-    for problem in scan.built.iter().filter(|problem| !problem.messages.is_empty() || !problem.remedies.is_empty()) {
+    for problem in scan.problems.iter().filter(|problem| !problem.messages.is_empty() || !problem.remedies.is_empty()) {
         for code in &problem.codes {
             let unnamed = vec!["any other message of the server".to_owned()];
-            let described = scan.messages.get(code).unwrap_or(&unnamed);
+            let described = scan.descriptions.get(code).unwrap_or(&unnamed);
             let messages = if problem.messages.is_empty() { described } else { &problem.messages };
             add_row(&mut rows, code, messages, &problem.remedies);
         }
@@ -94,10 +77,7 @@ fn list_overridable() -> BTreeSet<&'static str> {
 
 #[test]
 fn errors_page_is_current() {
-    let mut files: Vec<_> = ["core", "nu-plugin/src", "rhai-bindings/src"].into_iter().flat_map(read_sources).collect();
-    files.retain(|(path, _)| !is_test_file(path));
-    files.sort();
-    let (rows, overridable) = (list_rows(&CodeScan::of_files(&files)), list_overridable());
+    let (rows, overridable) = (list_rows(&CodeScan::of_files(&read_product_sources())), list_overridable());
     let mut page = HEAD.to_owned();
     for PageRow { code, messages, remedies } in &rows {
         let allow = if overridable.contains(code.as_str()) && !code.starts_with("host_") { "yes" } else { "" };

@@ -9,7 +9,7 @@ use etcdsh_core::report::Column;
 use etcdsh_core::text_commands::TextCommand;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-use etcdsh_tests::pages::{compare_page, is_test_file, read_sources};
+use etcdsh_tests::pages::{compare_page, read_product_sources};
 
 /// Collects the messages in source files.
 #[derive(Default)]
@@ -27,8 +27,6 @@ enum TextContext {
 
 /// Functions whose arguments are messages.
 const MESSAGE_FUNCTIONS: [&str; 5] = ["help", "refusal", "refuse", "new_finding", "invalid"];
-/// Functions that return messages.
-const HELP_FUNCTIONS: [&str; 2] = ["help", "help_text"];
 /// Variables that contain messages.
 const MESSAGE_VARIABLES: [&str; 4] = ["help", "problem", "message", "remedy"];
 
@@ -47,7 +45,7 @@ impl MessageScan {
                     let Some(TokenTree::Group(attribute)) = tokens.next() else { continue };
                     let text = attribute.stream().to_string();
                     next_is_test |= text == "cfg (test)";
-                    if text.starts_with("error") && place != TextContext::Test {
+                    if (text.starts_with("error") || text.starts_with("help")) && place != TextContext::Test {
                         self.read(attribute.stream(), TextContext::Message);
                     } else if text.starts_with("case") {
                         self.read(attribute.stream(), TextContext::Test);
@@ -56,7 +54,7 @@ impl MessageScan {
                 TokenTree::Group(group) => {
                     let block = group.delimiter() == Delimiter::Brace;
                     let message = if block {
-                        HELP_FUNCTIONS.contains(&function.as_str())
+                        function.starts_with("help") || function.starts_with("suggest_")
                     } else {
                         MESSAGE_FUNCTIONS.contains(&called.as_str())
                     };
@@ -97,10 +95,8 @@ impl MessageScan {
 /// Returns every message of the product, sorted: the texts of errors, refusals and remedies.
 fn messages() -> String {
     let mut scan = MessageScan::default();
-    for folder in ["core", "nu-plugin/src", "rhai-bindings/src"] {
-        for (_, text) in read_sources(folder).into_iter().filter(|(path, _)| !is_test_file(path)) {
-            scan.read(text.parse().unwrap(), TextContext::Other);
-        }
+    for (_, text) in read_product_sources() {
+        scan.read(text.parse().unwrap(), TextContext::Other);
     }
     // Texts of one or two words are parts of other texts.
     let sentences = scan.messages.iter().filter(|text| text.split_whitespace().count() > 2);

@@ -5,68 +5,32 @@ use std::borrow::Cow;
 use crate::error::{ErrorInfo, find_similar_name};
 
 /// An error in the arguments of a call.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_argument", argument = name.as_deref())]
 pub enum BadArgument {
-    /// A required argument is missing.
     #[error("the argument {name} is missing")]
-    Missing {
-        /// Name of the parameter.
-        name: &'static str,
-        /// Help text of the parameter.
-        doc: &'static str,
-    },
-    /// No parameter has this name.
+    #[info(argument = *name)]
+    #[help("give {name}: {}", doc.trim())]
+    Missing { name: &'static str, doc: &'static str },
     #[error("there is no argument named {name}")]
-    Unknown {
-        /// Name in the call.
-        name: String,
-        /// Most similar known name.
-        suggestion: Option<String>,
-        /// All known names.
-        known: Vec<&'static str>,
-    },
-    /// There are more positional arguments than positional parameters.
+    #[info(argument = name.as_str())]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help(if known.is_empty(), "it takes no named arguments")]
+    #[help("it takes {}", known.join(", "))]
+    Unknown { name: String, suggestion: Option<String>, known: Vec<&'static str> },
     #[error("too many positional arguments: `{operation}` takes {takes}, not {given}")]
-    TooMany {
-        /// Name of the operation.
-        operation: &'static str,
-        /// Number of its positional parameters.
-        takes: usize,
-        /// Number of positional arguments in the call.
-        given: usize,
-        /// Option that the value is probably meant for.
-        option: Option<&'static str>,
-    },
-    /// The value has the wrong type.
+    #[info(argument = None)]
+    #[help(if let Some(option) = option, "give it by name: `{operation} --{option}`")]
+    TooMany { operation: &'static str, takes: usize, given: usize, option: Option<&'static str> },
     #[error("{} should be {expected}, not {found}", argument(name))]
-    Type {
-        /// Name of the parameter.
-        name: Option<String>,
-        /// Expected type.
-        expected: String,
-        /// Type of the given value.
-        found: String,
-    },
-    /// The value is not one of the allowed words.
+    Type { name: Option<String>, expected: String, found: String },
     #[error("{} should be one of {}, not {found:?}", argument(name), expected.join(", "))]
-    Choice {
-        /// Name of the parameter.
-        name: Option<String>,
-        /// Given word.
-        found: String,
-        /// Allowed words.
-        expected: Vec<String>,
-    },
+    #[help(if let Some(near) = find_similar_name(found, &Vec::from_iter(expected.iter().map(String::as_str))), "did you mean {near}?")]
+    Choice { name: Option<String>, found: String, expected: Vec<String> },
     /// The value has the right type, but is invalid.
     #[error("{} {problem}", argument(name))]
-    Invalid {
-        /// Name of the parameter.
-        name: Option<String>,
-        /// The problem, as a predicate that follows the parameter's name.
-        problem: String,
-        /// Advice to the user.
-        help: Option<String>,
-    },
+    #[help(help.clone())]
+    Invalid { name: Option<String>, problem: String, help: Option<String> },
 }
 
 /// Stands for the name of an argument if the value is the result of a closure.
@@ -94,41 +58,6 @@ impl BadArgument {
             name.get_or_insert_with(|| argument.to_owned());
         }
         self
-    }
-}
-
-impl ErrorInfo for BadArgument {
-    fn code(&self) -> &'static str {
-        "invalid_argument"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            BadArgument::Missing { name, .. } => Some(name),
-            BadArgument::Unknown { name, .. } => Some(name),
-            BadArgument::TooMany { .. } => None,
-            BadArgument::Type { name, .. } | BadArgument::Choice { name, .. } | BadArgument::Invalid { name, .. } => {
-                name.as_deref()
-            }
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        match self {
-            BadArgument::Missing { name, doc } => Some(format!("give {name}: {}", doc.trim())),
-            BadArgument::Unknown { suggestion: Some(near), .. } => Some(format!("did you mean {near}?")),
-            BadArgument::Unknown { known, .. } if known.is_empty() => Some("it takes no named arguments".to_owned()),
-            BadArgument::Unknown { known, .. } => Some(format!("it takes {}", known.join(", "))),
-            BadArgument::Choice { found, expected, .. } => {
-                let words: Vec<_> = expected.iter().map(String::as_str).collect();
-                find_similar_name(found, &words).map(|near| format!("did you mean {near}?"))
-            }
-            BadArgument::Invalid { help, .. } => help.clone(),
-            BadArgument::TooMany { operation, option, .. } => {
-                option.map(|option| format!("give it by name: `{operation} --{option}`"))
-            }
-            BadArgument::Type { .. } => None,
-        }
     }
 }
 

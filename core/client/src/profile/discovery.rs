@@ -22,34 +22,17 @@ const ROUNDS: u32 = 2;
 /// Maximum size of a UDP response.
 const MAX_RESPONSE_SIZE: usize = 1 << 16;
 
-/// Discovery returned no endpoint.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("DNS discovery found no endpoints for {domain:?}")]
+#[info(code = "dns", argument = "discovery_srv", sent = SendState::Never)]
+#[help(
+    "create SRV records for _etcd-client-ssl{suffix}._tcp.{domain} or _etcd-client{suffix}._tcp.{domain}, or pass `--endpoints`"
+)]
 struct DiscoveryError {
     domain: String,
     /// Suffix of the service names.
     suffix: String,
     source: io::Error,
-}
-
-impl ErrorInfo for DiscoveryError {
-    fn code(&self) -> &'static str {
-        "dns"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("discovery_srv")
-    }
-
-    fn help(&self) -> Option<String> {
-        let name = |service: &str| format!("_{service}{}._tcp.{}", self.suffix, self.domain);
-        let names = [name("etcd-client-ssl"), name("etcd-client")].join(" or ");
-        Some(format!("create SRV records for {names}, or pass `--endpoints`"))
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
 }
 
 /// SRV record. Its ordering is the order in which endpoints are tried.

@@ -6,89 +6,32 @@ use crate::args::BadArgument;
 use crate::error::ErrorInfo;
 
 /// Error in the connection settings.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_config")]
 pub enum ProfileError {
-    /// The selected profile does not exist.
     #[error("there is no profile named {name:?}")]
-    ProfileNotFound {
-        /// Requested name.
-        name: String,
-        /// Most similar existing name.
-        suggestion: Option<String>,
-        /// All existing names, joined by commas.
-        known: String,
-        /// Path of `config.toml`.
-        file: PathBuf,
-    },
-    /// A profile is not a record of settings.
+    #[info(argument = "profile")]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help(
+        if known.is_empty(),
+        "there are no profiles yet; `sandbox start` creates one; add others to {} as [profiles.NAME]", file.display()
+    )]
+    #[help("the profiles are {known}; add others to {} as [profiles.NAME]", file.display())]
+    ProfileNotFound { name: String, suggestion: Option<String>, known: String, file: PathBuf },
     #[error("the profile {name:?} should be a record of settings, not {found}")]
-    NotARecord {
-        /// Name of the profile.
-        name: String,
-        /// Kind of the value found instead.
-        found: &'static str,
-    },
-    /// A layer has an invalid setting.
+    #[info(argument = "profile")]
+    #[help("add settings such as endpoints to it")]
+    NotARecord { name: String, found: &'static str },
     #[error("{place} cannot be used")]
-    InvalidLayer {
-        /// Source of the setting: a variable, a file or a profile.
-        place: String,
-        /// Cause.
-        source: BadArgument,
-    },
-    /// A file cannot be read.
+    #[help(source.help())]
+    InvalidLayer { place: String, source: BadArgument },
     #[error("cannot read {}", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// A file is not TOML.
+    #[help(if source.kind() == std::io::ErrorKind::InvalidData, None)]
+    #[help(if path.ends_with("etcdsh/config.toml"), "make it readable, or set XDG_CONFIG_HOME to a folder with another one")]
+    #[help("pass the path of a readable file")]
+    Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{} is not valid TOML: line {line}: {problem}", path.display())]
-    NotToml {
-        /// The file.
-        path: PathBuf,
-        /// Line of the error.
-        line: usize,
-        /// Message of the parser.
-        problem: String,
-    },
-}
-
-impl ErrorInfo for ProfileError {
-    fn code(&self) -> &'static str {
-        "invalid_config"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            ProfileError::ProfileNotFound { .. } | ProfileError::NotARecord { .. } => Some("profile"),
-            _ => None,
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        match self {
-            ProfileError::ProfileNotFound { suggestion: Some(near), .. } => Some(format!("did you mean {near}?")),
-            ProfileError::ProfileNotFound { known, file, .. } => {
-                let there = match known.as_str() {
-                    "" => "there are no profiles yet; `sandbox start` creates one".to_owned(),
-                    known => format!("the profiles are {known}"),
-                };
-                Some(format!("{there}; add others to {} as [profiles.NAME]", file.display()))
-            }
-            ProfileError::NotARecord { .. } => Some("add settings such as endpoints to it".to_owned()),
-            ProfileError::InvalidLayer { source, .. } => source.help(),
-            // The source has its own help.
-            ProfileError::Unreadable { source, .. } if source.kind() == std::io::ErrorKind::InvalidData => None,
-            ProfileError::Unreadable { path, .. } if path.ends_with("etcdsh/config.toml") => {
-                Some("make it readable, or set XDG_CONFIG_HOME to a folder with another one".to_owned())
-            }
-            ProfileError::Unreadable { .. } => Some("pass the path of a readable file".to_owned()),
-            ProfileError::NotToml { .. } => None,
-        }
-    }
+    NotToml { path: PathBuf, line: usize, problem: String },
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl Cluster {
         let timed_out = |_| failed(RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", bound });
         let read = timeout_at(until, read_chain(endpoint, stream)).await.map_err(timed_out)?;
         let lost = |source: io::Error| match find_tls_error(&source) {
-            Some(rustls::Error::InvalidMessage(_)) => failed(RpcFailure::TlsToPlainPort),
+            Some(rustls::Error::InvalidMessage(_)) => failed(RpcFailure::TlsToPlainPort { endpoint: endpoint.clone() }),
             _ => failed(RpcFailure::ConnectionLost { during: "during the TLS handshake", source: source.into() }),
         };
         Ok(read.map_err(lost)?)

@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn wrapped_rpc_error_is_preserved() {
         let endpoint = Endpoint::parse("10.0.0.1:2379", false).unwrap();
-        let own = RpcError::never_sent(&endpoint, RpcFailure::PlainToTlsPort);
+        let own = RpcError::never_sent(&endpoint, RpcFailure::PlainToTlsPort { endpoint: endpoint.clone() });
         let error = classified(Status::from_error(Box::new(own)));
         assert_eq!((error.code(), error.send_state()), ("plain_to_tls_port", Some(SendState::Never)));
     }

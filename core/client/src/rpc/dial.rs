@@ -147,10 +147,12 @@ impl ConnectAttempt<'_> {
             Ok(head) if is_settings_frame(&head) => Ok(connection),
             // A TLS alert, or the response of Go's HTTPS server to plain HTTP.
             Ok(head) if head.starts_with(&[0x15, 3]) || contains_bytes(&head, b"HTTPS server") => {
-                Err(RpcFailure::PlainToTlsPort)
+                Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(_) if probe::is_tls_server(self.endpoint, self.until).await => Err(RpcFailure::PlainToTlsPort),
+            Err(_) if probe::is_tls_server(self.endpoint, self.until).await => {
+                Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
+            }
             Err(source) => Err(RpcFailure::ConnectionLost { during: "before HTTP/2 began", source }),
         }
     }
@@ -187,11 +189,13 @@ impl ConnectAttempt<'_> {
     async fn explain_refusal(&self, end: Arc<io::Error>, asked: &AtomicBool, during: &'static str) -> RpcFailure {
         let (asked, has_certificate) = (asked.load(Ordering::Relaxed), self.dialer.tls.has_identity());
         match find_tls_error(&end) {
-            Some(rustls::Error::InvalidMessage(_)) => RpcFailure::TlsToPlainPort,
+            Some(rustls::Error::InvalidMessage(_)) => RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() },
             Some(error) => RpcFailure::Tls(TlsRefusal::from_rustls(error, asked, has_certificate)),
             None if asked && has_certificate => RpcFailure::Tls(TlsRefusal::ClientCertificateRejected { said: None }),
             None if asked => RpcFailure::Tls(TlsRefusal::ClientCertificateRequired),
-            None if probe::is_plain_http_server(self.endpoint, self.until).await => RpcFailure::TlsToPlainPort,
+            None if probe::is_plain_http_server(self.endpoint, self.until).await => {
+                RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() }
+            }
             None => RpcFailure::ConnectionLost { during, source: end },
         }
     }

@@ -13,7 +13,12 @@ use super::server_errors::KnownServerError;
 use super::tls::TlsRefusal;
 
 /// Failed call, with its endpoint and whether it was sent.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, ErrorInfo)]
+#[info(
+    code = _0.failure.code(), endpoint = _0.endpoint.to_string(), sent = _0.sent,
+    retryable = _0.failure.is_retryable()
+)]
+#[help(_0.failure.help())]
 pub struct RpcError(Arc<RpcErrorDetails>);
 
 #[derive(Debug)]
@@ -24,99 +29,86 @@ struct RpcErrorDetails {
 }
 
 /// Cause of a failed call.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 pub enum RpcFailure {
-    /// The host name cannot be resolved.
     #[error("cannot resolve the host name {host:?}")]
-    Dns {
-        /// Host name.
-        host: String,
-        /// Error of the resolver.
-        source: Arc<io::Error>,
-    },
-    /// The connection was refused or the network is unreachable.
+    #[info(code = "dns")]
+    #[help("check the spelling, and that this machine can resolve the name")]
+    Dns { host: String, source: Arc<io::Error> },
     #[error("cannot connect")]
-    Unreachable {
-        /// Error of the operating system.
-        source: Arc<io::Error>,
-    },
-    /// Connecting timed out.
+    #[info(code = "unreachable", retryable)]
+    #[help("check the address and the port, and that etcd runs there")]
+    Unreachable { source: Arc<io::Error> },
     #[error("not connected within {:?}; waited for {waiting_for}", round_timeout(*bound))]
-    ConnectTimeout {
-        /// Pending step.
-        waiting_for: &'static str,
-        /// Timeout.
-        bound: Duration,
-    },
-    /// The server accepted the connection but did not respond.
+    #[info(code = "connect_timeout", retryable)]
+    #[help("check that the host is up and that no firewall blocks the port")]
+    ConnectTimeout { waiting_for: &'static str, bound: Duration },
     #[error("connected, but the server did not respond within {:?}; waited for {waiting_for}", round_timeout(*bound))]
-    HandshakeTimeout {
-        /// Pending step.
-        waiting_for: &'static str,
-        /// Timeout.
-        bound: Duration,
-    },
-    /// The response timed out.
+    #[info(code = "handshake_timeout", retryable)]
+    #[help(
+        "etcd does not respond before it has reached a quorum: check that the other members run, and that each member's peer \
+         certificate is valid for its own address, not for that of the machine it was copied from; see the members' logs. \
+         Otherwise the process may be suspended, or not etcd"
+    )]
+    HandshakeTimeout { waiting_for: &'static str, bound: Duration },
     #[error("no answer within {:?}; waited for {waiting_for}", round_timeout(*bound))]
-    Timeout {
-        /// Pending step.
-        waiting_for: String,
-        /// Timeout.
-        bound: Duration,
-    },
-    /// Authentication timed out or found no leader.
+    #[info(code = "timeout", retryable)]
+    #[help("`health` shows which members respond; a slow one may need a longer `--timeout`")]
+    Timeout { waiting_for: String, bound: Duration },
     #[error("cannot authenticate the user: {why}")]
-    Authentication {
-        /// Failure of the authentication call.
-        why: String,
-    },
-    /// The server requires TLS.
+    #[info(code = "timeout", retryable)]
+    #[help(
+        "etcd needs a quorum to authenticate users: start the members that are down, for example with `systemctl start etcd` on \
+         their machines, or with `sandbox restart`"
+    )]
+    Authentication { why: String },
     #[error("the server requires TLS, but the endpoint uses http")]
-    PlainToTlsPort,
-    /// The server does not use TLS.
+    #[info(code = "plain_to_tls_port")]
+    #[help("use {}, and pass `--cacert`", endpoint.with_tls(true))]
+    PlainToTlsPort { endpoint: Endpoint },
     #[error("the server does not use TLS, but the endpoint uses https")]
-    TlsToPlainPort,
+    #[info(code = "tls_to_plain_port")]
+    #[help("use {} if the cluster has no TLS", endpoint.with_tls(false))]
+    TlsToPlainPort { endpoint: Endpoint },
     /// The TLS handshake failed, for example because of a certificate.
     #[error("{0}")]
+    #[info(code = _0.code())]
+    #[help(_0.help())]
     Tls(TlsRefusal),
-    /// The connection was lost.
     #[error("the connection was lost {during}")]
-    ConnectionLost {
-        /// Phase of the call.
-        during: &'static str,
-        /// Error that ended the connection.
-        source: Arc<io::Error>,
-    },
-    /// The server is not etcd.
+    #[info(code = "connection_lost", retryable)]
+    #[help("try again; if it happens again, see the member's log")]
+    ConnectionLost { during: &'static str, source: Arc<io::Error> },
     #[error("the server is not etcd; it responded with {answered:?}")]
-    NotEtcd {
-        /// First line of its response.
-        answered: String,
-    },
-    /// The endpoint is etcd's gRPC proxy, which does not list the members.
+    #[info(code = "not_etcd")]
+    #[help("pass the members' client URLs; the default client port is 2379")]
+    NotEtcd { answered: String },
     #[error("this is a gRPC proxy, which does not list the members of the cluster")]
+    #[info(code = "grpc_proxy")]
+    #[help(
+        "pass the client URLs of the members; through the proxy, only `status`, `snapshot save` and reads of keys work"
+    )]
     GrpcProxy,
     /// The server returned an error.
     #[error("{message}")]
-    ServerError {
-        /// Matching entry in the table of server errors.
-        answer: &'static KnownServerError,
-        /// Message of the server.
-        message: String,
-    },
-    /// The server's response is invalid.
+    #[info(code = answer.code, retryable = answer.retryable)]
+    #[help(answer.help.map(str::to_owned))]
+    ServerError { answer: &'static KnownServerError, message: String },
     #[error("invalid response from the server: {0}")]
+    #[info(code = "protocol")]
+    #[help("try another endpoint; this member, or a proxy in front of it, returns invalid responses")]
     InvalidResponse(String),
-    /// The endpoint belongs to another cluster than expected.
     #[error("cluster ID is {found}, but {known} has {expected}")]
-    ClusterMismatch {
-        /// Cluster ID of this endpoint.
-        found: ClusterId,
-        /// Source of the expected ID: an endpoint or the profile.
-        known: String,
-        /// Expected cluster ID.
-        expected: ClusterId,
-    },
+    #[info(code = CLUSTER_MISMATCH)]
+    #[help(
+        if known == PROFILE_SOURCE,
+        "a restored or recreated cluster has a new ID: if it is the right cluster, update cluster_id in the profile, or remove it there"
+    )]
+    #[help(
+        "pass endpoints of one cluster only, or select one with `--cluster-id`. If a member runs as its own cluster, replace it \
+         with `member replace --allow data_in_use`"
+    )]
+    ClusterMismatch { found: ClusterId, known: String, expected: ClusterId },
 }
 
 /// Error code for an endpoint of another cluster.
@@ -189,89 +181,5 @@ impl std::error::Error for RpcError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         // `Display` includes the failure, so the chain continues with its source.
         self.0.failure.source()
-    }
-}
-
-impl ErrorInfo for RpcError {
-    fn code(&self) -> &'static str {
-        match self.failure() {
-            RpcFailure::Dns { .. } => "dns",
-            RpcFailure::Unreachable { .. } => "unreachable",
-            RpcFailure::ConnectTimeout { .. } => "connect_timeout",
-            RpcFailure::HandshakeTimeout { .. } => "handshake_timeout",
-            RpcFailure::Timeout { .. } | RpcFailure::Authentication { .. } => "timeout",
-            RpcFailure::PlainToTlsPort => "plain_to_tls_port",
-            RpcFailure::TlsToPlainPort => "tls_to_plain_port",
-            RpcFailure::Tls(refusal) => refusal.code(),
-            RpcFailure::ConnectionLost { .. } => "connection_lost",
-            RpcFailure::NotEtcd { .. } => "not_etcd",
-            RpcFailure::GrpcProxy => "grpc_proxy",
-            RpcFailure::ServerError { answer, .. } => answer.code,
-            RpcFailure::InvalidResponse(_) => "protocol",
-            RpcFailure::ClusterMismatch { .. } => CLUSTER_MISMATCH,
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let with_tls = |tls| self.0.endpoint.with_tls(tls);
-        let help = match self.failure() {
-            RpcFailure::ServerError { answer, .. } => return answer.help.map(str::to_owned),
-            RpcFailure::Tls(refusal) => return refusal.help(),
-            RpcFailure::PlainToTlsPort => return Some(format!("use {}, and pass `--cacert`", with_tls(true))),
-            RpcFailure::TlsToPlainPort => return Some(format!("use {} if the cluster has no TLS", with_tls(false))),
-            RpcFailure::Dns { .. } => "check the spelling, and that this machine can resolve the name",
-            RpcFailure::Unreachable { .. } => "check the address and the port, and that etcd runs there",
-            RpcFailure::ConnectTimeout { .. } => "check that the host is up and that no firewall blocks the port",
-            RpcFailure::HandshakeTimeout { .. } => {
-                "etcd does not respond before it has reached a quorum: check that the other members run, and that each member's \
-                 peer certificate is valid for its own address, not for that of the machine it was copied from; see the members' logs. \
-                 Otherwise the process may be suspended, or not etcd"
-            }
-            RpcFailure::Timeout { .. } => {
-                "`health` shows which members respond; a slow one may need a longer `--timeout`"
-            }
-            RpcFailure::Authentication { .. } => {
-                "etcd needs a quorum to authenticate users: start the members that are down, for example with \
-                 `systemctl start etcd` on their machines, or with `sandbox restart`"
-            }
-            RpcFailure::ConnectionLost { .. } => "try again; if it happens again, see the member's log",
-            RpcFailure::InvalidResponse(_) => {
-                "try another endpoint; this member, or a proxy in front of it, returns invalid responses"
-            }
-            RpcFailure::NotEtcd { .. } => "pass the members' client URLs; the default client port is 2379",
-            RpcFailure::GrpcProxy => {
-                "pass the client URLs of the members; through the proxy, only `status`, `snapshot save` and reads of keys work"
-            }
-            RpcFailure::ClusterMismatch { known, .. } if known == PROFILE_SOURCE => {
-                "a restored or recreated cluster has a new ID: if it is the right cluster, update cluster_id in the profile, \
-                 or remove it there"
-            }
-            RpcFailure::ClusterMismatch { .. } => {
-                "pass endpoints of one cluster only, or select one with `--cluster-id`. If a member runs as its own cluster, \
-                 replace it with `member replace --allow data_in_use`"
-            }
-        };
-        Some(help.to_owned())
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(self.0.sent)
-    }
-
-    fn is_retryable(&self) -> bool {
-        match self.failure() {
-            RpcFailure::ServerError { answer, .. } => answer.retryable,
-            RpcFailure::Unreachable { .. }
-            | RpcFailure::ConnectTimeout { .. }
-            | RpcFailure::HandshakeTimeout { .. }
-            | RpcFailure::Timeout { .. }
-            | RpcFailure::Authentication { .. }
-            | RpcFailure::ConnectionLost { .. } => true,
-            _ => false,
-        }
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        Some(self.0.endpoint.to_string())
     }
 }

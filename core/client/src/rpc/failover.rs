@@ -72,9 +72,13 @@ pub(super) fn rank_error_code(code: &str) -> usize {
     place(SPECIFIC_CODES).or_else(|| place(UNSPECIFIC_CODES).map(|place| unnamed + 1 + place)).unwrap_or(unnamed)
 }
 
-/// All endpoints failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("all {} endpoints failed: {}", .0.len(), join_errors(.0))]
+#[info(
+    code = self.most_specific_error().map_or("unreachable", Error::code), sent = self.furthest_send_state(),
+    retryable = _0.iter().any(Error::is_retryable)
+)]
+#[help(self.most_specific_error().and_then(Error::help))]
 pub struct AllEndpointsFailed(Vec<Error>);
 
 impl AllEndpointsFailed {
@@ -91,25 +95,8 @@ impl AllEndpointsFailed {
     fn most_specific_error(&self) -> Option<&Error> {
         self.0.first()
     }
-}
 
-fn join_errors(failed: &[Error]) -> String {
-    failed.iter().fold(String::new(), |mut text, error| {
-        let _ = write!(text, "{}{}", if text.is_empty() { "" } else { "; " }, error.to_single_line());
-        text
-    })
-}
-
-impl ErrorInfo for AllEndpointsFailed {
-    fn code(&self) -> &'static str {
-        self.most_specific_error().map_or("unreachable", Error::code)
-    }
-
-    fn help(&self) -> Option<String> {
-        self.most_specific_error().and_then(Error::help)
-    }
-
-    fn send_state(&self) -> Option<SendState> {
+    fn furthest_send_state(&self) -> Option<SendState> {
         let sent = |which| self.0.iter().any(|error| error.send_state() == Some(which));
         Some(match (sent(SendState::Answered), sent(SendState::Maybe)) {
             (true, _) => SendState::Answered,
@@ -117,10 +104,13 @@ impl ErrorInfo for AllEndpointsFailed {
             (false, false) => SendState::Never,
         })
     }
+}
 
-    fn is_retryable(&self) -> bool {
-        self.0.iter().any(Error::is_retryable)
-    }
+fn join_errors(failed: &[Error]) -> String {
+    failed.iter().fold(String::new(), |mut text, error| {
+        let _ = write!(text, "{}{}", if text.is_empty() { "" } else { "; " }, error.to_single_line());
+        text
+    })
 }
 
 #[cfg(test)]

@@ -160,8 +160,10 @@ fn format_range(key: &[u8], end: &[u8]) -> (String, String) {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("permission denied: the user {user} ({}) may not {verb} {}", self.list_roles(), keys.0)]
+#[info(code = "permission_denied", sent = SendState::Answered)]
+#[help(self.suggest_grant())]
 struct KeysDenied {
     user: String,
     roles: Vec<String>,
@@ -178,18 +180,8 @@ impl KeysDenied {
             roles => format!("roles {}", roles.join(", ")),
         }
     }
-}
 
-impl ErrorInfo for KeysDenied {
-    fn code(&self) -> &'static str {
-        "permission_denied"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Answered)
-    }
-
-    fn help(&self) -> Option<String> {
+    fn suggest_grant(&self) -> Option<String> {
         let (user, access, keys) = (quote_argument(&self.user), self.access, &self.keys.1);
         Some(match self.roles.first().map(|role| quote_argument(role)) {
             Some(role) => format!(

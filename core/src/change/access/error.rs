@@ -3,9 +3,15 @@
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::units::quote_argument;
 
-/// No user or role has this name.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("there is no {kind} named {name:?}")]
+#[info(
+    code = if *kind == "user" { "user_not_found" } else { "role_not_found" },
+    argument = if *kind == "user" { "name" } else { "role" }, sent = SendState::Never
+)]
+#[help(if let Some(near) = suggestion, "did you mean {near}?")]
+#[help(if *kind == "user", "`user list` shows all; `user add {}` adds it", quote_argument(name))]
+#[help("`role list` shows all; `role add {}` adds it", quote_argument(name))]
 pub(crate) struct UnknownName {
     /// `user` or `role`.
     pub(crate) kind: &'static str,
@@ -13,56 +19,18 @@ pub(crate) struct UnknownName {
     pub(crate) suggestion: Option<String>,
 }
 
-impl ErrorInfo for UnknownName {
-    fn code(&self) -> &'static str {
-        if self.kind == "user" { "user_not_found" } else { "role_not_found" }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some(if self.kind == "user" { "name" } else { "role" })
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match (&self.suggestion, self.kind) {
-            (Some(near), _) => format!("did you mean {near}?"),
-            (None, "user") => format!("`user list` shows all; `user add {}` adds it", quote_argument(&self.name)),
-            (None, _) => format!("`role list` shows all; `role add {}` adds it", quote_argument(&self.name)),
-        })
-    }
-}
-
-/// The user exists already, with a password that may be another one.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the user {user:?} already exists")]
+#[info(code = "user_exists", argument = "name", sent = SendState::Never)]
+#[help("to change its password, run `user password {}`", quote_argument(user))]
 pub(crate) struct UserExists {
     pub(crate) user: String,
 }
 
-impl ErrorInfo for UserExists {
-    fn code(&self) -> &'static str {
-        "user_exists"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("name")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(format!("to change its password, run `user password {}`", quote_argument(&self.user)))
-    }
-}
-
-/// etcd never accepts a password of a user who was added without one.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the user {user:?} was added without a password, and etcd would ignore a new one")]
+#[info(code = "user_without_password", argument = "name", sent = SendState::Never)]
+#[help(self.suggest_new_user())]
 pub(crate) struct UserWithoutPassword {
     pub(crate) user: String,
     pub(crate) roles: Vec<String>,
@@ -70,20 +38,8 @@ pub(crate) struct UserWithoutPassword {
     pub(crate) is_needed: bool,
 }
 
-impl ErrorInfo for UserWithoutPassword {
-    fn code(&self) -> &'static str {
-        "user_without_password"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("name")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
+impl UserWithoutPassword {
+    fn suggest_new_user(&self) -> Option<String> {
         let user = if self.is_needed { "NAME".to_owned() } else { quote_argument(&self.user) };
         let grants: String =
             self.roles.iter().map(|role| format!(", `user grant {user} {}`", quote_argument(role))).collect();
@@ -94,19 +50,12 @@ impl ErrorInfo for UserWithoutPassword {
     }
 }
 
-/// The cluster refuses the connection that has enabled authentication.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("authentication is enabled, and this connection has no access any more")]
+#[info(code = "locked_out")]
+#[help(
+    "log in as root. If nobody can, stop the members and restore from a data dir with --scrub-auth, which keeps all keys"
+)]
 pub(crate) struct CallerLockedOut {
     pub(crate) source: Error,
-}
-
-impl ErrorInfo for CallerLockedOut {
-    fn code(&self) -> &'static str {
-        "locked_out"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("log in as root. If nobody can, stop the members and restore from a data dir with --scrub-auth, which keeps all keys".to_owned())
-    }
 }

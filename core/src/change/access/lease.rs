@@ -52,28 +52,11 @@ impl LeaseView {
     }
 }
 
-/// The lease does not exist.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("there is no lease {0}; it may have expired")]
+#[info(code = "lease_not_found", argument = "lease", sent = SendState::Never)]
+#[help("`lease list` shows the leases and their IDs")]
 pub(crate) struct LeaseNotFound(pub(crate) LeaseId);
-
-impl ErrorInfo for LeaseNotFound {
-    fn code(&self) -> &'static str {
-        "lease_not_found"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("lease")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("`lease list` shows the leases and their IDs".to_owned())
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -70,54 +70,24 @@ fn check_password(password: &str) -> Option<&'static str> {
     }
 }
 
-/// The new password cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the new password {problem}")]
+#[info(code = "invalid_password", argument = file.as_ref().map(|_| "new_password_file"), sent = SendState::Never)]
+#[help(
+    "enter it, send one line to the standard input, or pass a file with one line as `--new-password-file`; for a user who logs \
+     in with a certificate, pass `--no-password`"
+)]
 struct InvalidPassword {
     problem: &'static str,
     file: Option<PathBuf>,
 }
 
-impl ErrorInfo for InvalidPassword {
-    fn code(&self) -> &'static str {
-        "invalid_password"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        self.file.as_ref().map(|_| "new_password_file")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = "enter it, send one line to the standard input, or pass a file with one line as `--new-password-file`; \
-                    for a user who logs in with a certificate, pass `--no-password`";
-        Some(help.to_owned())
-    }
-}
-
-/// The file with the new password cannot be read.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot read the new password from {}", path.display())]
+#[info(code = "unreadable", argument = "new_password_file", sent = SendState::Never)]
 struct PasswordFileUnreadable {
     path: PathBuf,
     source: std::io::Error,
-}
-
-impl ErrorInfo for PasswordFileUnreadable {
-    fn code(&self) -> &'static str {
-        "unreadable"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("new_password_file")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
 }
 
 #[cfg(test)]

@@ -216,62 +216,29 @@ pub(crate) fn refuse_large_value() -> Error {
     BadArgument::invalid("value", problem, "store a smaller value, or split it over several keys").into()
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{deleted} keys of the list are deleted, and the next transaction failed")]
+#[info(code = source.code())]
+#[help("{help}`change undo` with the ID of this run restores the deleted keys", help = source.help_before(". "))]
 struct DeletionStopped {
     deleted: i64,
     source: Error,
 }
 
-impl ErrorInfo for DeletionStopped {
-    fn code(&self) -> &'static str {
-        self.source.code()
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = self.source.help().map(|help| format!("{help}. ")).unwrap_or_default();
-        Some(format!("{help}`change undo` with the ID of this run restores the deleted keys"))
-    }
-}
-
-/// Another client changed the keys after they were read.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} changed after the plan was made, so nothing was written", self.subject())]
+#[info(code = "keys_changed", sent = SendState::Answered, retryable)]
+#[help(if let KeySelection::Key(_) = keys, "`history {}` shows the change; run the command again if it still applies", keys.to_arguments())]
+#[help("another client writes there; run the command again, or stop that client first")]
 pub(crate) struct KeysChanged {
     pub(crate) keys: KeySelection,
 }
 
 impl KeysChanged {
-    pub(crate) const CODE: &str = "keys_changed";
-
     fn subject(&self) -> String {
         match &self.keys {
             KeySelection::Key(key) => label_key(&key.0),
             _ => format!("a key of {}", self.keys.label()),
         }
-    }
-}
-
-impl ErrorInfo for KeysChanged {
-    fn code(&self) -> &'static str {
-        Self::CODE
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Answered)
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match &self.keys {
-            KeySelection::Key(_) => format!(
-                "`history {}` shows the change; run the command again if it still applies",
-                self.keys.to_arguments()
-            ),
-            _ => "another client writes there; run the command again, or stop that client first".to_owned(),
-        })
     }
 }

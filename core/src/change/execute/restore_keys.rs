@@ -349,33 +349,13 @@ impl BatchWriter {
     }
 }
 
-/// Restoring stopped after some keys.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("it stopped after {}", count_keys(*restored))]
+#[info(
+    code = source.code(), endpoint = source.endpoint(), sent = source.send_state(), retryable = source.is_retryable()
+)]
+#[help("{help}The restored keys are complete; the others can still be restored", help = source.help_before(". "))]
 struct RestoreStopped {
     restored: i64,
     source: Error,
-}
-
-impl ErrorInfo for RestoreStopped {
-    fn code(&self) -> &'static str {
-        self.source.code()
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = self.source.help().map(|help| format!("{help}. ")).unwrap_or_default();
-        Some(format!("{help}The restored keys are complete; the others can still be restored"))
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        self.source.send_state()
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        self.source.endpoint()
-    }
-
-    fn is_retryable(&self) -> bool {
-        self.source.is_retryable()
-    }
 }

@@ -107,8 +107,13 @@ pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<
     Some(refusal(RefusalCode::UnexpectedCount, message, remedy))
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} {}", keys.label(), self.problem())]
+#[info(code = RefusalCode::KubernetesKey.word(), sent = SendState::Never)]
+#[help(if let KeySelection::List(_) = keys, "take them off the list, and {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KeySelection::Prefix(_) = keys, "use a longer prefix without them, or {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KubernetesUse::Internal = kind, "Kubernetes writes this key itself; restart its API server if the key seems wrong")]
+#[help(suggest_api_server(keys, old_state.as_deref()))]
 struct KubernetesKeysRefused {
     keys: KeySelection,
     kind: KubernetesUse,
@@ -122,30 +127,6 @@ impl KubernetesKeysRefused {
             (KeySelection::Key(_), _) => "is an object of Kubernetes",
             _ => "has keys of Kubernetes",
         }
-    }
-}
-
-impl ErrorInfo for KubernetesKeysRefused {
-    fn code(&self) -> &'static str {
-        RefusalCode::KubernetesKey.word()
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        let api_server = || suggest_api_server(&self.keys, self.old_state.as_deref());
-        Some(match (&self.keys, self.kind) {
-            (KeySelection::Key(_), KubernetesUse::Object | KubernetesUse::Encrypted) => api_server(),
-            (KeySelection::List(_), _) => format!("take them off the list, and {}", api_server()),
-            (KeySelection::Key(_), KubernetesUse::Internal) => {
-                "Kubernetes writes this key itself; restart its API server if the key seems wrong".to_owned()
-            }
-            (KeySelection::Prefix(_), _) => {
-                format!("use a longer prefix without them, or {}", api_server())
-            }
-        })
     }
 }
 

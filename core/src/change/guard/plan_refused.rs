@@ -4,9 +4,13 @@ use super::{RefusalCode, StepRefusal, refusal, remove_duplicates};
 use crate::error::ErrorInfo;
 use crate::value::Value;
 
-/// The refusal of a plan.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
 #[error("{operation} is refused: {}", self.reasons())]
+#[info(
+    code = refusals.first().map_or("refused", |refusal| refusal.code.word()),
+    report = crate::value::to_value(refusals).ok()
+)]
+#[help(self.suggest_remedies())]
 pub struct PlanRefused {
     /// The operation's name.
     pub operation: &'static str,
@@ -26,20 +30,10 @@ impl PlanRefused {
     pub fn reasons(&self) -> String {
         self.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
     }
-}
 
-impl ErrorInfo for PlanRefused {
-    fn code(&self) -> &'static str {
-        self.refusals.first().map_or("refused", |refusal| refusal.code.word())
-    }
-
-    fn help(&self) -> Option<String> {
+    fn suggest_remedies(&self) -> Option<String> {
         let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
         let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
         Some(format!("{}. To override, pass `--allow {}`", remedies.join("; "), codes.join(",")))
-    }
-
-    fn partial_report(&self) -> Option<Value> {
-        crate::value::to_value(&self.refusals).ok()
     }
 }

@@ -19,15 +19,31 @@ pub(super) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Re
 }
 
 /// An error of the backup folder, or of a backup in it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 pub(super) enum BackupFolderError {
     #[error("cannot {action} {}", path.display())]
+    #[info(code = io_error_code(source), argument = "folder")]
+    #[help(
+        if io_error_code(source) == "disk_full",
+        "free enough space for one more backup: the new one is saved and checked before older ones are deleted"
+    )]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "pass the folder that `backup run` writes to")]
+    #[help(if *action == "remove", "delete it yourself. To keep it permanently, rename it and its JSON file")]
+    #[help("choose a folder that you can read and write, with files that belong to you")]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} {problem}, not a folder", path.display())]
+    #[info(code = "not_a_folder", argument = "folder")]
+    #[help("choose a folder. `backup run` creates it if it does not exist")]
     NotAFolder { path: PathBuf, problem: &'static str },
     #[error("another `backup run` is saving a backup of this cluster in {}", path.display())]
+    #[info(code = "backup_in_progress", argument = "folder", retryable)]
+    #[help("wait until it has finished")]
     BackupInProgress { path: PathBuf },
     #[error("the new snapshot {} is damaged, so no older valid backup was deleted", path.display())]
+    #[info(code = "backup_unsound")]
+    #[help(
+        "run `snapshot verify` for details. Save a backup from another member with `--member`, and compare the members with `hash`"
+    )]
     SnapshotDamaged { path: PathBuf },
 }
 
@@ -45,53 +61,6 @@ impl BackupFolderError {
             (Err(error), Ok(_)) if error.kind() == io::ErrorKind::NotFound => wrong("is a broken link"),
             _ => Ok(()),
         }
-    }
-}
-
-impl ErrorInfo for BackupFolderError {
-    fn code(&self) -> &'static str {
-        match self {
-            BackupFolderError::Io { source, .. } => io_error_code(source),
-            BackupFolderError::NotAFolder { .. } => "not_a_folder",
-            BackupFolderError::BackupInProgress { .. } => "backup_in_progress",
-            BackupFolderError::SnapshotDamaged { .. } => "backup_unsound",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            BackupFolderError::Io { .. }
-            | BackupFolderError::NotAFolder { .. }
-            | BackupFolderError::BackupInProgress { .. } => Some("folder"),
-            BackupFolderError::SnapshotDamaged { .. } => None,
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            BackupFolderError::Io { source, .. } if io_error_code(source) == "disk_full" => {
-                "free enough space for one more backup: the new one is saved and checked before older ones are deleted"
-            }
-            BackupFolderError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                "pass the folder that `backup run` writes to"
-            }
-            BackupFolderError::Io { action: "remove", .. } => {
-                "delete it yourself. To keep it permanently, rename it and its JSON file"
-            }
-            BackupFolderError::Io { .. } => {
-                "choose a folder that you can read and write, with files that belong to you"
-            }
-            BackupFolderError::NotAFolder { .. } => "choose a folder. `backup run` creates it if it does not exist",
-            BackupFolderError::BackupInProgress { .. } => "wait until it has finished",
-            BackupFolderError::SnapshotDamaged { .. } => {
-                "run `snapshot verify` for details. Save a backup from another member with `--member`, and compare the members with `hash`"
-            }
-        };
-        Some(help.to_owned())
-    }
-
-    fn is_retryable(&self) -> bool {
-        matches!(self, BackupFolderError::BackupInProgress { .. })
     }
 }
 

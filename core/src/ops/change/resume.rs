@@ -94,94 +94,42 @@ pub(crate) fn restore_arguments(
     Ok(record)
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} is {state} and cannot be resumed")]
+#[info(
+    code = if *state == RunState::Running { "run_running" } else { "run_over" }, argument = "id",
+    sent = SendState::Never
+)]
+#[help("run `change show {id}` to see its steps")]
 struct RunNotResumable {
     id: String,
     state: RunState,
 }
 
-impl ErrorInfo for RunNotResumable {
-    fn code(&self) -> &'static str {
-        if self.state == RunState::Running { "run_running" } else { "run_over" }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("id")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(format!("run `change show {}` to see its steps", self.id))
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} took all steps that free space, but did not free enough")]
+#[info(code = "run_over", argument = "id", sent = SendState::Never)]
+#[help("delete keys or raise the quota, then run `{operation}` again, which also compacts these deletions")]
 struct SpaceStillExhausted {
     id: String,
     operation: String,
 }
 
-impl ErrorInfo for SpaceStillExhausted {
-    fn code(&self) -> &'static str {
-        "run_over"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("id")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(format!(
-            "delete keys or raise the quota, then run `{}` again, which also compacts these deletions",
-            self.operation
-        ))
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} used the operation {operation:?}, which this version of etcdsh does not have")]
+#[info(code = "run_foreign")]
+#[help("resume it with the version of etcdsh that started it, or check the cluster with `health` and `member list`")]
 struct UnknownRunOperation {
     id: String,
     operation: String,
 }
 
-impl ErrorInfo for UnknownRunOperation {
-    fn code(&self) -> &'static str {
-        "run_foreign"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("resume it with the version of etcdsh that started it, or check the cluster with `health` and `member list`".to_owned())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} used a closure, and none was passed")]
+#[info(code = "missing_argument", argument = "closure")]
+#[help("pass the same closure again, after the run ID")]
 struct MissingRunClosure {
     id: String,
-}
-
-impl ErrorInfo for MissingRunClosure {
-    fn code(&self) -> &'static str {
-        "missing_argument"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("closure")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("pass the same closure again, after the run ID".to_owned())
-    }
 }
 
 #[cfg(test)]

@@ -231,75 +231,30 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} has no write that can be undone")]
+#[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
+#[help(
+    "only finished runs of `put` and `delete` can be undone; `change show {id}` shows its steps. `undelete` restores other deleted keys"
+)]
 struct NothingToUndo {
     id: String,
 }
 
-impl ErrorInfo for NothingToUndo {
-    fn code(&self) -> &'static str {
-        "nothing_to_undo"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("id")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(format!(
-            "only finished runs of `put` and `delete` can be undone; `change show {}` shows its steps. `undelete` restores other \
-             deleted keys",
-            self.id
-        ))
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the values of {} before run {run} are compacted", keys.label())]
+#[info(code = "compacted", sent = SendState::Never)]
+#[help(if let KeySelection::Key(_) = keys, "a backup may have it: `get {key} --db FILE`", key = keys.to_arguments())]
+#[help("restore them from a backup: `undelete {key} --snapshot FILE`", key = keys.to_arguments())]
 struct OldStateCompacted {
     run: String,
     keys: KeySelection,
 }
 
-impl ErrorInfo for OldStateCompacted {
-    fn code(&self) -> &'static str {
-        "compacted"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        let key = self.keys.to_arguments();
-        Some(match &self.keys {
-            KeySelection::Key(_) => format!("a backup may have it: `get {key} --db FILE`"),
-            _ => format!("restore them from a backup: `undelete {key} --snapshot FILE`"),
-        })
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the old value had the lease {lease}, which is gone")]
+#[info(code = "lease_not_found", sent = SendState::Never)]
+#[help("with it, the key would be gone by now; to restore it for good, pass `--without-lease`")]
 struct OldLeaseGone {
     lease: LeaseId,
-}
-
-impl ErrorInfo for OldLeaseGone {
-    fn code(&self) -> &'static str {
-        "lease_not_found"
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("with it, the key would be gone by now; to restore it for good, pass `--without-lease`".to_owned())
-    }
 }

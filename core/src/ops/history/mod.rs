@@ -374,23 +374,11 @@ impl RowBuffer {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the store was compacted while the history was read")]
+#[info(code = "compacted", retryable)]
+#[help("run the command again to read the remaining versions")]
 struct CompactedDuringRead;
-
-impl ErrorInfo for CompactedDuringRead {
-    fn code(&self) -> &'static str {
-        "compacted"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("run the command again to read the remaining versions".to_owned())
-    }
-
-    fn is_retryable(&self) -> bool {
-        true
-    }
-}
 
 #[cfg(test)]
 mod tests {

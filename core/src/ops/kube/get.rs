@@ -210,24 +210,16 @@ fn describe_volume(volume: &str, is_missing: bool) -> String {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the object is encrypted with {provider} and the key {name:?}, so only an API server can read it")]
+#[info(code = "object_encrypted")]
+#[help(suggest_for_encrypted(keys, place.as_ref().map(ValueSource::to_arguments).as_deref()))]
 struct ObjectEncrypted {
     keys: KeySelection,
     provider: String,
     name: String,
     /// None for the current state of a cluster.
     place: Option<ValueSource>,
-}
-
-impl ErrorInfo for ObjectEncrypted {
-    fn code(&self) -> &'static str {
-        "object_encrypted"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(suggest_for_encrypted(&self.keys, self.place.as_ref().map(ValueSource::to_arguments).as_deref()))
-    }
 }
 
 #[cfg(test)]

@@ -138,32 +138,14 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
     node.has_lease(lease, cluster.call_deadline()).await
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} is not damaged: it is stored as {format}", keys.label())]
+#[info(code = "object_readable", argument = "key", sent = SendState::Never)]
+#[help(if format.starts_with("encrypted"), suggest_for_encrypted(keys, None))]
+#[help("change or delete it through the API server. If that cannot read it, its log has the reason")]
 struct ObjectReadable {
     keys: KeySelection,
     format: String,
-}
-
-impl ErrorInfo for ObjectReadable {
-    fn code(&self) -> &'static str {
-        "object_readable"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("key")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        if self.format.starts_with("encrypted") {
-            return Some(suggest_for_encrypted(&self.keys, None));
-        }
-        Some("change or delete it through the API server. If that cannot read it, its log has the reason".to_owned())
-    }
 }
 
 #[cfg(test)]

@@ -312,19 +312,11 @@ impl KeySink for DefinitionSink {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("there are no Kubernetes objects: no key ends with {KUBE_SYSTEM_KEY}")]
+#[info(code = "no_kubernetes")]
+#[help("pass the API server's --etcd-prefix as `--prefix`, or choose another cluster with `--profile`")]
 struct NoKubernetesObjects;
-
-impl ErrorInfo for NoKubernetesObjects {
-    fn code(&self) -> &'static str {
-        "no_kubernetes"
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("pass the API server's --etcd-prefix as `--prefix`, or choose another cluster with `--profile`".to_owned())
-    }
-}
 
 #[cfg(test)]
 mod tests {

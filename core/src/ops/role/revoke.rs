@@ -60,34 +60,15 @@ impl ClusterChange for RoleRevoke {
     }
 }
 
-/// The role has no permission for exactly these keys.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the role {role} has no permission for {keys}")]
+#[info(code = "permission_not_found", argument = "key", sent = SendState::Never)]
+#[help(if known.is_empty(), "it has no permissions at all")]
+#[help("it has: {}", known.join("; "))]
 struct PermissionNotFound {
     role: String,
     keys: String,
     known: Vec<String>,
-}
-
-impl ErrorInfo for PermissionNotFound {
-    fn code(&self) -> &'static str {
-        "permission_not_found"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("key")
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self.known.is_empty() {
-            true => "it has no permissions at all".to_owned(),
-            false => format!("it has: {}", self.known.join("; ")),
-        })
-    }
 }
 
 #[cfg(test)]

@@ -299,8 +299,13 @@ impl DrillSeeder {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("etcd {etcd} could not start a cluster from the snapshot")]
+#[info(code = "drill_failed", argument = "file")]
+#[help(
+    "a restore would fail in the same way. Check the file with `snapshot verify`, try another version with `--etcd`, or allow \
+     more time with `--wait 5m`"
+)]
 struct DrillFailed {
     etcd: String,
     source: Error,
@@ -313,22 +318,6 @@ impl DrillFailed {
             "sandbox_member_ended" | WaitTimedOut::CODE => DrillFailed { etcd: etcd.to_owned(), source }.into(),
             _ => source,
         }
-    }
-}
-
-impl ErrorInfo for DrillFailed {
-    fn code(&self) -> &'static str {
-        "drill_failed"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("file")
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = "a restore would fail in the same way. Check the file with `snapshot verify`, try another version with `--etcd`, or \
-                    allow more time with `--wait 5m`";
-        Some(help.to_owned())
     }
 }
 

@@ -131,25 +131,13 @@ impl Operation for WalList {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} {}", path.display(), if *is_there { "is a file, not a folder" } else { "does not exist" })]
+#[info(code = "not_a_folder", argument = "folder")]
+#[help("pass the data dir of a member, or its WAL dir")]
 struct NotAFolder {
     path: PathBuf,
     is_there: bool,
-}
-
-impl ErrorInfo for NotAFolder {
-    fn code(&self) -> &'static str {
-        "not_a_folder"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("folder")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some("pass the data dir of a member, or its WAL dir".to_owned())
-    }
 }
 
 fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {

@@ -4,77 +4,42 @@ use crate::error::{Error, ErrorInfo};
 use crate::id::{ClusterId, Revision};
 
 /// The watch ended before the user ended it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 pub(super) enum WatchError {
-    /// No member could continue it.
     #[error("the watch was interrupted, and no member continued it in time")]
-    Interrupted {
-        /// Revision from which a new watch misses nothing.
-        next: Revision,
-        source: Error,
-    },
-    /// The changes are no longer available.
+    #[info(code = source.code(), endpoint = source.endpoint())]
+    #[help(
+        "to continue without a gap, watch again with `--revision {next}`{}",
+        source.help().map(|help| format!("; {help}")).unwrap_or_default()
+    )]
+    Interrupted { next: Revision, source: Error },
     #[error("changes from revision {next} on may be missing, because the store was compacted{}", describe_compacted(*compacted))]
+    #[info(code = "compacted")]
+    #[help(
+        if let Some(compacted) = compacted,
+        "read the current keys with `keys`; the oldest revision to watch from is {}", compacted.0 + 1
+    )]
+    #[help("read the current keys with `keys`, and watch again from now on")]
     Compacted { next: Revision, compacted: Option<Revision> },
-    /// The revision is in the future.
     #[error("revision {given} does not exist yet: the newest is {newest}")]
+    #[info(code = "future_revision", argument = "revision")]
+    #[help("the next revision is {}; omit `--revision` to watch from now on", newest.0 + 1)]
     FutureRevision { given: Revision, newest: Revision },
-    /// Another cluster runs at the endpoints.
     #[error("the endpoints lead to another cluster now: {found} instead of {expected}")]
+    #[info(code = "cluster_mismatch")]
+    #[help("a restored cluster has a new ID: read its keys with `keys`, and watch again from now on")]
     OtherCluster { expected: ClusterId, found: ClusterId },
     /// The cluster lost revisions that the watch has returned, for example because it was restored.
     #[error(
         "the newest revision is {newest} now, but the watch had already reached {seen}: the cluster was restored from older data"
     )]
+    #[info(code = "revision_lost")]
+    #[help("read the current keys with `keys`, and watch again from now on")]
     WentBack { newest: Revision, seen: Revision },
 }
 
 fn describe_compacted(compacted: Option<Revision>) -> String {
     compacted.map_or_else(String::new, |compacted| format!(" to revision {compacted}"))
-}
-
-impl ErrorInfo for WatchError {
-    fn code(&self) -> &'static str {
-        match self {
-            WatchError::Interrupted { source, .. } => source.code(),
-            WatchError::Compacted { .. } => "compacted",
-            WatchError::FutureRevision { .. } => "future_revision",
-            WatchError::OtherCluster { .. } => "cluster_mismatch",
-            WatchError::WentBack { .. } => "revision_lost",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        matches!(self, WatchError::FutureRevision { .. }).then_some("revision")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            WatchError::Interrupted { next, source } => {
-                let next = format!("to continue without a gap, watch again with `--revision {next}`");
-                source.help().map_or_else(|| next.clone(), |help| format!("{next}; {help}"))
-            }
-            WatchError::Compacted { compacted: Some(compacted), .. } => {
-                format!("read the current keys with `keys`; the oldest revision to watch from is {}", compacted.0 + 1)
-            }
-            WatchError::Compacted { .. } | WatchError::WentBack { .. } => {
-                "read the current keys with `keys`, and watch again from now on".to_owned()
-            }
-            WatchError::FutureRevision { newest, .. } => {
-                format!("the next revision is {}; omit `--revision` to watch from now on", newest.0 + 1)
-            }
-            WatchError::OtherCluster { .. } => {
-                "a restored cluster has a new ID: read its keys with `keys`, and watch again from now on".to_owned()
-            }
-        })
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        match self {
-            WatchError::Interrupted { source, .. } => source.endpoint(),
-            _ => None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -218,33 +218,20 @@ impl Drop for UnpackedFile {
 }
 
 /// An error that prevents unpacking an archive.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 enum ArchiveError {
     #[error("cannot unpack the archive {}", path.display())]
+    #[info(code = "archive_damaged")]
+    #[help("use another backup, or unpack it with its own tool for details")]
     Damaged { path: PathBuf, source: io::Error },
     #[error("the archive {} has {count} files instead of one", path.display())]
+    #[info(code = "archive")]
+    #[help("unpack it, and pass the snapshot file")]
     Files { path: PathBuf, count: usize },
     #[error("the archive {} unpacks to more than {} GiB, which is the limit", path.display(), MAX_UNPACKED_SIZE >> 30)]
+    #[info(code = "too_large")]
+    #[help("unpack it yourself, and pass the unpacked file")]
     TooLarge { path: PathBuf },
-}
-
-impl ErrorInfo for ArchiveError {
-    fn code(&self) -> &'static str {
-        match self {
-            ArchiveError::Damaged { .. } => "archive_damaged",
-            ArchiveError::Files { .. } => "archive",
-            ArchiveError::TooLarge { .. } => "too_large",
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            ArchiveError::Damaged { .. } => "use another backup, or unpack it with its own tool for details",
-            ArchiveError::Files { .. } => "unpack it, and pass the snapshot file",
-            ArchiveError::TooLarge { .. } => "unpack it yourself, and pass the unpacked file",
-        };
-        Some(help.to_owned())
-    }
 }
 
 #[cfg(test)]

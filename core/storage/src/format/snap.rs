@@ -19,6 +19,7 @@ use super::proto::{FieldContent, MessageField, MessageWriter, ProtobufError, rea
 use super::schema::ConfState;
 use super::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 use super::wal;
+use crate::error::ErrorInfo;
 use crate::id::MemberId;
 
 /// The largest file that is read. A file has a few kB for each member, and more only if the v2 store was used.
@@ -27,58 +28,27 @@ const MAX_FILE_SIZE: u64 = 64 << 20;
 const MAX_MEMBERS: usize = 100;
 
 /// Damage to a `.snap` file.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
+#[info(code = "snap_damaged")]
 pub enum SnapFileError {
-    /// The file exceeds the size limit.
     #[error("the file has {length} bytes; at most {most} can be read")]
-    TooLarge {
-        /// The length of the file.
-        length: u64,
-        /// The size limit.
-        most: u64,
-    },
-    /// The file has no data.
+    #[info(code = "too_large")]
+    TooLarge { length: u64, most: u64 },
     #[error("the file is empty")]
     Empty,
-    /// The checksum is wrong.
     #[error("the checksum is {found:08x}, but should be {expected:08x}")]
-    Checksum {
-        /// The checksum in the file.
-        expected: u32,
-        /// The checksum of its data.
-        found: u32,
-    },
-    /// The file is not a valid protobuf message.
+    Checksum { expected: u32, found: u32 },
     #[error("the file cannot be decoded")]
     Message(#[source] ProtobufError),
-    /// The file name has another index or term than the content.
     #[error("the file name has term {} and index {}, but the content has term {} and index {}", named.0, named.1, held.0, held.1)]
-    Name {
-        /// Term and index of the name.
-        named: (u64, u64),
-        /// Term and index of the content.
-        held: (u64, u64),
-    },
-    /// The v2 store is not valid JSON.
+    Name { named: (u64, u64), held: (u64, u64) },
     #[error("the v2 store in the file cannot be decoded")]
+    #[info(code = "old_store_damaged")]
     Store(#[source] serde_json::Error),
-    /// A node of the v2 store is invalid.
     #[error("{path} in the v2 store is invalid")]
-    Node {
-        /// The path in the v2 store.
-        path: String,
-    },
-}
-
-impl SnapFileError {
-    pub(super) fn code(&self) -> &'static str {
-        match self {
-            SnapFileError::TooLarge { .. } => "too_large",
-            SnapFileError::Store(_) | SnapFileError::Node { .. } => "old_store_damaged",
-            _ => "snap_damaged",
-        }
-    }
+    #[info(code = "old_store_damaged")]
+    Node { path: String },
 }
 
 /// A `.snap` file.

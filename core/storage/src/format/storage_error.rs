@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use super::{bolt, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
-/// Codes of damage that affects only some pages, rows or records, so that the rest may still be useful.
-const PARTIAL_DAMAGE_CODES: [&str; 4] = ["page_damaged", "key_order", "row_damaged", "record_damaged"];
-/// Help for partial damage.
+/// Help for damage that affects only some pages, rows or records, so that the rest may still be useful.
 pub const SALVAGE_HELP: &str =
     "use another backup; `keys --db FILE --skip-hash-check` reads the intact keys of this one";
 
@@ -78,67 +76,73 @@ pub fn escape_name(name: &[u8]) -> String {
 }
 
 /// The cause of a storage error, by file format.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = _0.code())]
+#[help(_0.help())]
 #[non_exhaustive]
 pub enum StorageErrorKind {
-    /// The file cannot be read, or no longer.
     #[error(transparent)]
     File(#[from] StorageFileError),
-    /// The structure of a database file is damaged.
     #[error(transparent)]
     Bolt(#[from] bolt::BoltError),
-    /// The SHA-256 of a snapshot is wrong or missing.
     #[error(transparent)]
     Trailer(#[from] trailer::SnapshotHashError),
-    /// A row in the bucket `key` is invalid.
     #[error(transparent)]
     Row(#[from] mvcc::RowError),
-    /// A record in one of etcd's other buckets is invalid.
     #[error(transparent)]
     Record(#[from] schema::RecordError),
-    /// The WAL is damaged.
     #[error(transparent)]
     Wal(#[from] wal::WalError),
-    /// A `.snap` file is damaged.
     #[error(transparent)]
     Snap(#[from] snap::SnapFileError),
     /// A protobuf message is damaged.
     #[error(transparent)]
+    #[info(code = "protobuf_damaged")]
     Proto(#[from] proto::ProtobufError),
 }
 
 /// An error that concerns a file as a whole.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 pub enum StorageFileError {
-    /// The system cannot read the file.
     #[error("cannot read the file")]
+    #[info(code = "file_unreadable")]
+    #[help(if _0.kind() == ErrorKind::NotFound, "check the path; a relative path starts at the current directory")]
+    #[help(if _0.kind() == ErrorKind::PermissionDenied, "run this as root or as the user that runs etcd")]
     Read(#[source] std::io::Error),
-    /// The system cannot write the file.
     #[error("cannot write the file")]
+    #[info(code = crate::file::io_error_code(_0))]
+    #[help("no file was saved; free some disk space or use another disk, and try again")]
     Write(#[source] std::io::Error),
-    /// The path is not a regular file.
     #[error("not a regular file")]
+    #[info(code = "not_a_file")]
+    #[help("pass a snapshot file or the data dir of a stopped member; save piped data to a file first")]
     NotAFile,
-    /// A running etcd holds the lock.
     #[error("the file is in use by a running etcd")]
+    #[info(code = "file_in_use")]
+    #[help("stop that etcd first, or take a snapshot with `snapshot save`")]
     InUse,
-    /// Its size, modification time or inode changed.
     #[error("the file changed while it was read")]
+    #[info(code = "file_changed")]
+    #[help("try again when nothing writes to the file; a copy of a live database is not a backup")]
     Changed,
-    /// The database belongs to another program, or has only data of the v2 API.
     #[error("the database has no bucket `key`, where etcd stores keys")]
+    #[info(code = "store_missing")]
+    #[help("this is not an etcd database; use another file")]
     KeyBucketMissing,
-    /// Damaged parts were to be skipped, and no other part is left.
     #[error("nothing in the file can be read: the pages that lead to its data are damaged")]
+    #[info(code = "nothing_left")]
+    #[help("use another backup; `snapshot verify` shows where this one is damaged")]
     NothingReadable,
-    /// The caller stopped the reading.
     #[error("interrupted")]
+    #[info(code = "interrupted")]
     Stopped,
 }
 
 /// An error in a storage file, with its location.
-#[derive(Debug)]
+#[derive(Debug, ErrorInfo)]
+#[info(code = self.error_kind().code())]
+#[help(self.error_kind().help())]
 pub struct StorageError(Box<(FileLocation, StorageErrorKind)>);
 
 impl StorageError {
@@ -195,62 +199,5 @@ impl fmt::Display for StorageError {
 impl std::error::Error for StorageError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         self.error_kind().source()
-    }
-}
-
-impl ErrorInfo for StorageError {
-    fn code(&self) -> &'static str {
-        match self.error_kind() {
-            StorageErrorKind::File(StorageFileError::Read(_)) => "file_unreadable",
-            StorageErrorKind::File(StorageFileError::Write(source)) => crate::file::io_error_code(source),
-            StorageErrorKind::File(StorageFileError::NotAFile) => "not_a_file",
-            StorageErrorKind::File(StorageFileError::InUse) => "file_in_use",
-            StorageErrorKind::File(StorageFileError::Changed) => "file_changed",
-            StorageErrorKind::File(StorageFileError::KeyBucketMissing) => "store_missing",
-            StorageErrorKind::File(StorageFileError::NothingReadable) => "nothing_left",
-            StorageErrorKind::File(StorageFileError::Stopped) => "interrupted",
-            StorageErrorKind::Bolt(flaw) => flaw.code(),
-            StorageErrorKind::Trailer(flaw) => flaw.code(),
-            StorageErrorKind::Row(flaw) => flaw.code(),
-            StorageErrorKind::Record(flaw) => flaw.code(),
-            StorageErrorKind::Wal(flaw) => flaw.code(),
-            StorageErrorKind::Snap(flaw) => flaw.code(),
-            StorageErrorKind::Proto(_) => "protobuf_damaged",
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self.error_kind() {
-            StorageErrorKind::File(StorageFileError::Read(source)) => match source.kind() {
-                ErrorKind::NotFound => "check the path; a relative path starts at the current directory",
-                ErrorKind::PermissionDenied => "run this as root or as the user that runs etcd",
-                _ => return None,
-            },
-            StorageErrorKind::File(StorageFileError::NotAFile) => {
-                "pass a snapshot file or the data dir of a stopped member; save piped data to a file first"
-            }
-            StorageErrorKind::File(StorageFileError::InUse) => {
-                "stop that etcd first, or take a snapshot with `snapshot save`"
-            }
-            StorageErrorKind::File(StorageFileError::Write(_)) => {
-                "no file was saved; free some disk space or use another disk, and try again"
-            }
-            StorageErrorKind::File(StorageFileError::Changed) => {
-                "try again when nothing writes to the file; a copy of a live database is not a backup"
-            }
-            StorageErrorKind::File(StorageFileError::KeyBucketMissing) => {
-                "this is not an etcd database; use another file"
-            }
-            StorageErrorKind::File(StorageFileError::NothingReadable) => {
-                "use another backup; `snapshot verify` shows where this one is damaged"
-            }
-            StorageErrorKind::Trailer(flaw) => flaw.help(),
-            StorageErrorKind::Wal(wal::WalError::NoSegments) => "pass the data dir of a member, or its WAL dir",
-            _ if PARTIAL_DAMAGE_CODES.contains(&self.code()) => SALVAGE_HELP,
-            StorageErrorKind::Bolt(flaw) => flaw.help()?,
-            StorageErrorKind::Row(flaw) => flaw.help()?,
-            _ => return None,
-        };
-        Some(help.to_owned())
     }
 }

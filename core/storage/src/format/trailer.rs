@@ -11,70 +11,36 @@
 
 use super::bolt::BoltFile;
 use super::storage_error::{Result, StorageError};
+use crate::error::ErrorInfo;
 
 /// Length of a SHA-256 in bytes.
 const SHA256_LENGTH: usize = 32;
 
 /// Error in the SHA-256 of a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 pub enum SnapshotHashError {
-    /// The file has no SHA-256.
     #[error("the file has no SHA-256 at its end, so its data cannot be verified")]
+    #[info(code = "sha256_missing")]
+    #[help("a member's database and its copies have none; `snapshot save` writes a file with a SHA-256")]
     Missing,
-    /// The length fits neither a snapshot nor a member's database.
     #[error(
         "the file has {length} bytes: neither whole pages of {page} bytes nor a snapshot of {needed}; it was truncated or extended"
     )]
-    Length {
-        /// Length of the file.
-        length: u64,
-        /// Page size.
-        page: u32,
-        /// Length of the data with a SHA-256.
-        needed: u64,
-    },
-    /// The data has another SHA-256 than the file says.
+    #[info(code = "length_odd")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    Length { length: u64, page: u32, needed: u64 },
     #[error("the SHA-256 of the data is {found}, but the file says {expected}: the file was damaged or changed")]
-    Mismatch {
-        /// SHA-256 at the end of the file, in hex.
-        expected: String,
-        /// SHA-256 of the data, in hex.
-        found: String,
-    },
-    /// The SHA-256 does not directly follow the data.
+    #[info(code = "sha256_mismatch")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    Mismatch { expected: String, found: String },
     #[error("the data ends at byte {data}, but its SHA-256 begins at byte {trailer}")]
-    NotAfterData {
-        /// Offset at which the data ends.
-        data: u64,
-        /// Offset at which the SHA-256 begins.
-        trailer: u64,
-    },
+    #[info(code = "sha256_apart")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    NotAfterData { data: u64, trailer: u64 },
 }
 
 impl SnapshotHashError {
-    pub(super) fn code(&self) -> &'static str {
-        match self {
-            SnapshotHashError::Missing => "sha256_missing",
-            SnapshotHashError::Length { .. } => "length_odd",
-            SnapshotHashError::Mismatch { .. } => "sha256_mismatch",
-            SnapshotHashError::NotAfterData { .. } => "sha256_apart",
-        }
-    }
-
-    pub(super) fn help(&self) -> &'static str {
-        match self {
-            SnapshotHashError::Missing => {
-                "a member's database and its copies have none; `snapshot save` writes a file with a SHA-256"
-            }
-            SnapshotHashError::Length { .. }
-            | SnapshotHashError::Mismatch { .. }
-            | SnapshotHashError::NotAfterData { .. } => {
-                "use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one"
-            }
-        }
-    }
-
     /// Returns whether the file can still be complete and unchanged.
     pub fn is_harmless(&self) -> bool {
         matches!(self, SnapshotHashError::Missing)

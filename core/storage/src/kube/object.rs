@@ -41,56 +41,38 @@ pub enum OmittedFields {
 }
 
 /// Reason why a value cannot be shown as an object.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 pub enum StoredObjectError {
-    /// The object is encrypted.
     #[error("the object is encrypted with {provider}")]
-    Encrypted {
-        /// Kind of encryption.
-        provider: String,
-    },
-    /// The object is in CBOR.
+    #[info(code = "object_encrypted")]
+    #[help("only an API server of the cluster can read it; `kube list` shows what its key tells")]
+    Encrypted { provider: String },
     #[error("the object is stored as CBOR, which is not supported")]
+    #[info(code = "object_unsupported")]
+    #[help("only an API server of the cluster can read it; `kube list` shows what its key tells")]
     Cbor,
-    /// The value is not an object.
     #[error("the value is not a Kubernetes object")]
+    #[info(code = "object_unreadable")]
+    #[help(
+        "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. `kube \
+         list` shows the key"
+    )]
     NotAnObject,
-    /// The value is a damaged object.
     #[error("the object is damaged: {0}")]
+    #[info(code = "object_unreadable")]
+    #[help(
+        "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. `kube \
+         list` shows the key"
+    )]
     Damaged(#[from] DecodeError),
-    /// The object may be damaged, or of a form that this program does not know.
     #[error("the object cannot be decoded: {0}")]
+    #[info(code = "object_unreadable")]
+    #[help(
+        "check it with kubectl. If the API server cannot read it either, `delete KEY --snapshot-first --allow kubernetes_key` \
+         deletes it; `kube list` shows the key"
+    )]
     NotDecoded(DecodeError),
-}
-
-impl ErrorInfo for StoredObjectError {
-    fn code(&self) -> &'static str {
-        match self {
-            StoredObjectError::Encrypted { .. } => "object_encrypted",
-            StoredObjectError::Cbor => "object_unsupported",
-            StoredObjectError::NotAnObject | StoredObjectError::Damaged(_) | StoredObjectError::NotDecoded(_) => {
-                "object_unreadable"
-            }
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            StoredObjectError::Encrypted { .. } | StoredObjectError::Cbor => {
-                "only an API server of the cluster can read it; `kube list` shows what its key tells"
-            }
-            StoredObjectError::NotAnObject | StoredObjectError::Damaged(_) => {
-                "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. \
-                 `kube list` shows the key"
-            }
-            StoredObjectError::NotDecoded(_) => {
-                "check it with kubectl. If the API server cannot read it either, `delete KEY --snapshot-first --allow kubernetes_key` \
-                 deletes it; `kube list` shows the key"
-            }
-        };
-        Some(help.to_owned())
-    }
 }
 
 /// Decodes a value to the object that clients of the API server see. Its version is the revision of its last change.

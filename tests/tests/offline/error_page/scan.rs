@@ -1,25 +1,25 @@
-//! Reads codes, messages and remedies from the sources: from `#[error]` attributes, from the methods `code` and `help`, and from the calls
-//! that build refusals, findings and server errors.
+//! Reads codes, messages and remedies from the sources: from the declarations of errors, and from the calls that build refusals, findings
+//! and server errors.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 
 use super::tokens::{
-    ItemAttributes, fill_placeholders, find_mark, find_match, has_words, inner_tokens, is_block, is_code, is_mark,
-    is_sentence, join_words, last_name, list_variants, name_at, split_arms, split_tokens, string_value,
+    ItemAttributes, fill_placeholders, find_mark, has_words, inner_tokens, is_block, is_code, is_mark, is_sentence,
+    join_words, last_name, name_at, split_tokens, string_value,
 };
 
-/// Texts by name: `Type::Variant`, `Type::` for a struct, `Type` for all other variants, or a code.
-pub(super) type TextMap = BTreeMap<String, Vec<String>>;
+/// Texts by name.
+type TextMap = BTreeMap<String, Vec<String>>;
 
 /// Functions, and types with a constructor, that take a code, a message and a remedy.
 const BUILDERS: [&str; 7] =
     ["ClusterFinding", "refusal", "refuse", "new_finding", "VersionFinding", "without_request", "server_error"];
 
-/// A refusal, finding or server error.
-pub(super) struct BuiltProblem {
+/// An error, refusal or finding.
+pub(super) struct FoundProblem {
     pub(super) codes: Vec<String>,
     pub(super) messages: Vec<String>,
     pub(super) remedies: Vec<String>,
@@ -27,10 +27,9 @@ pub(super) struct BuiltProblem {
 
 #[derive(Default)]
 pub(super) struct CodeScan {
-    pub(super) messages: TextMap,
-    pub(super) codes: TextMap,
-    pub(super) remedies: TextMap,
-    pub(super) built: Vec<BuiltProblem>,
+    pub(super) problems: Vec<FoundProblem>,
+    /// The doc comment of each code of a refusal.
+    pub(super) descriptions: TextMap,
     /// Texts of constants, and of functions that only choose a text.
     constants: TextMap,
     /// Texts of the variables in the current function.
@@ -83,8 +82,8 @@ impl CodeScan {
     fn read_item(&mut self, head: &[TokenTree], body: &[TokenTree], attributes: &ItemAttributes, owner: &str) {
         let name = name_at(head, 1);
         match name_at(head, 0).as_str() {
-            "struct" => self.add_message(format!("{name}::"), attributes),
-            "enum" => split_tokens(body, ',').for_each(|variant| self.read_variant(variant, &name)),
+            "struct" => self.read_error(&name, attributes, &ItemAttributes::default()),
+            "enum" => split_tokens(body, ',').for_each(|variant| self.read_variant(variant, &name, attributes)),
             "impl" => {
                 let mut names = (0..head.len()).map(|index| name_at(head, index));
                 let owner = names.rfind(|name| name.starts_with(char::is_uppercase)).unwrap_or_default();
@@ -99,9 +98,7 @@ impl CodeScan {
             "fn" => {
                 self.variables.clear();
                 let texts = self.read_expression(body, owner);
-                if ["code", "help", "fmt"].contains(&name.as_str()) {
-                    self.read_method(&name, body, owner, texts);
-                } else if name.starts_with("describe_") || name.starts_with("suggest_") || name.ends_with("_code") {
+                if name.starts_with("describe_") || name.starts_with("suggest_") || name.ends_with("_code") {
                     self.constants.insert(name, texts);
                 }
             }
@@ -109,70 +106,60 @@ impl CodeScan {
         }
     }
 
-    fn read_variant(&mut self, tokens: &[TokenTree], owner: &str) {
+    fn read_variant(&mut self, tokens: &[TokenTree], owner: &str, defaults: &ItemAttributes) {
         let mut index = 0;
         let attributes = ItemAttributes::read(tokens, &mut index);
         let key = format!("{owner}::{}", name_at(tokens, index));
         if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "RefusalCode") {
-            self.messages.insert(code.clone(), vec![attributes.doc]);
+            self.descriptions.insert(code.clone(), vec![attributes.doc]);
             self.constants.insert(key, vec![code]);
         } else if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "FindingCode") {
             self.constants.insert(key, vec![code]);
         } else {
-            self.add_message(key, &attributes);
+            self.read_error(owner, &attributes, defaults);
         }
     }
 
-    /// Adds the message of an error, or its doc comment if the message has no words of its own.
-    fn add_message(&mut self, key: String, attributes: &ItemAttributes) {
-        let Some(message) = &attributes.message else { return };
-        let template = message.iter().find_map(string_value).map(|text| fill_placeholders(&text));
-        let mut texts: Vec<String> = template.into_iter().filter(|text| has_words(text)).collect();
-        if texts.is_empty() {
-            texts = self.read_expression(message.get(1..).unwrap_or_default(), "");
-            texts.retain(|text| is_sentence(text));
-        }
-        if texts.is_empty() {
-            texts.push(attributes.doc.clone());
-        }
-        self.messages.insert(key, texts);
-    }
-
-    /// Reads the texts that `code`, `help` or `fmt` returns for each variant. An arm `_` counts for the other variants of the same types,
-    /// or for the codes in its condition.
-    fn read_method(&mut self, method: &str, body: &[TokenTree], owner: &str, texts: Vec<String>) {
-        let mut found = Vec::new();
-        match find_match(body) {
-            None => found.push((owner.to_owned(), texts.clone())),
-            Some(arms) => {
-                let mut types = BTreeSet::new();
-                for (pattern, expression) in split_arms(&arms) {
-                    let mut keys = list_variants(pattern);
-                    types.extend(keys.iter().filter_map(|key| key.split(':').next()).map(str::to_owned));
-                    if keys.is_empty() {
-                        let names = (0..pattern.len()).map(|index| name_at(pattern, index));
-                        let codes = names.filter(|name| name.ends_with("_CODES"));
-                        keys = codes.filter_map(|name| self.constants.get(&name).cloned()).flatten().collect();
-                    }
-                    if keys.is_empty() {
-                        keys.extend(types.iter().cloned());
-                    }
-                    let texts = self.read_expression(expression, owner);
-                    found.extend(keys.into_iter().map(|key| (key, texts.clone())));
-                }
-            }
-        }
-        if method == "help" {
-            found.push((format!("{owner}::"), texts));
-        }
-        let is_wanted: fn(&str) -> bool = if method == "code" { is_code } else { is_sentence };
-        let table = match method {
-            "code" => &mut self.codes,
-            "help" => &mut self.remedies,
-            _ => &mut self.messages,
+    /// Reads the declaration of an error. Its doc comment stands for a message that has no words of its own.
+    fn read_error(&mut self, owner: &str, error: &ItemAttributes, defaults: &ItemAttributes) {
+        let (Some(message), Some(code)) = (&error.message, error.code.as_ref().or(defaults.code.as_ref())) else {
+            return;
         };
-        for (key, texts) in found {
-            table.entry(key).or_default().extend(texts.into_iter().filter(|text| is_wanted(text)));
+        self.variables.clear();
+        // The texts in a condition are no codes.
+        let is_chosen = name_at(code, 0) == "if";
+        let results: Vec<_> = code.iter().filter(|token| !is_chosen || is_block(token)).cloned().collect();
+        let codes: Vec<_> = self.read_expression(&results, owner).into_iter().filter(|text| is_code(text)).collect();
+        self.constants.insert(format!("{owner}::CODE"), codes.clone());
+        let mut messages = self.read_template(message, owner);
+        if messages.is_empty() {
+            messages.push(error.doc.clone());
+        }
+        let inherited = defaults.remedies.iter().filter(|_| error.code.is_none());
+        let remedies: Vec<_> =
+            error.remedies.iter().chain(inherited).flat_map(|help| self.read_template(help, owner)).collect();
+        // One condition can choose both the code and the remedy.
+        if is_chosen && codes.len() == remedies.len() {
+            let pairs = codes.into_iter().zip(remedies);
+            self.problems.extend(pairs.map(|(code, remedy)| FoundProblem {
+                codes: vec![code],
+                messages: messages.clone(),
+                remedies: vec![remedy],
+            }));
+        } else {
+            self.problems.push(FoundProblem { codes, messages, remedies });
+        }
+    }
+
+    /// Returns the text of the arguments of `format!`. If it has no words, or the tokens are an expression, returns their sentences.
+    fn read_template(&mut self, tokens: &[TokenTree], owner: &str) -> Vec<String> {
+        let template = tokens.first().and_then(string_value).map(|text| fill_placeholders(&text));
+        match template {
+            Some(template) if has_words(&template) => vec![template],
+            _ => {
+                let texts = self.read_expression(&tokens[usize::from(template.is_some())..], owner);
+                texts.into_iter().filter(|text| is_sentence(text)).collect()
+            }
         }
     }
 
@@ -277,9 +264,9 @@ impl CodeScan {
             self.add_problem(parts[code].clone(), other(0), other(1));
             return Vec::new();
         }
-        if let Some(problem) = self.built.last_mut().filter(|_| called == "help") {
+        if let Some(problem) = self.problems.last_mut().filter(|_| called == "help") {
             problem.remedies.extend(parts.concat());
-        } else if let Some(problem) = self.built.last_mut().filter(|_| called == "refuse_plans") {
+        } else if let Some(problem) = self.problems.last_mut().filter(|_| called == "refuse_plans") {
             problem.codes.extend(parts.concat());
         } else if !called.starts_with(char::is_alphabetic) {
             self.tuples.push(parts.clone());
@@ -291,6 +278,6 @@ impl CodeScan {
         codes.retain(|text| is_code(text));
         messages.retain(|text| is_sentence(text));
         remedies.retain(|text| is_sentence(text));
-        self.built.push(BuiltProblem { codes, messages, remedies });
+        self.problems.push(FoundProblem { codes, messages, remedies });
     }
 }

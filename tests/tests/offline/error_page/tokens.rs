@@ -9,6 +9,10 @@ pub(super) struct ItemAttributes {
     pub(super) doc: String,
     /// The arguments of `#[error]`.
     pub(super) message: Option<Vec<TokenTree>>,
+    /// The value of `code` in `#[info]`.
+    pub(super) code: Option<Vec<TokenTree>>,
+    /// The arguments of each `#[help]`, without its condition.
+    pub(super) remedies: Vec<Vec<TokenTree>>,
     pub(super) is_test: bool,
 }
 
@@ -26,6 +30,16 @@ impl ItemAttributes {
                     attributes.doc = join_words(&format!("{} {line}", attributes.doc));
                 }
                 ("error", Some(TokenTree::Group(arguments))) => attributes.message = Some(inner_tokens(arguments)),
+                ("info", Some(TokenTree::Group(arguments))) => {
+                    let values = inner_tokens(arguments);
+                    let code = split_tokens(&values, ',').find(|value| name_at(value, 0) == "code");
+                    attributes.code = code.map(|code| code[2..].to_vec()).or(attributes.code);
+                }
+                ("help", Some(TokenTree::Group(arguments))) => {
+                    let help = inner_tokens(arguments);
+                    let start = if name_at(&help, 0) == "if" { find_mark(&help, ',') + 1 } else { 0 };
+                    attributes.remedies.push(help[start..].to_vec());
+                }
                 _ => attributes.is_test |= attribute.stream().to_string() == "cfg (test)",
             }
         }
@@ -72,50 +86,6 @@ pub(super) fn string_value(token: &TokenTree) -> Option<String> {
     let TokenTree::Literal(literal) = token else { return None };
     let Ok(syn::Lit::Str(text)) = syn::parse_str(&literal.to_string()) else { return None };
     Some(text.value()).filter(|text| !text.is_empty())
-}
-
-/// Returns the arms of the first `match`.
-pub(super) fn find_match(tokens: &[TokenTree]) -> Option<Vec<TokenTree>> {
-    tokens.iter().enumerate().find_map(|(index, token)| match token {
-        TokenTree::Ident(word) if word == "match" => tokens[index..]
-            .iter()
-            .find(|token| is_block(token))
-            .and_then(|block| if let TokenTree::Group(arms) = block { Some(inner_tokens(arms)) } else { None }),
-        TokenTree::Group(group) => find_match(&inner_tokens(group)),
-        _ => None,
-    })
-}
-
-/// Splits the arms of a `match` into pattern and expression.
-pub(super) fn split_arms(mut tokens: &[TokenTree]) -> Vec<(&[TokenTree], &[TokenTree])> {
-    let mut arms = Vec::new();
-    while let Some(arrow) = tokens.windows(2).position(|pair| is_mark(&pair[0], '=') && is_mark(&pair[1], '>')) {
-        let (pattern, rest) = (&tokens[..arrow], &tokens[arrow + 2..]);
-        let length = if rest.first().is_some_and(is_block) { 1 } else { find_mark(rest, ',') };
-        arms.push((pattern, &rest[..length]));
-        tokens = &rest[length..];
-    }
-    arms
-}
-
-/// Returns the innermost `Type::Variant` names of a pattern.
-pub(super) fn list_variants(pattern: &[TokenTree]) -> Vec<String> {
-    let is_type = |index: usize| name_at(pattern, index).starts_with(char::is_uppercase);
-    let condition = (0..pattern.len()).find(|index| name_at(pattern, *index) == "if").unwrap_or(pattern.len());
-    let mut variants = Vec::new();
-    for index in
-        (0..condition).filter(|index| is_type(*index) && name_at(pattern, index + 1) == ":" && is_type(index + 3))
-    {
-        let inner = match pattern.get(index + 4) {
-            Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Parenthesis => {
-                list_variants(&inner_tokens(group))
-            }
-            _ => Vec::new(),
-        };
-        let whole = format!("{}::{}", name_at(pattern, index), name_at(pattern, index + 3));
-        variants.extend(if inner.is_empty() { vec![whole] } else { inner });
-    }
-    variants
 }
 
 pub(super) fn is_code(text: &str) -> bool {

@@ -13,8 +13,12 @@ use crate::error::{Error, SendState};
 use crate::id::ClusterId;
 use etcdsh_base::test_errors::summarize_errors;
 
+fn endpoint_at(port: u16) -> Endpoint {
+    Endpoint::parse(&format!("10.0.0.1:{port}"), true).unwrap()
+}
+
 fn at(port: u16, failure: RpcFailure) -> Error {
-    RpcError::new(&Endpoint::parse(&format!("10.0.0.1:{port}"), true).unwrap(), SendState::Maybe, failure).into()
+    RpcError::new(&endpoint_at(port), SendState::Maybe, failure).into()
 }
 
 fn reset() -> Arc<io::Error> {
@@ -32,8 +36,8 @@ fn failed_calls_have_codes_and_help() {
         RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", bound },
         RpcFailure::Timeout { waiting_for: "the answer to Status".to_owned(), bound },
         RpcFailure::Authentication { why: "no answer within 2s".to_owned() },
-        RpcFailure::PlainToTlsPort,
-        RpcFailure::TlsToPlainPort,
+        RpcFailure::PlainToTlsPort { endpoint: endpoint_at(2379) },
+        RpcFailure::TlsToPlainPort { endpoint: endpoint_at(2379) },
         lost("before HTTP/2 began"),
         lost("during the TLS handshake"),
         lost("before the answer"),
@@ -45,8 +49,10 @@ fn failed_calls_have_codes_and_help() {
             expected: ClusterId(0xa),
         },
     ];
-    let all =
-        AllEndpointsFailed::combine_errors(vec![at(1, RpcFailure::PlainToTlsPort), at(2, RpcFailure::TlsToPlainPort)]);
+    let all = AllEndpointsFailed::combine_errors(vec![
+        at(1, RpcFailure::PlainToTlsPort { endpoint: endpoint_at(1) }),
+        at(2, RpcFailure::TlsToPlainPort { endpoint: endpoint_at(2) }),
+    ]);
     let errors = failures.map(|failure| at(2379, failure)).into_iter().chain([all]);
     insta::assert_snapshot!(summarize_errors(errors), @r#"
     dns: "etcd-1" https://10.0.0.1:2379
@@ -91,7 +97,7 @@ fn failed_calls_have_codes_and_help() {
 fn combined_error_has_the_code_of_the_most_specific_one() {
     let all = AllEndpointsFailed::combine_errors(vec![
         at(1, RpcFailure::Unreachable { source: reset() }),
-        at(2, RpcFailure::PlainToTlsPort),
+        at(2, RpcFailure::PlainToTlsPort { endpoint: endpoint_at(2) }),
     ]);
     assert_eq!(all.code(), "plain_to_tls_port");
     assert!(["10.0.0.1:1", "10.0.0.1:2"].iter().all(|endpoint| all.to_string().contains(endpoint)), "{all}");

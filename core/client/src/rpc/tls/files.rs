@@ -1,7 +1,6 @@
 //! TLS files of a profile, read and checked before connecting. rustls would report many problems late, as "unknown issuer", or not
 //! at all. Here each has its own message with the file's name.
 
-use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,8 +23,10 @@ use crate::text_file::to_utf8;
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
 /// Error in a TLS file.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the {setting} file {} {problem}", path.display())]
+#[info(code = problem.code(), argument = *setting)]
+#[help(problem.help())]
 pub struct TlsFileError {
     setting: &'static str,
     path: PathBuf,
@@ -33,92 +34,58 @@ pub struct TlsFileError {
     source: Option<std::io::Error>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "tls_bad_file")]
 enum TlsFileProblem {
+    #[error("cannot be read")]
+    #[help("pass the path of a readable file")]
     Unreadable,
-    TooLarge,
-    NotPem,
-    Der,
-    Pkcs12,
+    #[error("is larger than 1 MiB, too large for a certificate or key")]
+    #[help(if *is_key, "pass a PEM file with the private key")]
+    #[help("pass a PEM file with the certificate")]
+    TooLarge { is_key: bool },
+    #[error("is not PEM")]
+    #[help(if *is_key, "pass a PEM file with the private key")]
+    #[help("pass a PEM file with the certificate")]
+    NotPem { is_key: bool },
+    #[error("is DER, not PEM")]
+    #[help(if *is_key, "convert it with `openssl pkey -inform der -in {path}`")]
+    #[help("convert it with `openssl x509 -inform der -in {path}`")]
+    Der { path: String, is_key: bool },
+    #[error("is PKCS #12, not PEM")]
+    #[help("convert it with `openssl pkcs12 -nodes -in {path}`")]
+    Pkcs12 { path: String },
+    #[error("contains no certificate")]
+    #[help("pass a PEM file with the certificate")]
     NoCertificate,
+    #[error("contains an invalid certificate: number {number}")]
+    #[help("pass a PEM file with the certificate")]
     BadCertificate { number: usize },
+    #[error("contains no private key")]
+    #[help("pass a PEM file with the private key")]
     NoKey,
-    EncryptedKey,
+    #[error("contains an encrypted key")]
+    #[info(code = "tls_key_encrypted")]
+    #[help("decrypt it with `openssl pkey -in {path}`")]
+    EncryptedKey { path: String },
+    #[error("contains an unusable key: {why}")]
+    #[help("pass a PEM file with the private key")]
     UnusableKey { why: String },
+    #[error("contains a key that does not match the certificate in {}", cert.display())]
+    #[info(code = "tls_key_mismatch")]
+    #[help("pass the key that belongs to the certificate")]
     OtherKey { cert: PathBuf },
+    #[error("contains a certificate that expired on {on}")]
+    #[info(code = "tls_file_expired")]
+    #[help("renew the certificate")]
     Expired { on: String },
+    #[error("contains a certificate that is not valid before {from}; the local time is {now}")]
+    #[info(code = "tls_file_expired")]
+    #[help("correct the clock of this machine, or of the one that issued the certificate")]
     NotYetValid { from: String, now: String },
+    #[error("requires the setting {setting}")]
+    #[help("pass `--{setting}` too")]
     MissingPartner { setting: &'static str },
-}
-
-impl fmt::Display for TlsFileProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TlsFileProblem::Unreadable => f.write_str("cannot be read"),
-            TlsFileProblem::TooLarge => f.write_str("is larger than 1 MiB, too large for a certificate or key"),
-            TlsFileProblem::NotPem => f.write_str("is not PEM"),
-            TlsFileProblem::Der => f.write_str("is DER, not PEM"),
-            TlsFileProblem::Pkcs12 => f.write_str("is PKCS #12, not PEM"),
-            TlsFileProblem::NoCertificate => f.write_str("contains no certificate"),
-            TlsFileProblem::BadCertificate { number } => write!(f, "contains an invalid certificate: number {number}"),
-            TlsFileProblem::NoKey => f.write_str("contains no private key"),
-            TlsFileProblem::EncryptedKey => f.write_str("contains an encrypted key"),
-            TlsFileProblem::UnusableKey { why } => write!(f, "contains an unusable key: {why}"),
-            TlsFileProblem::OtherKey { cert } => {
-                write!(f, "contains a key that does not match the certificate in {}", cert.display())
-            }
-            TlsFileProblem::Expired { on } => write!(f, "contains a certificate that expired on {on}"),
-            TlsFileProblem::NotYetValid { from, now } => {
-                write!(f, "contains a certificate that is not valid before {from}; the local time is {now}")
-            }
-            TlsFileProblem::MissingPartner { setting } => write!(f, "requires the setting {setting}"),
-        }
-    }
-}
-
-impl ErrorInfo for TlsFileError {
-    fn code(&self) -> &'static str {
-        match self.problem {
-            TlsFileProblem::Expired { .. } | TlsFileProblem::NotYetValid { .. } => "tls_file_expired",
-            TlsFileProblem::OtherKey { .. } => "tls_key_mismatch",
-            TlsFileProblem::EncryptedKey => "tls_key_encrypted",
-            _ => "tls_bad_file",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some(self.setting)
-    }
-
-    fn help(&self) -> Option<String> {
-        let path = self.path.display();
-        Some(match &self.problem {
-            TlsFileProblem::Unreadable => "pass the path of a readable file".to_owned(),
-            TlsFileProblem::Pkcs12 => format!("convert it with `openssl pkcs12 -nodes -in {path}`"),
-            TlsFileProblem::Der if self.setting == "key" => {
-                format!("convert it with `openssl pkey -inform der -in {path}`")
-            }
-            TlsFileProblem::Der => format!("convert it with `openssl x509 -inform der -in {path}`"),
-            TlsFileProblem::EncryptedKey => format!("decrypt it with `openssl pkey -in {path}`"),
-            TlsFileProblem::OtherKey { .. } => "pass the key that belongs to the certificate".to_owned(),
-            TlsFileProblem::MissingPartner { setting } => format!("pass `--{setting}` too"),
-            TlsFileProblem::Expired { .. } => "renew the certificate".to_owned(),
-            TlsFileProblem::NotYetValid { .. } => {
-                "correct the clock of this machine, or of the one that issued the certificate".to_owned()
-            }
-            _ if self.setting == "key" => "pass a PEM file with the private key".to_owned(),
-            _ => "pass a PEM file with the certificate".to_owned(),
-        })
-    }
-}
-
-/// Recognizes a binary file by its first bytes: a sequence, which in a PKCS #12 file begins with the version 3.
-fn find_binary_format(bytes: &[u8]) -> Option<TlsFileProblem> {
-    match bytes {
-        [0x30, 0x82, _, _, 2, 1, 3, ..] => Some(TlsFileProblem::Pkcs12),
-        [0x30, ..] if std::str::from_utf8(bytes).is_err() => Some(TlsFileProblem::Der),
-        _ => None,
-    }
 }
 
 /// TLS file with the name of its setting, for error messages.
@@ -132,14 +99,26 @@ impl TlsFile<'_> {
         TlsFileError { setting: self.setting, path: self.path.to_owned(), problem, source: None }
     }
 
+    /// Recognizes a binary file by its first bytes: a sequence, which in a PKCS #12 file begins with the version 3.
+    fn check_is_text(&self, bytes: &[u8]) -> Result<(), TlsFileError> {
+        let (path, is_key) = (self.path.display().to_string(), self.setting == "key");
+        match bytes {
+            [0x30, 0x82, _, _, 2, 1, 3, ..] => Err(self.file_error(TlsFileProblem::Pkcs12 { path })),
+            [0x30, ..] if std::str::from_utf8(bytes).is_err() => {
+                Err(self.file_error(TlsFileProblem::Der { path, is_key }))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn read_bytes(&self) -> Result<Zeroizing<Vec<u8>>, TlsFileError> {
         let mut bytes = Zeroizing::new(Vec::new());
         let read = std::fs::File::open(self.path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
         match read {
             Ok(length) if u64::try_from(length).is_ok_and(|length| length <= MAX_FILE_SIZE) => {
-                find_binary_format(&bytes).map_or_else(|| Ok(to_utf8(&bytes)), |format| Err(self.file_error(format)))
+                self.check_is_text(&bytes).map(|()| to_utf8(&bytes))
             }
-            Ok(_) => Err(self.file_error(TlsFileProblem::TooLarge)),
+            Ok(_) => Err(self.file_error(TlsFileProblem::TooLarge { is_key: self.setting == "key" })),
             Err(source) => Err(TlsFileError { source: Some(source), ..self.file_error(TlsFileProblem::Unreadable) }),
         }
     }
@@ -149,7 +128,7 @@ impl TlsFile<'_> {
         let bytes = self.read_bytes()?;
         let mut found = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(&bytes) {
-            let certificate = certificate.map_err(|_| self.file_error(TlsFileProblem::NotPem))?;
+            let certificate = certificate.map_err(|_| self.file_error(TlsFileProblem::NotPem { is_key: false }))?;
             let number = found.len() + 1;
             match X509Certificate::from_der(&certificate) {
                 Ok(([], _)) => found.push(certificate),
@@ -158,7 +137,7 @@ impl TlsFile<'_> {
         }
         match found.is_empty() {
             true if !bytes.windows(11).any(|part| part == b"-----BEGIN ") => {
-                Err(self.file_error(TlsFileProblem::NotPem))
+                Err(self.file_error(TlsFileProblem::NotPem { is_key: false }))
             }
             true => Err(self.file_error(TlsFileProblem::NoCertificate)),
             false => Ok(found),
@@ -169,13 +148,13 @@ impl TlsFile<'_> {
         let bytes = self.read_bytes()?;
         let contains = |text: &[u8]| bytes.windows(text.len()).any(|part| part == text);
         if contains(b"-----BEGIN ENCRYPTED PRIVATE KEY-----") || contains(b"Proc-Type: 4,ENCRYPTED") {
-            return Err(self.file_error(TlsFileProblem::EncryptedKey));
+            return Err(self.file_error(TlsFileProblem::EncryptedKey { path: self.path.display().to_string() }));
         }
         PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match error {
             rustls_pki_types::pem::Error::NoItemsFound if contains(b"-----BEGIN ") => {
                 self.file_error(TlsFileProblem::NoKey)
             }
-            _ => self.file_error(TlsFileProblem::NotPem),
+            _ => self.file_error(TlsFileProblem::NotPem { is_key: true }),
         })
     }
 

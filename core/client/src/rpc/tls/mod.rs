@@ -155,78 +155,28 @@ impl ResolvesClientCert for ClientCertificateResolver {
 }
 
 /// Error in a TLS setting other than a file, or in its combination with an endpoint.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 pub enum TlsSettingError {
-    /// The pin is not a SHA-256.
     #[error("tls_pin is not a SHA-256 in hex")]
+    #[info(code = "invalid_config", argument = "tls_pin")]
+    #[help("use the fingerprint from `openssl x509 -in FILE -noout -fingerprint -sha256`")]
     Pin,
-    /// The server name is invalid.
     #[error("server_name {name:?} is neither a host name nor an IP address")]
-    ServerName {
-        /// Server name.
-        name: String,
-    },
-    /// The endpoint has no TLS, but a setting requires it.
+    #[info(code = "invalid_config", argument = "server_name")]
+    #[help("use a name in the server's certificate")]
+    ServerName { name: String },
     #[error("endpoint {endpoint} does not use TLS, so {settings} would have no effect")]
-    PlainEndpoint {
-        /// Endpoint without TLS.
-        endpoint: Endpoint,
-        /// Settings that require TLS.
-        settings: String,
-    },
-    /// The password or token would be sent over the network without TLS.
+    #[info(code = "plain_endpoint", argument = "endpoints", endpoint)]
+    #[help("use {}, or remove these settings", endpoint.with_tls(true))]
+    PlainEndpoint { endpoint: Endpoint, settings: String },
     #[error("endpoint {endpoint} does not use TLS, so {secret} is not sent to it")]
-    PlaintextCredentials {
-        /// Endpoint without TLS.
-        endpoint: Endpoint,
-        /// Description of the secret.
-        secret: String,
-    },
-}
-
-impl ErrorInfo for TlsSettingError {
-    fn code(&self) -> &'static str {
-        match self {
-            TlsSettingError::Pin | TlsSettingError::ServerName { .. } => "invalid_config",
-            TlsSettingError::PlainEndpoint { .. } => "plain_endpoint",
-            TlsSettingError::PlaintextCredentials { .. } => "plaintext_credentials",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some(match self {
-            TlsSettingError::Pin => "tls_pin",
-            TlsSettingError::ServerName { .. } => "server_name",
-            TlsSettingError::PlainEndpoint { .. } | TlsSettingError::PlaintextCredentials { .. } => "endpoints",
-        })
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(match self {
-            TlsSettingError::Pin => {
-                "use the fingerprint from `openssl x509 -in FILE -noout -fingerprint -sha256`".to_owned()
-            }
-            TlsSettingError::ServerName { .. } => "use a name in the server's certificate".to_owned(),
-            TlsSettingError::PlainEndpoint { endpoint, .. } => {
-                format!("use {}, or remove these settings", endpoint.with_tls(true))
-            }
-            TlsSettingError::PlaintextCredentials { endpoint, .. } => {
-                format!(
-                    "use {}. If the cluster has no TLS, pass `--allow-plaintext-credentials`, or use local ports as endpoints that \
-                     `ssh -L` forwards to the members",
-                    endpoint.with_tls(true)
-                )
-            }
-        })
-    }
-
-    fn endpoint(&self) -> Option<String> {
-        match self {
-            TlsSettingError::PlainEndpoint { endpoint, .. }
-            | TlsSettingError::PlaintextCredentials { endpoint, .. } => Some(endpoint.to_string()),
-            _ => None,
-        }
-    }
+    #[info(code = "plaintext_credentials", argument = "endpoints", endpoint)]
+    #[help(
+        "use {}. If the cluster has no TLS, pass `--allow-plaintext-credentials`, or use local ports as endpoints that `ssh -L` \
+         forwards to the members",
+        endpoint.with_tls(true)
+    )]
+    PlaintextCredentials { endpoint: Endpoint, secret: String },
 }
 
 /// Checks that an endpoint may be used with the profile's settings. Without TLS, certificate files are ignored, as in etcdctl. A pin or

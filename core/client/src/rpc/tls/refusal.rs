@@ -1,71 +1,53 @@
 //! Failed TLS handshakes.
 
-use std::fmt;
-
+use crate::error::ErrorInfo;
 use rustls::{AlertDescription, CertificateError};
 
 /// Cause of a failed TLS handshake, on either side.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 pub enum TlsRefusal {
-    /// The server's certificate was issued by an unknown CA.
-    UnknownAuthority {
-        /// Issuer named in the certificate.
-        issuer: String,
-        /// Source of the trusted CA certificates.
-        trusted: TrustSource,
-    },
-    /// The server's certificate was signed with another key than that of the known CA with the same name.
-    OtherAuthority {
-        /// Issuer named in the certificate.
-        issuer: String,
-        /// Source of the trusted CA certificates.
-        trusted: TrustSource,
-    },
-    /// The server's certificate has expired.
-    Expired {
-        /// Expiry time.
-        on: String,
-        /// Local time.
-        now: String,
-    },
-    /// The server's certificate is not valid yet.
-    NotYetValid {
-        /// Start of the validity period.
-        from: String,
-        /// Local time.
-        now: String,
-    },
-    /// The server's certificate is valid for other names only.
-    Name {
-        /// Expected name.
-        wanted: String,
-        /// Names in the certificate.
-        names: Vec<String>,
-    },
-    /// The server's certificate does not match the pin.
-    Pin {
-        /// SHA-256 of the certificate.
-        found: String,
-    },
-    /// The server's certificate is not accepted for another reason.
-    Certificate {
-        /// Cause.
-        why: String,
-        /// SHA-256 of the certificate.
-        found: String,
-    },
-    /// The server requires a client certificate, but none is configured.
+    #[error("the server's certificate was issued by {issuer:?}, which {}", trusted.describe_absence())]
+    #[info(code = "tls_unknown_authority")]
+    #[help(if let TrustSource::System = trusted, "pass the cluster's CA certificate with `--cacert`")]
+    #[help("pass the certificate of that CA with `--cacert`")]
+    UnknownAuthority { issuer: String, trusted: TrustSource },
+    #[error("the server's certificate names {issuer:?} as its issuer, but the CA of that name in {} has another key", trusted.name())]
+    #[info(code = "tls_unknown_authority")]
+    #[help("the CA was recreated; pass its new certificate with `--cacert`")]
+    OtherAuthority { issuer: String, trusted: TrustSource },
+    #[error("the server's certificate expired on {on} (the local time is {now})")]
+    #[info(code = "tls_expired")]
+    #[help("renew the server's certificate, or correct this machine's clock")]
+    Expired { on: String, now: String },
+    #[error("the server's certificate is not valid before {from} (the local time is {now})")]
+    #[info(code = "tls_expired")]
+    #[help("correct the clock of this machine, or of the one that issued the certificate")]
+    NotYetValid { from: String, now: String },
+    #[error("the server's certificate is not valid for {wanted}{}", describe_names(names))]
+    #[info(code = "tls_name")]
+    #[help(if names.is_empty(), "create it again with a subjectAltName, or pass its SHA-256 as `--tls-pin`")]
+    #[help("use one of its names in the endpoint, or pass `--server-name`")]
+    Name { wanted: String, names: Vec<String> },
+    #[error("the server's certificate does not match tls_pin; its SHA-256 is {found}")]
+    #[info(code = "tls_pin")]
+    #[help("check that this is the right server before you change tls_pin")]
+    Pin { found: String },
+    #[error("the server's certificate is not accepted: {why}")]
+    #[info(code = "tls_certificate")]
+    #[help("compare its SHA-256 with the certificate file on the server; if they match, pass `--tls-pin {found}`")]
+    Certificate { why: String, found: String },
+    #[error("the server requires a client certificate")]
+    #[info(code = "tls_client_certificate_required")]
+    #[help("pass `--cert` and `--key`")]
     ClientCertificateRequired,
     /// The server rejected the client certificate.
-    ClientCertificateRejected {
-        /// Reason from the server.
-        said: Option<String>,
-    },
-    /// Any other failure.
-    Handshake {
-        /// Cause.
-        why: String,
-    },
+    #[error("{}", describe_rejection(said.as_deref()))]
+    #[info(code = "tls_client_certificate_rejected")]
+    #[help("pass a `--cert` for client use, issued by the CA in the servers' --trusted-ca-file")]
+    ClientCertificateRejected { said: Option<String> },
+    #[error("the TLS handshake failed: {why}")]
+    #[info(code = "tls")]
+    Handshake { why: String },
 }
 
 /// Source of the trusted CA certificates.
@@ -77,101 +59,34 @@ pub enum TrustSource {
     System,
 }
 
-impl fmt::Display for TlsRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl TrustSource {
+    fn name(&self) -> &str {
         match self {
-            TlsRefusal::UnknownAuthority { issuer, trusted: TrustSource::File(path) } => {
-                write!(f, "the server's certificate was issued by {issuer:?}, which is not in {path}")
-            }
-            TlsRefusal::UnknownAuthority { issuer, trusted: TrustSource::System } => {
-                write!(f, "the server's certificate was issued by {issuer:?}, which this system does not trust")
-            }
-            TlsRefusal::OtherAuthority { issuer, trusted } => {
-                let place = match trusted {
-                    TrustSource::File(path) => path,
-                    TrustSource::System => "this system's store",
-                };
-                write!(
-                    f,
-                    "the server's certificate names {issuer:?} as its issuer, but the CA of that name in {place} has another key"
-                )
-            }
-            TlsRefusal::Expired { on, now } => {
-                write!(f, "the server's certificate expired on {on} (the local time is {now})")
-            }
-            TlsRefusal::NotYetValid { from, now } => {
-                write!(f, "the server's certificate is not valid before {from} (the local time is {now})")
-            }
-            TlsRefusal::Name { wanted, names } if names.is_empty() => {
-                write!(f, "the server's certificate is not valid for {wanted}: it contains no names")
-            }
-            TlsRefusal::Name { wanted, names } => {
-                write!(f, "the server's certificate is not valid for {wanted}, only for {}", names.join(", "))
-            }
-            TlsRefusal::Pin { found } => {
-                write!(f, "the server's certificate does not match tls_pin; its SHA-256 is {found}")
-            }
-            TlsRefusal::Certificate { why, .. } => write!(f, "the server's certificate is not accepted: {why}"),
-            TlsRefusal::ClientCertificateRequired => f.write_str("the server requires a client certificate"),
-            TlsRefusal::ClientCertificateRejected { said: None } => {
-                f.write_str("the server closed the connection after it received the client certificate")
-            }
-            TlsRefusal::ClientCertificateRejected { said: Some(said) } => {
-                write!(f, "the server rejected the client certificate: {said}")
-            }
-            TlsRefusal::Handshake { why } => write!(f, "the TLS handshake failed: {why}"),
+            TrustSource::File(path) => path,
+            TrustSource::System => "this system's store",
+        }
+    }
+
+    fn describe_absence(&self) -> String {
+        match self {
+            TrustSource::File(path) => format!("is not in {path}"),
+            TrustSource::System => "this system does not trust".to_owned(),
         }
     }
 }
 
-impl std::error::Error for TlsRefusal {}
+fn describe_names(names: &[String]) -> String {
+    if names.is_empty() { ": it contains no names".to_owned() } else { format!(", only for {}", names.join(", ")) }
+}
+
+fn describe_rejection(reason: Option<&str>) -> String {
+    match reason {
+        Some(said) => format!("the server rejected the client certificate: {said}"),
+        None => "the server closed the connection after it received the client certificate".to_owned(),
+    }
+}
 
 impl TlsRefusal {
-    /// Returns the stable error code.
-    pub fn code(&self) -> &'static str {
-        match self {
-            TlsRefusal::UnknownAuthority { .. } | TlsRefusal::OtherAuthority { .. } => "tls_unknown_authority",
-            TlsRefusal::Expired { .. } | TlsRefusal::NotYetValid { .. } => "tls_expired",
-            TlsRefusal::Name { .. } => "tls_name",
-            TlsRefusal::Pin { .. } => "tls_pin",
-            TlsRefusal::Certificate { .. } => "tls_certificate",
-            TlsRefusal::ClientCertificateRequired => "tls_client_certificate_required",
-            TlsRefusal::ClientCertificateRejected { .. } => "tls_client_certificate_rejected",
-            TlsRefusal::Handshake { .. } => "tls",
-        }
-    }
-
-    /// Returns what to do about it.
-    pub fn help(&self) -> Option<String> {
-        let help = match self {
-            TlsRefusal::UnknownAuthority { trusted: TrustSource::System, .. } => {
-                "pass the cluster's CA certificate with `--cacert`"
-            }
-            TlsRefusal::UnknownAuthority { .. } => "pass the certificate of that CA with `--cacert`",
-            TlsRefusal::OtherAuthority { .. } => "the CA was recreated; pass its new certificate with `--cacert`",
-            TlsRefusal::Expired { .. } => "renew the server's certificate, or correct this machine's clock",
-            TlsRefusal::NotYetValid { .. } => {
-                "correct the clock of this machine, or of the one that issued the certificate"
-            }
-            TlsRefusal::Name { names, .. } if names.is_empty() => {
-                "create it again with a subjectAltName, or pass its SHA-256 as `--tls-pin`"
-            }
-            TlsRefusal::Name { .. } => "use one of its names in the endpoint, or pass `--server-name`",
-            TlsRefusal::Pin { .. } => "check that this is the right server before you change tls_pin",
-            TlsRefusal::Certificate { found, .. } => {
-                return Some(format!(
-                    "compare its SHA-256 with the certificate file on the server; if they match, pass `--tls-pin {found}`"
-                ));
-            }
-            TlsRefusal::ClientCertificateRequired => "pass `--cert` and `--key`",
-            TlsRefusal::ClientCertificateRejected { .. } => {
-                "pass a `--cert` for client use, issued by the CA in the servers' --trusted-ca-file"
-            }
-            TlsRefusal::Handshake { .. } => return None,
-        };
-        Some(help.to_owned())
-    }
-
     /// Converts an error of rustls. `asked`: the server requested a client certificate. `has_certificate`: it received one.
     pub(in crate::rpc) fn from_rustls(error: &rustls::Error, asked: bool, has_certificate: bool) -> TlsRefusal {
         match error {

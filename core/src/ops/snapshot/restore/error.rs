@@ -8,163 +8,100 @@ use crate::units::quote_argument;
 use crate::version::Version;
 
 /// A restore that is refused before anything changes.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(sent = SendState::Never)]
 pub(super) enum RestoreRefusal {
-    /// The cluster to replace still serves clients.
     #[error("cluster {cluster_id} still serves clients; a restore would replace it with older data")]
+    #[info(code = "cluster_serves")]
+    #[help(
+        "all writes since the snapshot would be lost. To recover a single member, run `member replace`. To roll the cluster \
+         back anyway, add `--allow cluster_serves`"
+    )]
     ClusterServes { cluster_id: ClusterId },
-    /// Too few members respond to know the cluster's state, and enough etcd processes run for a quorum.
     #[error(
         "the cluster may still serve clients: too few members respond, but {running} of {members} etcd processes are running"
     )]
+    #[info(code = "cluster_serves")]
+    #[help(
+        "run `health` from a machine that reaches all members. If the cluster does not serve, add `--allow cluster_serves`"
+    )]
     ClusterMayServe { running: usize, members: usize, source: Error },
-    /// A peer URL of the new cluster is in use.
     #[error("peer URL {url} is already in use")]
+    #[info(code = "member_answers")]
+    #[help(
+        "stop the old members first: they would connect to the new ones, and clients would reach both clusters. If the URL \
+         belongs to a member that is already restored, or not to etcd, add `--allow member_answers`"
+    )]
     PeerUrlInUse { url: String },
-    /// A member of the old cluster still runs, and is not part of the new one.
     #[error("peer URL {url} is still in use by a member that is not part of the new cluster")]
+    #[info(code = "member_answers")]
+    #[help(
+        "stop that member, or include it with `--initial-cluster`. To continue while it runs, add `--allow member_answers`"
+    )]
     OldMemberRuns { url: String },
-    /// The snapshot or the hosts are the wrong ones.
     #[error("the members have data of cluster {cluster_id}, and none of them is in the snapshot")]
+    #[info(code = "other_cluster", argument = "file")]
+    #[help(
+        "check the snapshot and the profile. If this cluster was restored from the snapshot's cluster, or should be replaced by \
+         it, add `--allow other_cluster`, and set `--bump-revision` above the revisions that its clients have seen"
+    )]
     OtherCluster { cluster_id: ClusterId },
     /// Starting the members would recover more than the snapshot has.
     #[error("{}", describe_newer_data(member, *revision, *pending, *snapshot))]
+    #[info(code = "newer_data", argument = "file", member)]
+    #[help(
+        "start the members with `rolling-restart`: they keep their data, and nothing is lost. To replace the newer data anyway, \
+         add `--allow newer_data`"
+    )]
     NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
-    /// The restored cluster already accepted writes, and some of its members have lost their data.
     #[error("restored cluster {cluster_id} has already run, and these members lack its data: {lost}")]
+    #[info(code = "cluster_has_run")]
+    #[help(
+        "if these members were restored again, they could outvote the others, and newer writes would be lost. Replace them one \
+         at a time with `member replace`; add `--allow data_in_use` where old data exist. If the quorum is permanently lost, \
+         restore all members: run the restore without `--initial-cluster-token`"
+    )]
     RestoredClusterHasRun { cluster_id: ClusterId, lost: String },
-    /// The snapshot is damaged.
     #[error("snapshot {} is damaged", path.display())]
+    #[info(code = "snapshot_unsound", argument = "file")]
+    #[help("run `snapshot verify` for details, and use another backup. If there is none, add `--skip-hash-check`")]
     SnapshotDamaged { path: PathBuf },
-    /// A member's etcd is too old for the data.
     #[error("{member} runs etcd {etcd}, which does not start with data of etcd {data}")]
+    #[info(code = "invalid_argument", argument = "target_version", member)]
+    #[help("add `--target-version {}.{}`, or upgrade the members first", target.major, target.minor)]
     DataTooNew { member: String, etcd: String, data: String, target: Version },
-    /// The new cluster requires authentication, and no user is configured.
     #[error("the restored cluster will require authentication, and no user is configured to check its health")]
+    #[info(code = "unauthenticated")]
+    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
     NoUser,
-    /// The configured user lacks the permission to compare the members.
     #[error("user {user} does not have the role root in the snapshot, which is needed to compare the restored members")]
+    #[info(code = "permission_denied")]
+    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
     NotRoot { user: String },
-    /// No host driver can stop and start a member.
     #[error("no host driver is configured for {member}")]
+    #[info(code = "no_host", member)]
+    #[help(
+        "add it to the profile under `hosts`. The `hosts` of a default profile apply to its own endpoints only, so select the \
+         profile by name. Or leave the member out with `--initial-cluster`, or create the data dirs with `--data-dirs` and copy \
+         them yourself"
+    )]
     NoHostDriver { member: String },
-    /// A member's start settings have other peer URLs than the new cluster.
     #[error("{member} would get the peer URLs {new_urls}, but its host starts it with {host_urls}")]
+    #[info(code = "invalid_argument", argument = "initial_cluster", member)]
+    #[help("pass the URLs that the members are started with")]
     PeerUrlsDiffer { member: String, new_urls: String, host_urls: String },
-    /// A member's peer URLs have changed since the snapshot.
     #[error("{member} has the peer URLs {snapshot_urls} in the snapshot, but {current_urls} in the current cluster")]
+    #[info(code = "invalid_argument", argument = "initial_cluster", member)]
+    #[help("add `--live` to use the current members, or list them with `--initial-cluster`")]
     PeerUrlsChanged { member: String, snapshot_urls: String, current_urls: String },
-    /// The folder for the data dirs is not empty.
     #[error("{} already exists and is not an empty folder", path.display())]
+    #[info(code = "file_exists", argument = "data_dirs")]
+    #[help("choose a folder that is empty or does not exist")]
     FolderNotEmpty { path: PathBuf },
-    /// Another restore runs on this machine.
     #[error("another restore is running on this machine")]
+    #[info(code = "restore_in_progress")]
+    #[help("wait until it has finished")]
     RestoreInProgress,
-}
-
-impl ErrorInfo for RestoreRefusal {
-    fn code(&self) -> &'static str {
-        match self {
-            RestoreRefusal::ClusterServes { .. } | RestoreRefusal::ClusterMayServe { .. } => "cluster_serves",
-            RestoreRefusal::PeerUrlInUse { .. } | RestoreRefusal::OldMemberRuns { .. } => "member_answers",
-            RestoreRefusal::OtherCluster { .. } => "other_cluster",
-            RestoreRefusal::NewerData { .. } => "newer_data",
-            RestoreRefusal::RestoredClusterHasRun { .. } => "cluster_has_run",
-            RestoreRefusal::SnapshotDamaged { .. } => "snapshot_unsound",
-            RestoreRefusal::NoHostDriver { .. } => "no_host",
-            RestoreRefusal::NoUser => "unauthenticated",
-            RestoreRefusal::NotRoot { .. } => "permission_denied",
-            RestoreRefusal::DataTooNew { .. }
-            | RestoreRefusal::PeerUrlsDiffer { .. }
-            | RestoreRefusal::PeerUrlsChanged { .. } => "invalid_argument",
-            RestoreRefusal::FolderNotEmpty { .. } => "file_exists",
-            RestoreRefusal::RestoreInProgress => "restore_in_progress",
-        }
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        match self {
-            RestoreRefusal::SnapshotDamaged { .. }
-            | RestoreRefusal::OtherCluster { .. }
-            | RestoreRefusal::NewerData { .. } => Some("file"),
-            RestoreRefusal::DataTooNew { .. } => Some("target_version"),
-            RestoreRefusal::PeerUrlsDiffer { .. } | RestoreRefusal::PeerUrlsChanged { .. } => Some("initial_cluster"),
-            RestoreRefusal::FolderNotEmpty { .. } => Some("data_dirs"),
-            _ => None,
-        }
-    }
-
-    fn member(&self) -> Option<String> {
-        match self {
-            RestoreRefusal::DataTooNew { member, .. }
-            | RestoreRefusal::NewerData { member, .. }
-            | RestoreRefusal::NoHostDriver { member }
-            | RestoreRefusal::PeerUrlsDiffer { member, .. }
-            | RestoreRefusal::PeerUrlsChanged { member, .. } => Some(member.clone()),
-            _ => None,
-        }
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            RestoreRefusal::ClusterServes { .. } => {
-                "all writes since the snapshot would be lost. To recover a single member, run `member replace`. To roll the cluster back \
-                 anyway, add `--allow cluster_serves`"
-            }
-            RestoreRefusal::ClusterMayServe { .. } => {
-                "run `health` from a machine that reaches all members. If the cluster does not serve, add `--allow cluster_serves`"
-            }
-            RestoreRefusal::PeerUrlInUse { .. } => {
-                "stop the old members first: they would connect to the new ones, and clients would reach both clusters. If the URL \
-                 belongs to a member that is already restored, or not to etcd, add `--allow member_answers`"
-            }
-            RestoreRefusal::OldMemberRuns { .. } => {
-                "stop that member, or include it with `--initial-cluster`. To continue while it runs, add `--allow \
-                                     member_answers`"
-            }
-            RestoreRefusal::OtherCluster { .. } => {
-                "check the snapshot and the profile. If this cluster was restored from the snapshot's cluster, or should be replaced by \
-                 it, add `--allow other_cluster`, and set `--bump-revision` above the revisions that its clients have seen"
-            }
-            RestoreRefusal::NewerData { .. } => {
-                "start the members with `rolling-restart`: they keep their data, and nothing is lost. To replace the newer data anyway, \
-                 add `--allow newer_data`"
-            }
-            RestoreRefusal::RestoredClusterHasRun { .. } => {
-                "if these members were restored again, they could outvote the others, and newer writes would be lost. Replace them one at \
-                 a time with `member replace`; add `--allow data_in_use` where old data exist. If the quorum is permanently lost, restore \
-                 all members: run the restore without `--initial-cluster-token`"
-            }
-            RestoreRefusal::SnapshotDamaged { .. } => {
-                "run `snapshot verify` for details, and use another backup. If there is none, add `--skip-hash-check`"
-            }
-            RestoreRefusal::DataTooNew { target, .. } => {
-                return Some(format!(
-                    "add `--target-version {}.{}`, or upgrade the members first",
-                    target.major, target.minor
-                ));
-            }
-            RestoreRefusal::NoUser | RestoreRefusal::NotRoot { .. } => {
-                "set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot"
-            }
-            RestoreRefusal::NoHostDriver { .. } => {
-                "add it to the profile under `hosts`. The `hosts` of a default profile apply to its own endpoints only, so select the \
-                 profile by name. Or leave the member out with `--initial-cluster`, or create the data dirs with `--data-dirs` and copy \
-                 them yourself"
-            }
-            RestoreRefusal::PeerUrlsDiffer { .. } => "pass the URLs that the members are started with",
-            RestoreRefusal::PeerUrlsChanged { .. } => {
-                "add `--live` to use the current members, or list them with `--initial-cluster`"
-            }
-            RestoreRefusal::FolderNotEmpty { .. } => "choose a folder that is empty or does not exist",
-            RestoreRefusal::RestoreInProgress => "wait until it has finished",
-        };
-        Some(help.to_owned())
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
 }
 
 fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapshot: Revision) -> String {
@@ -172,9 +109,10 @@ fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapsho
     format!("{member} has revision {revision}{pending} on disk, newer than revision {snapshot} of the snapshot")
 }
 
-/// A restore that failed after it had changed something.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the restore did not finish")]
+#[info(code = source.code(), member = source.member(), outcome = self.describe_outcome())]
+#[help(self.suggest_same_restore())]
 pub(super) struct RestoreIncomplete {
     pub(super) token: String,
     /// Paths of the old data that were renamed.
@@ -182,16 +120,16 @@ pub(super) struct RestoreIncomplete {
     pub(super) source: Error,
 }
 
-impl ErrorInfo for RestoreIncomplete {
-    fn code(&self) -> &'static str {
-        self.source.code()
+impl RestoreIncomplete {
+    fn suggest_same_restore(&self) -> Option<String> {
+        let go_on = format!(
+            "run the same restore again with `--initial-cluster-token {}` to resume it",
+            quote_argument(&self.token)
+        );
+        Some(self.source.help().map_or_else(|| go_on.clone(), |help| format!("{help}. Then {go_on}")))
     }
 
-    fn member(&self) -> Option<String> {
-        self.source.member()
-    }
-
-    fn outcome_text(&self) -> Option<String> {
+    fn describe_outcome(&self) -> Option<String> {
         let renamed_data = match &*self.renamed_data {
             [] => "in a renamed folder beside it".to_owned(),
             renamed_data => format!("in {}", renamed_data.join(", ")),
@@ -200,14 +138,6 @@ impl ErrorInfo for RestoreIncomplete {
             "members may be stopped and without data. Do not start them yourself: a member without data could start an empty cluster. No \
              data is lost: the old data is in their original place, or {renamed_data}"
         ))
-    }
-
-    fn help(&self) -> Option<String> {
-        let go_on = format!(
-            "run the same restore again with `--initial-cluster-token {}` to resume it",
-            quote_argument(&self.token)
-        );
-        Some(self.source.help().map_or_else(|| go_on.clone(), |help| format!("{help}. Then {go_on}")))
     }
 }
 

@@ -236,47 +236,24 @@ pub(super) async fn check_host_can_restore(
 }
 
 /// A host in the profile that does not belong to its member.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "data_in_use", member, sent = SendState::Never)]
 enum HostMismatch {
-    /// Two members have the same data dir.
     #[error("{member} and {other} have the same data dir, {data_dir} on {place}")]
+    #[help("correct `hosts` in the profile: each member needs its own data dir")]
     SharedDataDir { member: String, other: String, data_dir: String, place: String },
-    /// The process belongs to another member.
     #[error("the etcd process on the host of {member} has the name {called}")]
+    #[help(
+        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
+         change the name of its etcd process first"
+    )]
     OtherProcess { member: String, called: String },
-    /// The data belong to another member.
     #[error("the data on the host of {member} belong to {owner}")]
+    #[help(
+        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
+         change the name of its etcd process first"
+    )]
     OtherData { member: String, owner: String },
-}
-
-impl ErrorInfo for HostMismatch {
-    fn code(&self) -> &'static str {
-        "data_in_use"
-    }
-
-    fn member(&self) -> Option<String> {
-        let (HostMismatch::SharedDataDir { member, .. }
-        | HostMismatch::OtherProcess { member, .. }
-        | HostMismatch::OtherData { member, .. }) = self;
-        Some(member.clone())
-    }
-
-    fn help(&self) -> Option<String> {
-        let help = match self {
-            HostMismatch::SharedDataDir { .. } => {
-                "correct `hosts` in the profile: each member needs its own data dir".to_owned()
-            }
-            HostMismatch::OtherProcess { member, .. } | HostMismatch::OtherData { member, .. } => format!(
-                "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
-                 change the name of its etcd process first"
-            ),
-        };
-        Some(help)
-    }
-
-    fn send_state(&self) -> Option<SendState> {
-        Some(SendState::Never)
-    }
 }
 
 #[cfg(test)]

@@ -59,28 +59,13 @@ pub(super) fn list_voter_urls(members: &[Member], source_name: &'static str) -> 
     Ok(pairs)
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot use the members of {source_name} for the new cluster: {reason}")]
+#[info(code = "invalid_argument", argument = "initial_cluster")]
+#[help("list the members with `--initial-cluster`, each as NAME=URL, such as infra1=https://10.0.0.1:2380")]
 struct UnusableMembers {
     source_name: &'static str,
     reason: String,
-}
-
-impl ErrorInfo for UnusableMembers {
-    fn code(&self) -> &'static str {
-        "invalid_argument"
-    }
-
-    fn argument_name(&self) -> Option<&str> {
-        Some("initial_cluster")
-    }
-
-    fn help(&self) -> Option<String> {
-        Some(
-            "list the members with `--initial-cluster`, each as NAME=URL, such as infra1=https://10.0.0.1:2380"
-                .to_owned(),
-        )
-    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,9 @@
 //! The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision` created has an
 //! empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
 
+use crate::error::ErrorInfo;
 use crate::format::proto::{ProtobufError, read_fields};
+use crate::format::storage_error::SALVAGE_HELP;
 
 const MAIN_REVISION: std::ops::Range<usize> = 0..8;
 const SEPARATOR_AT: usize = 8;
@@ -29,128 +31,71 @@ const PUT_LENGTH: usize = 17;
 const TOMBSTONE_LENGTH: usize = 18;
 
 /// Error in a row of the store, or in the requested revision.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
+#[info(code = "row_damaged")]
+#[help("{}", SALVAGE_HELP)]
 pub enum RowError {
-    /// The row's key is not a revision.
     #[error("the row key is not a revision: {0}")]
     Key(String),
-    /// The revision is negative.
     #[error("the revision {0} is negative")]
     Negative(MvccRevision),
-    /// The value is not a protobuf message.
     #[error("the value of revision {rev} cannot be decoded")]
     Value {
-        /// Revision of the row.
         rev: MvccRevision,
-        /// Cause.
         #[source]
         source: ProtobufError,
     },
-    /// The value belongs to another row.
     #[error("the row of revision {rev} has the value of revision {found}")]
-    OtherRevision {
-        /// Revision of the row.
-        rev: MvccRevision,
-        /// Revision in the value.
-        found: i64,
-    },
-    /// The create revision is zero, negative or later than the change.
+    OtherRevision { rev: MvccRevision, found: i64 },
     #[error("the value of revision {rev} has the invalid create revision {created}")]
-    CreateRevision {
-        /// Revision of the row.
-        rev: MvccRevision,
-        /// Create revision of the key.
-        created: i64,
-    },
-    /// The version does not fit the revisions.
+    CreateRevision { rev: MvccRevision, created: i64 },
     #[error("the value of revision {rev} has version {version}, which does not fit its create revision {created}")]
-    Version {
-        /// Revision of the row.
-        rev: MvccRevision,
-        /// Version of the key.
-        version: i64,
-        /// Create revision of the key.
-        created: i64,
-    },
-    /// The value of a tombstone contains more than the key.
+    Version { rev: MvccRevision, version: i64, created: i64 },
     #[error("the tombstone of revision {0} contains more than the key")]
     Tombstone(MvccRevision),
-    /// The requested revision was compacted.
     #[error("revision {asked} has been compacted; the oldest available revision is {compacted}")]
-    Compacted {
-        /// Requested revision.
-        asked: i64,
-        /// Compacted revision of the store.
-        compacted: i64,
-    },
-    /// The requested revision does not exist yet.
+    #[info(code = "compacted")]
+    #[help("use a newer revision, or omit it to use the newest one")]
+    Compacted { asked: i64, compacted: i64 },
     #[error("revision {asked} is a future revision; the newest revision is {newest}")]
-    FutureRevision {
-        /// Requested revision.
-        asked: i64,
-        /// Newest revision of the store.
-        newest: i64,
-    },
-    /// The store lacks revisions that were not compacted.
+    #[info(code = "future_revision")]
+    #[help("`snapshot status` shows the newest revision; omit the revision to use that one")]
+    FutureRevision { asked: i64, newest: i64 },
     #[error(
         "{missing} of the revisions from {} to {last} are missing, although they were not compacted",
         above + 1
     )]
-    MissingRevisions {
-        /// Number of missing revisions.
-        missing: i64,
-        /// Compacted revision of the store.
-        above: i64,
-        /// Newest revision in the file.
-        last: i64,
-        /// True if the file ends with a SHA-256. The member that sent it lacked the revisions too.
-        has_sha256: bool,
-    },
-    /// The store lacks keys that existed at the compacted revision.
+    #[info(code = "revisions_missing")]
+    #[help(
+        if *has_sha256,
+        "the member that sent the snapshot lacks them too, which is normal after a migration from etcd 2 until the first \
+         compaction; otherwise, compare the members with `hash`"
+    )]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
+    MissingRevisions { missing: i64, above: i64, last: i64, has_sha256: bool },
     #[error(
         "at least {missing} keys are missing: free pages show that they existed at the compacted revision {compacted}"
     )]
-    MissingKeys {
-        /// Number of missing keys that were found.
-        missing: usize,
-        /// Compacted revision of the store.
-        compacted: i64,
-    },
-    /// The copy of the database is incomplete.
+    #[info(code = "keys_missing")]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
+    MissingKeys { missing: usize, compacted: i64 },
     #[error("the file has keys but no bucket `meta`: the copy is incomplete, and most keys may be missing")]
+    #[info(code = "keys_missing")]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
     IncompleteCopy,
 }
 
 impl RowError {
-    pub(in crate::format) fn code(&self) -> &'static str {
-        match self {
-            RowError::Compacted { .. } => "compacted",
-            RowError::FutureRevision { .. } => "future_revision",
-            RowError::MissingRevisions { .. } => "revisions_missing",
-            RowError::MissingKeys { .. } | RowError::IncompleteCopy => "keys_missing",
-            _ => "row_damaged",
-        }
-    }
-
-    pub(in crate::format) fn help(&self) -> Option<&'static str> {
-        match self {
-            RowError::Compacted { .. } => Some("use a newer revision, or omit it to use the newest one"),
-            RowError::FutureRevision { .. } => {
-                Some("`snapshot status` shows the newest revision; omit the revision to use that one")
-            }
-            RowError::MissingRevisions { has_sha256: true, .. } => Some(
-                "the member that sent the snapshot lacks them too, which is normal after a migration from etcd 2 until the first \
-                 compaction; otherwise, compare the members with `hash`",
-            ),
-            RowError::MissingRevisions { .. } | RowError::MissingKeys { .. } | RowError::IncompleteCopy => Some(
-                "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
-                 `keys --db FILE --skip-hash-check` reads what is left in this one",
-            ),
-            _ => None,
-        }
-    }
-
     pub(in crate::format) fn is_harmless(&self) -> bool {
         matches!(self, RowError::MissingRevisions { has_sha256: true, .. })
     }

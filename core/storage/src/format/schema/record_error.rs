@@ -2,84 +2,44 @@
 
 use std::str::FromStr;
 
+use crate::error::ErrorInfo;
 use crate::format::proto::ProtobufError;
+use crate::format::storage_error::SALVAGE_HELP;
 use crate::id::MemberId;
 
 /// Error in one of etcd's own records.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
+#[info(code = "record_damaged")]
+#[help("{}", SALVAGE_HELP)]
 pub enum RecordError {
-    /// The value has the wrong length.
     #[error("{what} has {length} bytes instead of {expected}")]
-    Length {
-        /// Name of the value.
-        what: &'static str,
-        /// Length in bytes.
-        length: usize,
-        /// Expected length in bytes.
-        expected: usize,
-    },
-    /// A protobuf message cannot be decoded.
+    Length { what: &'static str, length: usize, expected: usize },
     #[error("{what} cannot be decoded")]
     Message {
-        /// Name of the message.
         what: &'static str,
-        /// Cause.
         #[source]
         source: ProtobufError,
     },
-    /// JSON cannot be decoded.
     #[error("{what} cannot be decoded")]
     Json {
-        /// Name of the value.
         what: &'static str,
-        /// Cause.
         #[source]
         source: serde_json::Error,
     },
-    /// Text is not UTF-8.
     #[error("{what} is not UTF-8 text")]
-    Text {
-        /// Name of the value.
-        what: &'static str,
-    },
-    /// The value is not a revision.
+    Text { what: &'static str },
     #[error("{what} is not a revision")]
-    Revision {
-        /// Name of the value.
-        what: &'static str,
-    },
-    /// The key is not a member ID.
+    Revision { what: &'static str },
     #[error("the key {0:?} is not a member ID")]
     MemberKey(String),
-    /// Key and value identify different things.
     #[error("the record of {key} contains {found}")]
-    Mismatch {
-        /// Name or ID in the key.
-        key: String,
-        /// Name or ID in the value.
-        found: String,
-    },
-    /// The number has no meaning.
+    Mismatch { key: String, found: String },
     #[error("{what} has the unknown value {found}")]
-    Unknown {
-        /// Name of the value.
-        what: &'static str,
-        /// Number.
-        found: u64,
-    },
-    /// The records exceed the size limit.
+    Unknown { what: &'static str, found: u64 },
     #[error("members, users, roles and alarms take more than {0} bytes")]
+    #[info(code = "too_large")]
     TooMany(usize),
-}
-
-impl RecordError {
-    pub(in crate::format) fn code(&self) -> &'static str {
-        match self {
-            RecordError::TooMany(_) => "too_large",
-            _ => "record_damaged",
-        }
-    }
 }
 
 pub(super) fn parse_u64(what: &'static str, bytes: &[u8]) -> Result<u64, RecordError> {

@@ -242,7 +242,7 @@ mod tests {
         let deep = format!("{}{}", r#"{"Root":{"Children":{"a":"#, r#"{"Children":{"a":"#.repeat(100_000));
         let files = ["", "[]", "{}", r#"{"Root":7}"#, &lonely, &deep];
         let flaws = files.map(|json| V2Store::parse(json.as_bytes()).unwrap_err());
-        assert_eq!(flaws.each_ref().map(SnapFileError::code), ["old_store_damaged"; 6]);
+        assert_eq!(flaws.each_ref().map(crate::error::ErrorInfo::code), ["old_store_damaged"; 6]);
         let nodes = flaws.map(|flaw| if let SnapFileError::Node { path } = flaw { path } else { String::new() });
         assert_eq!(nodes, ["", "", "", "", "/0/members/2/raftAttributes", ""]);
     }
