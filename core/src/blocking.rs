@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationEffect};
-use crate::change::offline::{advise_start, find_other_members};
-use crate::change::stopped::interrupted_after_end;
+use crate::change::report::interrupted_after_end;
+use crate::change::unreachable_cluster::{advise_start, find_other_members};
 use crate::context::{CallContext, ClosureFn, InputFn, SecretFn, UnpackedFiles};
 use crate::data_source::DataSource;
 use crate::error::{CallInterrupted, Error, Result, SendState};

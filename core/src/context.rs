@@ -52,7 +52,7 @@ impl UnpackedFiles {
 
 /// The state of an interrupted run and of those that it resumed. `change` interprets the actions, which are as in the journal.
 #[derive(Debug, Clone)]
-pub(crate) struct ResumeState {
+pub struct ResumeState {
     /// The ID of the interrupted run.
     pub(crate) run: String,
     /// The cluster of that run.

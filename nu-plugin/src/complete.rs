@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
-use etcdsh_core::change::record::{RunRecord, list_selectable};
+use etcdsh_core::change::engine::journal::{RunRecord, list_selectable};
 use etcdsh_core::member::Member;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{self, ConnectionSettings};

@@ -5,16 +5,55 @@ use std::time::Duration;
 
 use rstest::rstest;
 
-use crate::change::etcd_rules;
+use crate::change::ChangeAction;
+use crate::change::actions::{MoveLeader, PromoteMember, RemoveMember, StopMember};
 use crate::change::guard::check_action;
-use crate::change::key_selection::KeySelection;
-use crate::change::plan::{ChangeAction, MemberSelector};
-use crate::change::stored_keys::ValueSource;
 use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
-use crate::id::{ClusterId, LeaseId, MemberId, Revision};
+use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
-use crate::rpc::{AccessChange, StatusResponse};
-use crate::units::KeyBytes;
+use crate::rpc::StatusResponse;
+
+/// What the tests without servers need from each action. It is stated apart from the prediction and the guards, which it checks.
+pub(crate) trait ActionSamples: Sized {
+    /// Returns the instances that are worth trying in a cluster.
+    fn list_samples(view: &ClusterView) -> Vec<Self>;
+
+    fn voter_effect(&self, _voters: usize) -> VoterEffect {
+        VoterEffect::None
+    }
+
+    /// Panics if it does harm that the guards cannot always see. The model cluster shows all of its hosts here.
+    fn assert_harmless(&self, _view: &ClusterView) {}
+}
+
+/// The lasting effect of an action on the voters.
+pub(crate) enum VoterEffect {
+    None,
+    AddsUnstarted,
+    Removes(MemberId),
+    Promotes(MemberId),
+    TakesDown(MemberId),
+}
+
+/// Passes the questions on to the listed actions.
+macro_rules! list_samples {
+    ($($variant:ident($action:ident),)*) => {
+        impl ActionSamples for ChangeAction {
+            fn list_samples(view: &ClusterView) -> Vec<Self> {
+                [$($action::list_samples(view).into_iter().map(Self::from).collect::<Vec<_>>(),)*].concat()
+            }
+
+            fn voter_effect(&self, voters: usize) -> VoterEffect {
+                match self { $(Self::$variant(action) => action.voter_effect(voters),)* }
+            }
+
+            fn assert_harmless(&self, view: &ClusterView) {
+                match self { $(Self::$variant(action) => action.assert_harmless(view),)* }
+            }
+        }
+    };
+}
+pub(super) use list_samples;
 
 /// The state of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,33 +166,7 @@ fn every_cluster(voters: u32, mut judge: impl FnMut(&ClusterView, &[TestMemberSt
 }
 
 fn stop_action(id: MemberId) -> ChangeAction {
-    ChangeAction::StopMember { id, name: String::new() }
-}
-
-fn every_action(view: &ClusterView) -> Vec<ChangeAction> {
-    let peer_urls = vec!["http://10.0.0.77:2380".to_owned()];
-    let mut actions: Vec<ChangeAction> = [true, false]
-        .map(|learner| ChangeAction::AddMember { name: "new".to_owned(), peer_urls: peer_urls.clone(), learner })
-        .to_vec();
-    let keys = || KeySelection::Prefix(KeyBytes(b"/a".to_vec()));
-    let (source, revision) = (ValueSource::Revision(Revision(1)), Revision(1));
-    actions.extend([
-        ChangeAction::PutKey { key: KeyBytes(b"/a".to_vec()), unchanged: revision, revision },
-        ChangeAction::DeleteKeys { keys: keys(), revision },
-        ChangeAction::RestoreKeys { keys: keys(), source, since: revision, count: 1, without_lease: false },
-    ]);
-    actions.push(ChangeAction::RevokeLease { id: LeaseId(7) });
-    actions.push(ChangeAction::Access(AccessChange::AddRole { role: "reader".to_owned() }));
-    for id in view.members.iter().map(|m| m.member.id) {
-        actions.push(ChangeAction::RemoveMember { id });
-        actions.push(ChangeAction::PromoteMember { who: id.into() });
-        actions.push(ChangeAction::UpdatePeerUrls { id, peer_urls: peer_urls.clone() });
-        actions.push(ChangeAction::MoveLeader { to: id, from: None });
-        actions.push(stop_action(id));
-        actions.push(ChangeAction::restart(id, ""));
-        actions.push(ChangeAction::defragment(id));
-    }
-    actions
+    ChangeAction::from(StopMember { id, name: String::new() })
 }
 
 /// Counts the voters, and the healthy ones, after an action, from the states alone.
@@ -163,21 +176,17 @@ fn count_voters_after(states: &[TestMemberState], action: &ChangeAction, knows_l
     let mut alive = states.iter().filter(|s| healthy(s)).count();
     let is_healthy = |id: &MemberId| usize::try_from(id.0 - 1).ok().and_then(|at| states.get(at)).is_some_and(healthy);
     let votes = |id: &MemberId| id.0 <= states.len() as u64;
-    match action {
-        ChangeAction::AddMember { learner: false, .. } => voters += 1,
-        ChangeAction::RemoveMember { id } if votes(id) => {
+    match action.voter_effect(states.len()) {
+        VoterEffect::AddsUnstarted => voters += 1,
+        VoterEffect::Removes(id) if votes(&id) => {
             voters -= 1;
-            alive -= usize::from(is_healthy(id));
+            alive -= usize::from(is_healthy(&id));
         }
-        ChangeAction::PromoteMember { who: MemberSelector::Id(id) } if !votes(id) => {
+        VoterEffect::Promotes(id) if !votes(&id) => {
             voters += 1;
             alive += 1;
         }
-        // No other voter has to reach it.
-        ChangeAction::UpdatePeerUrls { .. } if states.len() == 1 => {}
-        ChangeAction::StopMember { id, .. } | ChangeAction::UpdatePeerUrls { id, .. } => {
-            alive -= usize::from(is_healthy(id))
-        }
+        VoterEffect::TakesDown(id) => alive -= usize::from(is_healthy(&id)),
         _ => {}
     }
     (voters, alive)
@@ -187,10 +196,10 @@ fn count_voters_after(states: &[TestMemberState], action: &ChangeAction, knows_l
 fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
     let (mut judged, mut approved) = (0, 0);
     every_cluster(voters, |view, states| {
-        for action in every_action(view) {
+        for action in ChangeAction::list_samples(view) {
             judged += 1;
             // A start, and an action with nothing to do, are approved without a quorum too.
-            if view.only_starts(&action)
+            if action.only_starts(view)
                 || !check_action(&action, view).is_empty()
                 || (!view.has_quorum() && view.find_reason_to_skip(&action).is_some())
             {
@@ -203,7 +212,7 @@ fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
             assert_eq!((next.voters().count(), next.healthy_voters()), (left, alive), "{action:?} in {states:?}");
             // An approved action is also accepted by the server, unless it is not sent.
             if view.find_reason_to_skip(&action).is_none() {
-                assert_eq!(etcd_rules::check_accepted(&action, view), Ok(()), "{action:?} in {states:?}");
+                assert_eq!(action.check_accepted(view), Ok(()), "{action:?} in {states:?}");
             }
         }
     });
@@ -218,13 +227,22 @@ fn healthy_cluster_allows_daily_operations(#[values(3, 4, 5)] voters: u64) {
     let view = build_view(members);
     let id = MemberId(2);
     for action in [
-        ChangeAction::RemoveMember { id },
+        ChangeAction::from(RemoveMember { id }),
         stop_action(id),
-        ChangeAction::MoveLeader { to: id, from: None },
-        ChangeAction::PromoteMember { who: MemberId(9).into() },
-        ChangeAction::RemoveMember { id: MemberId(9) },
+        ChangeAction::from(MoveLeader { to: id, from: None }),
+        ChangeAction::from(PromoteMember { who: MemberId(9).into() }),
+        ChangeAction::from(RemoveMember { id: MemberId(9) }),
     ] {
         assert!(check_action(&action, &view).is_empty(), "{action:?}: {:?}", check_action(&action, &view));
+    }
+}
+
+#[test]
+fn every_action_survives_the_journal() {
+    for action in ChangeAction::list_samples(&build_view(build_voters(1))) {
+        let stored = serde_json::to_value(&action).unwrap();
+        assert_eq!(stored["action"], action.word());
+        assert_eq!(serde_json::from_value::<ChangeAction>(stored).unwrap(), action);
     }
 }
 
@@ -232,8 +250,8 @@ fn healthy_cluster_allows_daily_operations(#[values(3, 4, 5)] voters: u64) {
 fn stopped_member_can_be_removed_while_the_others_keep_quorum() {
     let mut view = build_view(build_voters(3));
     view.members[1] = build_member(2, TestMemberState::Down, false, Some(1), 0);
-    assert!(check_action(&ChangeAction::RemoveMember { id: MemberId(2) }, &view).is_empty());
-    let refusals = check_action(&ChangeAction::RemoveMember { id: MemberId(3) }, &view);
+    assert!(check_action(&ChangeAction::from(RemoveMember { id: MemberId(2) }), &view).is_empty());
+    let refusals = check_action(&ChangeAction::from(RemoveMember { id: MemberId(3) }), &view);
     assert_eq!(refusals[0].code.word(), "quorum_at_risk");
     assert_eq!(refusals[0].message, "removing it would leave 1 of 2 voters healthy; quorum needs 2");
 }

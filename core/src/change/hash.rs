@@ -1,23 +1,13 @@
 //! Comparison of the members' data by hash. The members hash the newest revision one at a time. Only hashes of the same revision and the
 //! same compacted revision are compared. A member that applied every committed entry and still lacks the revision has different data.
 
-mod common_revision;
-mod compare;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use crate::change::observe::{ObserveDepth, observe_cluster};
-use crate::change::view::{ClusterView, DataComparison, MemberFailure, MemberView};
-use crate::context::CallContext;
-use crate::error::{CallInterrupted, Error, Result};
-use crate::id::{MemberId, Revision};
-use crate::rpc::{Cluster, name_revision_argument};
-use crate::wait::{await_response, sleep};
-use crate::{choice, record};
-use common_revision::CommonPoint;
+use super::*;
+use crate::change::view::{DataComparison, MemberAnswer};
+use crate::choice;
+use crate::rpc::{StoreHash, name_revision_argument};
 
 choice! {
     /// Result of comparing the data of all members.
@@ -92,7 +82,7 @@ pub(crate) async fn compare_members(
     let (mut tries, mut pause) = (1, FIRST_PAUSE);
     loop {
         let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, bound).await else {
-            return Ok(compare::compare_hashes(&view, None, &[]));
+            return Ok(compare_hashes(&view, None, &[]));
         };
         let answers = async {
             let mut answers = Vec::new();
@@ -106,10 +96,10 @@ pub(crate) async fn compare_members(
         let what = format!("every member has hashed revision {}", point.revision);
         let answers = await_response(ctx, &what, "each member reads its whole database", answers).await;
         let last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
-        if last || (point.behind.is_empty() && !compare::should_retry(&answers, point.revision, revision.is_some())) {
-            return match compare::find_common_error(&answers, revision.is_some()) {
+        if last || (point.behind.is_empty() && !should_retry(&answers, point.revision, revision.is_some())) {
+            return match find_common_error(&answers, revision.is_some()) {
                 Some(refusal) => Err(name_revision_argument(refusal.clone().into())),
-                None => Ok(compare::compare_hashes(&view, Some(&point), &answers)),
+                None => Ok(compare_hashes(&view, Some(&point), &answers)),
             };
         }
         sleep(pause).await;
@@ -147,13 +137,367 @@ async fn request_hash(
     member: &MemberView,
     revision: Revision,
     deadline: Instant,
-) -> compare::HashAnswer {
+) -> HashAnswer {
     let id = member.member.id;
     let hash = async {
         let endpoint =
             member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that answered has no endpoint"))?;
         cluster.node(endpoint)?.hash_store(revision, deadline).await
     };
-    let answer = hash.await.map_err(MemberFailure::from).and_then(|hash| compare::check_answering_member(id, hash));
-    compare::HashAnswer { id, answer }
+    let answer = hash.await.map_err(MemberFailure::from).and_then(|hash| check_answering_member(id, hash));
+    HashAnswer { id, answer }
+}
+
+/// Revision to compare, and the voters that lack it.
+#[derive(Debug)]
+struct CommonPoint {
+    /// Revision that all other voters hash.
+    revision: Revision,
+    /// Voters that applied every committed entry and lack the revision, each with its newest one.
+    lacking: Vec<(MemberId, Revision)>,
+    /// Voters that did not catch up in time.
+    behind: Vec<MemberId>,
+}
+
+impl CommonPoint {
+    /// Finds the revision to compare: the given one, or the newest of any voter. Returns `None` if no voter has a revision.
+    async fn find(
+        ctx: &CallContext<'_>,
+        cluster: &Arc<Cluster>,
+        view: &ClusterView,
+        wanted: Option<Revision>,
+        bound: Duration,
+    ) -> Option<Self> {
+        let newest = view.voters().filter_map(MemberView::known_status).map(|status| status.revision).max();
+        let revision = wanted.or(newest).filter(|revision| revision.0 > 0)?;
+        let mut point = CommonPoint { revision, lacking: Vec::new(), behind: Vec::new() };
+        // A revision that no voter has may never have been written.
+        if newest < Some(revision) {
+            return Some(point);
+        }
+        let is_older = |m: &&MemberView| m.known_status().is_some_and(|status| status.revision < revision);
+        let older: Vec<_> = view.voters().filter(is_older).collect();
+        let deadline = Instant::now() + bound;
+        let reads = join_all(older.iter().map(|member| read_confirmed_revision(cluster, member, deadline)));
+        let what = format!("every member has revision {revision}");
+        for (member, read) in older.iter().zip(await_response(ctx, &what, "some members are behind", reads).await) {
+            match read {
+                Ok(newest) if newest < revision => point.lacking.push((member.member.id, newest)),
+                Ok(_) => {}
+                Err(_) => point.behind.push(member.member.id),
+            }
+        }
+        if wanted.is_none() && !point.behind.is_empty() {
+            point.revision = view.common_revision().unwrap_or(revision);
+        }
+        Some(point)
+    }
+
+    /// Returns the newest revision of a member that lacks writes.
+    fn newest_of(&self, id: MemberId) -> Option<Revision> {
+        self.lacking.iter().find(|(lacking, _)| *lacking == id).map(|(_, newest)| *newest)
+    }
+
+    /// Returns the revision that a member has to hash.
+    fn revision_for(&self, id: MemberId) -> Revision {
+        self.newest_of(id).map_or(self.revision, |newest| newest.min(self.revision))
+    }
+}
+
+/// Returns the revision of a member after it has applied everything that was committed before.
+async fn read_confirmed_revision(cluster: &Arc<Cluster>, member: &MemberView, deadline: Instant) -> Result<Revision> {
+    let unconfirmed = || Error::internal("the member cannot confirm a read");
+    // Without a leader, the read would fail only at the deadline.
+    let led = member.known_status().is_some_and(|status| status.leader.is_some());
+    let endpoint = member.endpoint.as_ref().filter(|_| led).ok_or_else(unconfirmed)?;
+    let node = cluster.node(endpoint)?;
+    node.probe_read(ReadConsistency::Linearizable, deadline).await?;
+    let status = node.member_status(deadline).await?;
+    if status.member_id == member.member.id { Ok(status.revision) } else { Err(unconfirmed()) }
+}
+
+/// The answer of a member to a hash request.
+struct HashAnswer {
+    id: MemberId,
+    answer: MemberAnswer<StoreHash>,
+}
+
+/// Checks that the hash comes from the requested member.
+fn check_answering_member(id: MemberId, hash: StoreHash) -> MemberAnswer<StoreHash> {
+    let other =
+        || MemberFailure::without_request("wrong_member", &format!("member {} answered instead", hash.member_id));
+    if hash.member_id == id { Ok(hash) } else { Err(other()) }
+}
+
+/// Returns true if a new request may succeed, because a member is slightly behind or a compaction runs.
+fn should_retry(answers: &[HashAnswer], revision: Revision, revision_is_given: bool) -> bool {
+    let failed = answers.iter().filter_map(|asked| asked.answer.as_ref().err());
+    let hashes = || answers.iter().filter_map(|asked| asked.answer.as_ref().ok());
+    let unlike = hashes()
+        .zip(hashes().skip(1))
+        .any(|(a, b)| comparable_revisions(a, Some(revision)) != comparable_revisions(b, Some(revision)));
+    // A revision that all members have compacted stays unavailable.
+    let gone = revision_is_given && answers.iter().all(|asked| has_error_code(asked, "compacted"));
+    !gone && (unlike || failed.map(|failure| failure.code).any(|code| matches!(code, "future_revision" | "compacted")))
+}
+
+fn has_error_code(asked: &HashAnswer, code: &str) -> bool {
+    asked.answer.as_ref().is_err_and(|failure| failure.code == code)
+}
+
+/// Finds the error that all members returned, if the request caused it and not the state of the members.
+fn find_common_error(answers: &[HashAnswer], revision_is_given: bool) -> Option<&MemberFailure> {
+    let first = answers.first()?.answer.as_ref().err()?;
+    let about_question = match first.code {
+        "permission_denied" | "unauthenticated" | "unsupported" => true,
+        "compacted" | "future_revision" => revision_is_given,
+        _ => false,
+    };
+    (about_question && answers.iter().all(|asked| has_error_code(asked, first.code))).then_some(first)
+}
+
+/// Returns the hashed and the compacted revision. Only hashes that agree in both are comparable. Servers before 3.6 do not report the
+/// hashed revision; it is the requested one.
+fn comparable_revisions(hash: &StoreHash, asked: Option<Revision>) -> (Option<Revision>, Option<Revision>) {
+    (hash.hash_revision.or(asked), hash.compact_revision)
+}
+
+/// A voter and its hash.
+struct HashedVoter<'v> {
+    voter: &'v MemberView,
+    hash: StoreHash,
+}
+
+/// Compares the answers of all members.
+fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[HashAnswer]) -> HashReport {
+    if let Some(point) = point.filter(|point| !point.lacking.is_empty()) {
+        return report_lost_writes(view, point, answers);
+    }
+    let revision = point.map(|point| point.revision);
+    let hashed = collect_hashes(view, answers);
+    // The most common compacted revision and then the most common hash represent the cluster.
+    let usual = find_most_frequent(&hashed, |one| comparable_revisions(&one.hash, revision));
+    let (alike, unlike): (Vec<&HashedVoter<'_>>, Vec<_>) =
+        hashed.iter().partition(|one| Some(comparable_revisions(&one.hash, revision)) == usual);
+    let common = find_most_frequent(&alike, |one| one.hash.hash);
+    let (same, others): (Vec<&HashedVoter<'_>>, Vec<_>) =
+        alike.iter().copied().partition(|one| Some(one.hash.hash) == common);
+    let majority = same.len() >= view.quorum_size();
+    let (verdict, reason) = match find_version_difference(&alike) {
+        _ if others.is_empty() && is_compacted_to_newest(answers, revision) => {
+            (DataConsistency::NotComparable, describe_compacted_store(revision))
+        }
+        _ if others.is_empty() => describe_agreement(view, &alike, &unlike),
+        Some(why) => (DataConsistency::NotComparable, why),
+        None => (DataConsistency::Divergent, describe_difference(&join_labels(&same), &join_labels(&others), majority)),
+    };
+    let (verdict, reason) = match point.filter(|point| !point.behind.is_empty()) {
+        Some(point) if verdict == DataConsistency::Consistent => {
+            (DataConsistency::NotComparable, describe_late_members(view, point))
+        }
+        _ => (verdict, reason),
+    };
+    let minority = match verdict {
+        DataConsistency::Divergent if majority => others.iter().map(|one| one.voter.member.display_name()).collect(),
+        _ => Vec::new(),
+    };
+    let compared = |id| alike.len() > 1 && alike.iter().any(|one| one.voter.member.id == id);
+    let rows = view.members.iter().map(|member| build_hash_row(member, answers, compared(member.member.id)));
+    HashReport { verdict, revision, minority, reason, members: rows.collect() }
+}
+
+fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashAnswer]) -> Vec<HashedVoter<'v>> {
+    let hash = |id| answers.iter().find(|asked| asked.id == id).and_then(|asked| asked.answer.as_ref().ok());
+    view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *hash(voter.member.id)? })).collect()
+}
+
+/// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
+/// of such voters is found too.
+fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashAnswer]) -> HashReport {
+    let newest = |voter: &MemberView| point.newest_of(voter.member.id);
+    let hashed = collect_hashes(view, answers);
+    let kind = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
+    let usual = find_most_frequent(&hashed, kind);
+    let majority = hashed.iter().filter(|one| Some(kind(one)) == usual).count() >= view.quorum_size();
+    // Voters that lack writes were queried at different times, so different revisions alone do not prove a difference.
+    let differs = |voter: &&MemberView| {
+        let Some((usual_newest, compacted, hash)) = usual else { return false };
+        let own = hashed.iter().find(|one| one.voter.member.id == voter.member.id);
+        newest(voter).is_some() != usual_newest.is_some()
+            || own.is_some_and(|one| {
+                (newest(voter), one.hash.compact_revision) == (usual_newest, compacted) && one.hash.hash != hash
+            })
+    };
+    let is_asked = |voter: &&MemberView| voter.known_status().is_some() && !point.behind.contains(&voter.member.id);
+    let minority: Vec<_> = match majority {
+        true => view.voters().filter(is_asked).filter(differs).map(|voter| voter.member.display_name()).collect(),
+        false => Vec::new(),
+    };
+    let lacking = view.voters().filter_map(|voter| Some((voter.member.display_name(), newest(voter)?)));
+    let lacking =
+        lacking.map(|(label, newest)| format!("{label} (newest revision {newest})")).collect::<Vec<_>>().join(", ");
+    let names = minority.join(", ");
+    let whose = match usual {
+        _ if minority.is_empty() => {
+            "no majority of the voters has the same data, so it is unknown which members are wrong".to_owned()
+        }
+        Some((Some(_), ..)) => format!(
+            "these members are a majority, and the data of {names} differ from theirs: save a snapshot of {names} before you replace it, \
+             because only {names} has those writes"
+        ),
+        _ => format!("the data of {names} differ from the majority"),
+    };
+    let reason = format!(
+        "revision {} is missing on {lacking}, although all raft entries were applied there; {whose}",
+        point.revision
+    );
+    let others = || hashed.iter().filter(|one| newest(one.voter).is_none());
+    let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
+    let rows = view.members.iter().map(|member| match newest(member) {
+        Some(newest) => {
+            let error = Some(format!("it lacks revision {}; its newest revision is {newest}", point.revision));
+            HashRow { hash: None, hash_revision: None, error, ..build_hash_row(member, answers, false) }
+        }
+        None => build_hash_row(member, answers, compared(member.member.id)),
+    });
+    let rows = rows.collect();
+    HashReport { verdict: DataConsistency::Divergent, revision: Some(point.revision), minority, reason, members: rows }
+}
+
+fn describe_late_members(view: &ClusterView, point: &CommonPoint) -> String {
+    let late = view.members.iter().filter(|m| point.behind.contains(&m.member.id)).map(|m| m.member.display_name());
+    let late = late.collect::<Vec<_>>().join(", ");
+    format!(
+        "all voters have the same hash at revision {}, but {late} did not catch up with newer writes in time",
+        point.revision
+    )
+}
+
+/// Returns the most frequent key; of several, the first.
+fn find_most_frequent<T, K: PartialEq>(of: &[T], key: impl Fn(&T) -> K) -> Option<K> {
+    let count = |one: &&T| of.iter().filter(|other| key(other) == key(one)).count();
+    of.iter().rev().max_by_key(count).map(key)
+}
+
+fn join_labels(of: &[&HashedVoter<'_>]) -> String {
+    of.iter().map(|one| one.voter.member.display_name()).collect::<Vec<_>>().join(", ")
+}
+
+fn describe_difference(same: &str, others: &str, majority: bool) -> String {
+    if majority {
+        format!("the data of {others} differ from the majority: {same}")
+    } else {
+        format!(
+            "the data of {same} and {others} differ, and no majority has the same data, so it is unknown which members are wrong"
+        )
+    }
+}
+
+/// Returns true if nothing was written since a compaction to the newest revision. Servers of 3.4 return no hash then. Servers of 3.5 and
+/// later return the hash that they computed during the compaction, or another one if they were restarted since.
+fn is_compacted_to_newest(answers: &[HashAnswer], revision: Option<Revision>) -> bool {
+    let edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
+    let hashes = || answers.iter().filter_map(|asked| asked.answer.as_ref().ok());
+    let differ = hashes().any(|hash| {
+        hashes().any(|other| comparable_revisions(hash, revision) != comparable_revisions(other, revision))
+    });
+    let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, "compacted"));
+    none || (differ && hashes().any(edge))
+}
+
+fn describe_compacted_store(revision: Option<Revision>) -> String {
+    let revision = revision.map_or_else(|| "the newest revision".to_owned(), |revision| format!("revision {revision}"));
+    format!("nothing was written since the compaction to {revision}; compare again after the next write")
+}
+
+/// Returns the verdict and its reason if no difference was found.
+fn describe_agreement(
+    view: &ClusterView,
+    alike: &[&HashedVoter<'_>],
+    unlike: &[&HashedVoter<'_>],
+) -> (DataConsistency, String) {
+    let gave = |id| alike.iter().chain(unlike).any(|one| one.voter.member.id == id);
+    let silent: Vec<_> = view.voters().filter(|m| !gave(m.member.id)).map(|m| m.member.display_name()).collect();
+    let learners: Vec<_> = view.learners().map(|m| m.member.display_name()).collect();
+    let learners = match learners.is_empty() {
+        true => String::new(),
+        false => format!("; learners return no hash: {}", learners.join(", ")),
+    };
+    let so_far = match alike {
+        [] => "no voter did".to_owned(),
+        [one] => format!("only {} did", one.voter.member.display_name()),
+        several => format!("the hashes of {} are equal", join_labels(several)),
+    };
+    if !silent.is_empty() {
+        return (DataConsistency::NotComparable, format!("{} returned no hash; {so_far}{learners}", silent.join(", ")));
+    }
+    if !unlike.is_empty() {
+        let all = alike
+            .iter()
+            .chain(unlike)
+            .map(|one| format!("{} {}", one.voter.member.display_name(), describe_compaction(&one.hash)));
+        let all = all.collect::<Vec<_>>().join(", ");
+        return (
+            DataConsistency::NotComparable,
+            format!("the members are compacted to different revisions: {all}{learners}"),
+        );
+    }
+    let reason = match alike {
+        [_] => format!("there is only one voter{learners}"),
+        all => format!("all {} voters have the same hash{learners}", all.len()),
+    };
+    (DataConsistency::Consistent, reason)
+}
+
+fn describe_compaction(hash: &StoreHash) -> String {
+    hash.compact_revision.map_or_else(|| "never".to_owned(), |revision| format!("to {revision}"))
+}
+
+/// First versions whose compaction keeps a deletion at the compacted revision itself. Older versions drop it, so their hashes differ from
+/// those of newer versions, although the data is equal.
+/// Source: etcd's pull request 18274, and its backports in the changelogs of 3.4 and 3.5.
+const KEEPS_DELETIONS: [Version; 3] = [Version::new(3, 4, 34), Version::new(3, 5, 16), Version::new(3, 6, 0)];
+
+/// Finds a reason for different hashes of equal data: the versions of the members compact differently, and members that compact the same
+/// way have the same hash.
+fn find_version_difference(alike: &[&HashedVoter<'_>]) -> Option<String> {
+    let keeps =
+        |one: &&HashedVoter<'_>| one.voter.etcd_version().is_some_and(|version| version.has_backport(&KEEPS_DELETIONS));
+    let (new, old): (Vec<&HashedVoter<'_>>, Vec<_>) = alike.iter().copied().partition(keeps);
+    let agree =
+        |group: &[&HashedVoter<'_>]| group.iter().zip(group.iter().skip(1)).all(|(a, b)| a.hash.hash == b.hash.hash);
+    let compacted = alike.iter().any(|one| one.hash.compact_revision.is_some());
+    let possible = compacted && !new.is_empty() && !old.is_empty() && agree(&new) && agree(&old);
+    possible.then(|| {
+        format!(
+            "the etcd versions of {} and {} compact differently, so their hashes can differ although their data is equal; compare \
+             again when all members run the same version",
+            join_labels(&old),
+            join_labels(&new)
+        )
+    })
+}
+
+fn build_hash_row(member: &MemberView, answers: &[HashAnswer], comparable: bool) -> HashRow {
+    let answer = answers.iter().find(|asked| asked.id == member.member.id).map(|asked| &asked.answer);
+    let hash = answer.and_then(|answer| answer.as_ref().ok());
+    let failure = answer.and_then(|answer| answer.as_ref().err()).or_else(|| member.first_failure());
+    let silent = match (hash, failure) {
+        (Some(_), _) => None,
+        (None, Some(failure)) => Some(failure.message.clone()),
+        (None, None) if member.status.is_none() => Some("it was added but has never started".to_owned()),
+        (None, None) if member.member.is_learner => {
+            Some("learners return no hash; compare again after the promotion".to_owned())
+        }
+        (None, None) => Some("it has no revision yet".to_owned()),
+    };
+    HashRow {
+        member_id: Some(member.member.id),
+        name: member.member.has_started().then(|| member.member.display_name()),
+        hash: hash.map(|hash| hash.hash),
+        hash_revision: hash.and_then(|hash| hash.hash_revision),
+        compact_revision: hash.and_then(|hash| hash.compact_revision),
+        comparable,
+        error: silent,
+    }
 }

@@ -1,73 +1,71 @@
 //! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the cluster; the others are
-//! pure.
+//! pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
 
 pub mod access;
-pub(crate) mod differing_data;
-pub mod downgrade;
-pub mod etcd_rules;
-pub mod execute;
+pub mod actions;
+pub mod engine;
 #[cfg(test)]
 pub(crate) mod exhaustive;
-pub mod failure;
 pub mod guard;
 pub mod hash;
-mod host_access;
-pub(crate) mod host_checks;
-pub mod journal;
+pub mod hosts;
 pub mod judge;
-pub(crate) mod key_scan;
-pub mod key_selection;
-pub mod lock;
+pub mod keys;
 pub mod observe;
 pub(crate) mod observe_keys;
-pub(crate) mod offline;
-mod offline_start;
-pub mod plan;
-mod predict;
-pub mod record;
 pub mod report;
-mod resume_state;
-pub(crate) mod revision_at_time;
 pub mod revision_samples;
-pub mod save_snapshot;
-mod snapshots;
-pub(crate) mod space;
-pub(crate) mod step_errors;
-pub mod stopped;
-pub mod stored_keys;
 #[cfg(test)]
 mod tests;
-pub mod unlisted_servers;
+pub(crate) mod unreachable_cluster;
 pub mod view;
 
+// The files below share these imports, by `use super::*`.
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
 use std::marker::PhantomData;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-pub use access::new_password::PasswordRequest;
-pub use execute::HostClosures;
-pub(crate) use execute::KeysChanged;
-pub use observe::{ObserveDepth, observe_cluster, observe_hosts};
-pub use plan::{ChangeAction, ChangePlan};
-pub use report::ChangeReport;
-pub(crate) use snapshots::list_saved_snapshots;
-pub use unlisted_servers::observe_servers;
-pub use view::{ClusterView, HostAccess};
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
 
+use self::actions::{ActionTraits, MemberDowntime};
+use self::engine::ClusterChanged;
+use self::engine::journal::{JournalEntry, RunJournal};
+use self::guard::{PlanRefused, RefusalCode, StepRefusal, refusal};
+use self::hosts::{observe_member_hosts, require_driver};
+use self::judge::checks::REACH_ALL;
+use self::keys::{KeySelection, NewValue, label_key};
+use self::observe::compare_statuses;
+use self::report::QuorumReport;
+use self::view::{MemberFailure, MemberVerdict, MemberView, PeerEvidence};
 use crate::args::{Args, BadArgument, Param};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationCard};
-use crate::change::differing_data::compare_statuses;
-use crate::change::report::QuorumReport;
-use crate::change::step_errors::{ClusterChanged, SnapshotFileExists};
-use crate::change::view::MemberView;
 use crate::context::{CallContext, ResumeState};
-use crate::error::{Error, Result};
+use crate::endpoint::Endpoint;
+use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
+use crate::event::{OperationEvent, StepOutcome};
+use crate::format::schema::KeyAccess;
+use crate::host::{DataOwner, HostProcessState, MemberDriver};
+use crate::id::{ClusterId, LeaseId, MemberId, Revision};
 use crate::member::{Member, MemberRef};
 use crate::operation::Operation;
-use crate::units::ElapsedTime;
-use crate::value::{Record, Value};
-use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
+use crate::record;
+use crate::rpc::{AlarmKind, Cluster, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, prefix_end};
+use crate::units::{ElapsedTime, KeyBytes, escape_word, quote_argument};
+use crate::value::{Record, Value, to_value};
+use crate::version::Version;
+use crate::wait::{MAX_PAUSE, WaitStatus, WaitTimedOut, await_response, poll_until, sleep};
+
+pub use actions::ChangeAction;
+pub use actions::access::PasswordRequest;
+pub use hosts::{HostClosures, observe_hosts};
+pub use observe::{ObserveDepth, observe_cluster, observe_servers};
+pub use report::ChangeReport;
+pub use view::{ClusterView, HostAccess};
 
 crate::args! {
     /// The options of all changes.
@@ -75,7 +73,7 @@ crate::args! {
         /// Show the plan and its refusals, without changing anything.
         dry_run: bool,
         /// Refusals to override, by code.
-        allow: Vec<guard::RefusalCode>,
+        allow: Vec<RefusalCode>,
         /// Time limit for each step.
         wait: ElapsedTime = "1min",
     }
@@ -114,7 +112,7 @@ pub trait ClusterChange: 'static {
     }
 
     /// Runs the change if no member responds. Most changes cannot.
-    fn run_offline(
+    fn run_unreachable(
         _ctx: &CallContext<'_>,
         _args: ChangeArgs<Self::Args>,
         unanswered: Error,
@@ -130,6 +128,79 @@ pub struct HostRequirements {
     pub closures: HostClosures,
     /// Further members, which may no longer be in the member list.
     pub extra_members: Vec<String>,
+}
+
+/// The plan of a change: complete steps, based on one view of the cluster. The plan that a user reads is the plan that runs.
+#[derive(Debug, Clone, Serialize)]
+pub struct ChangePlan {
+    pub operation: &'static str,
+    pub cluster_id: ClusterId,
+    /// The members at the time of planning. If they change, the plan is stale.
+    pub members: Vec<MemberId>,
+    pub steps: Vec<PlanStep>,
+    /// The arguments for planning again after an interruption, with all decisions made. They differ from the given ones if the cluster can
+    /// no longer resolve those, such as the name of a removed member.
+    #[serde(rename = "again")]
+    pub resume_args: Record,
+    /// Set if a closure acts on the hosts.
+    pub by_closure: bool,
+    /// The refusals of the change as a whole. Each step may be safe although the change is a mistake, such as the replacement of a healthy
+    /// member.
+    #[serde(skip)]
+    pub refusals: Vec<StepRefusal>,
+    /// The value that the plan writes to a key.
+    #[serde(skip)]
+    pub new_value: Option<NewValue>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PlanStep {
+    #[serde(flatten)]
+    pub action: ChangeAction,
+    pub reason: String,
+}
+
+impl PlanStep {
+    fn describe(&self, view: &ClusterView) -> String {
+        format!("{} {}", self.action.word(), self.action.target_label(view)).trim_end().to_owned()
+    }
+}
+
+impl ChangePlan {
+    /// Creates an empty plan for the observed cluster.
+    pub fn new(operation: &'static str, view: &ClusterView) -> Self {
+        ChangePlan {
+            operation,
+            cluster_id: view.cluster_id,
+            members: view.members.iter().map(|m| m.member.id).collect(),
+            steps: Vec::new(),
+            resume_args: Record::new(),
+            by_closure: false,
+            refusals: Vec::new(),
+            new_value: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_step(mut self, action: impl Into<ChangeAction>, reason: impl Into<String>) -> Self {
+        self.steps.push(PlanStep { action: action.into(), reason: reason.into() });
+        self
+    }
+
+    /// Stores an argument for planning again.
+    #[must_use]
+    pub fn with_resume_argument(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.resume_args.insert(name, value);
+        self
+    }
+
+    pub(crate) fn actions(&self) -> impl DoubleEndedIterator<Item = &ChangeAction> {
+        self.steps.iter().map(|step| &step.action)
+    }
+
+    fn has_step(&self, is_wanted: impl Fn(ActionTraits) -> bool) -> bool {
+        self.actions().any(|action| is_wanted(action.traits()))
+    }
 }
 
 /// The adapter from a change to an operation.
@@ -154,8 +225,15 @@ impl<A> ChangeArgs<A> {
         unanswered: Error,
     ) -> Result<ChangeReport> {
         let ChangeArgs { args, given, options } = self;
-        offline_start::start_stopped(ctx, operation, |view| choose(view, args), is_named, (given, options), unanswered)
-            .await
+        engine::start_without_quorum::start_stopped(
+            ctx,
+            operation,
+            |view| choose(view, args),
+            is_named,
+            (given, options),
+            unanswered,
+        )
+        .await
     }
 }
 
@@ -184,8 +262,7 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
         let for_keys = matches!(C::CARD.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
-        let allowed = args.options.allow.clone();
-        run_change::<C>(ctx, args).await.map(|report| report.with_summary(&allowed))
+        run_change::<C>(ctx, args).await.map(ChangeReport::with_summary)
     }
 }
 
@@ -197,7 +274,7 @@ async fn run_change<C: ClusterChange>(
     let view = ctx.run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads)).await;
     let mut view = match view.and_then(ClusterView::require_access).map_err(Error::mark_not_sent) {
         Ok(view) => view,
-        Err(error) => return C::run_offline(ctx, ChangeArgs { args, given, options }, error).await,
+        Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
     };
     if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
         return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
@@ -216,7 +293,7 @@ async fn run_change<C: ClusterChange>(
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
     let mut plan = match plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs()) {
-        Err(error) if options.dry_run && error.code() == guard::RefusalCode::NoHost.word() => {
+        Err(error) if options.dry_run && error.code() == RefusalCode::NoHost.word() => {
             return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
         }
         plan => plan?,
@@ -224,24 +301,26 @@ async fn run_change<C: ClusterChange>(
     let judged = judge::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
-    host_checks::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+    hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
         return Ok(report_dry_run(plan, &view, &options.allow));
     }
     // Without a quorum the lock cannot be acquired.
-    let needs_lock = view.confirmed && plan.steps.iter().any(|step| step.action.needs_lock());
+    let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);
     let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
         // Another change may have taken the member down, so its progress matters more than the refusal.
         Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
-            return Err(lock::find_change_in_progress(ctx, &view).await.unwrap_or_else(|| refused.into()));
+            return Err(engine::lock::find_change_in_progress(ctx, &view).await.unwrap_or_else(|| refused.into()));
         }
         result => result?,
     };
-    if let Some(request) = password.filter(|_| !is_done(approved.plan(), &view)) {
+    if let Some(request) =
+        password.filter(|_| approved.plan().actions().any(|action| view.find_reason_to_skip(action).is_none()))
+    {
         // Nothing else sets it, so it is empty here.
         let _ = ctx.new_password.set(request.read(ctx)?);
     }
-    execute::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures).await
+    engine::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures).await
 }
 
 /// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
@@ -257,50 +336,14 @@ async fn report_without_hosts<C: ClusterChange>(
     let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
     let mut report = report_dry_run(plan, &view, &options.allow);
     let (message, remedy) = (lack.to_string(), lack.help().unwrap_or_default());
-    report.refusals.insert(0, guard::StepRefusal { code: guard::RefusalCode::NoHost, message, remedy });
+    report.refusals.insert(0, StepRefusal { code: RefusalCode::NoHost, message, remedy });
     Ok(ChangeReport { ok: false, ..report })
-}
-
-/// Returns whether the cluster shows that all steps are done.
-fn is_done(plan: &ChangePlan, view: &ClusterView) -> bool {
-    plan.steps.iter().all(|step| view.find_reason_to_skip(&step.action).is_some())
 }
 
 /// Adds what the interrupted run did to the inputs of planning.
 pub(crate) fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeState>) {
     view.inputs.taken_down = resumed.and_then(|state| state.find_stopped_member(view));
     view.inputs.removed = resumed.map(ResumeState::list_removed).unwrap_or_default();
-}
-
-/// Plans a change, or returns the plan of the interrupted run if all of it is done.
-pub(crate) fn plan_change<C: ClusterChange>(
-    view: &ClusterView,
-    args: C::Args,
-    given: Record,
-    options: &ChangeOptions,
-    resumed: Option<&ResumeState>,
-    dirs: &CallerDirs,
-) -> Result<ChangePlan> {
-    let completed = resumed.and_then(|state| state.find_completed_plan(C::CARD.name, view));
-    let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
-    // A member that the interrupted run has restarted may stay the leader.
-    let is_finished = |action: &&ChangeAction| {
-        matches!(action, ChangeAction::RestartMember { .. })
-            && resumed.is_some_and(|state| state.find_completion(action).is_some())
-    };
-    let restarted: Vec<_> =
-        plan.steps.iter().map(|step| &step.action).filter(is_finished).map(ChangeAction::target_member).collect();
-    plan.steps
-        .retain(|step| !matches!(step.action, ChangeAction::MoveLeader { from, .. } if restarted.contains(&from)));
-    // An operation without a parameter for the file finds it in the interrupted plan.
-    if !C::Args::PARAMS.iter().any(|param| param.name == "snapshot") {
-        let saved = resumed.and_then(ResumeState::find_planned_snapshot);
-        let file = || saved.clone().unwrap_or_else(|| snapshots::new_snapshot_path(&dirs.state, view.cluster_id));
-        plan.steps.iter_mut().for_each(|step| step.action.set_snapshot_path(file));
-    }
-    complete_plan(&mut plan, view, given, options, dirs);
-    check_snapshot_path_free(&plan, resumed)?;
-    Ok(plan)
 }
 
 /// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just started them. After
@@ -335,78 +378,46 @@ async fn wait_until_members_serve(
 /// observing the member already waits for a response.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Observes the hosts of all named members and of these further ones.
-pub(crate) async fn observe_member_hosts(
-    ctx: &CallContext<'_>,
-    view: &ClusterView,
-    closures: HostClosures,
-    names: &[String],
-) -> Result<HostAccess> {
-    if closures.has_closure() {
-        return Ok(HostAccess::Closure);
-    }
-    let members = view.members.iter().map(|m| &m.member.name).filter(|name| !name.is_empty());
-    let mut all: Vec<String> = members.chain(names).cloned().collect();
-    all.sort();
-    all.dedup();
-    // ssh would wait for a machine without power. It is asked if its member is named, or needed for a quorum.
-    let is_named = |m: &MemberView| {
-        names
-            .iter()
-            .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
-    };
-    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_machine_silent(m) && !is_named(m));
-    let silent: Vec<&str> = silent.map(|m| m.member.name.as_str()).collect();
-    ctx.run_cancellable(observe::observe_hosts_except(ctx, &all, &silent)).await
+/// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
+fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
+    let report = ChangeReport::new(&plan, view, None);
+    let after = plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action));
+    let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
+    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
 }
 
-/// Completes a plan with the path and need of the snapshot, and with the arguments for a resumed run.
-fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions, dirs: &CallerDirs) {
-    if options.allow.contains(&guard::RefusalCode::ProcessUnknown) {
-        let is_unknown = |name: &str| !view.hosting.knows_process(name);
-        plan.steps.retain(|step| !matches!(&step.action, ChangeAction::StopMember { name, .. } if is_unknown(name)));
+/// Plans a change, or returns the plan of the interrupted run if all of it is done.
+pub(crate) fn plan_change<C: ClusterChange>(
+    view: &ClusterView,
+    args: C::Args,
+    given: Record,
+    options: &ChangeOptions,
+    resumed: Option<&ResumeState>,
+    dirs: &CallerDirs,
+) -> Result<ChangePlan> {
+    let completed = resumed.and_then(|state| state.find_completed_plan(C::CARD.name, view));
+    let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
+    if let Some(resumed) = resumed {
+        plan.skip_needless_transfers(resumed);
     }
+    complete_plan(&mut plan, view, given, options);
+    plan.choose_snapshot_files(C::Args::PARAMS.iter().any(|param| param.name == "snapshot"), resumed, dirs)?;
+    Ok(plan)
+}
+
+/// Takes out the steps that the user waives, and stores the arguments for a resumed run.
+fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
+    plan.steps.retain(|step| !step.action.is_waived(view, &options.allow));
     // A plain number would be read as seconds.
-    plan.again.insert("wait", format!("{}ns", options.wait.0));
-    if options.allow.contains(&guard::RefusalCode::NoSnapshot) {
-        plan.steps.retain(|step| !matches!(step.action, ChangeAction::SaveSnapshot { .. }));
-    }
-    for step in &mut plan.steps {
-        if let ChangeAction::SaveSnapshot { path: path @ None, .. } = &mut step.action {
-            let new_path = snapshots::new_snapshot_path(&dirs.state, plan.cluster_id);
-            plan.again.insert("snapshot", new_path.to_string_lossy().into_owned());
-            *path = Some(new_path);
-        }
-    }
+    plan.resume_args.insert("wait", format!("{}ns", options.wait.0));
     for (name, value) in given {
         // A closure cannot be stored, and a default needs no storing.
         match value {
             Value::Closure(_) => plan.by_closure = true,
             Value::Null => {}
-            Value::Elapsed(span) if plan.again.get(&name).is_none() => plan.again.insert(name, format!("{span}ns")),
-            value if plan.again.get(&name).is_none() => plan.again.insert(name, value),
-            _ => {}
+            _ if plan.resume_args.get(&name).is_some() => {}
+            Value::Elapsed(span) => plan.resume_args.insert(name, format!("{span}ns")),
+            value => plan.resume_args.insert(name, value),
         }
     }
-}
-
-/// Checks that the snapshot file does not exist yet. An existing one may be unverified.
-fn check_snapshot_path_free(plan: &ChangePlan, resumed: Option<&ResumeState>) -> Result<()> {
-    let is_ours = |path: &Path| resumed.is_some_and(|state| state.may_have_saved(path));
-    let files = plan.steps.iter().filter_map(|step| match &step.action {
-        ChangeAction::SaveSnapshot { path, .. } => path.as_ref(),
-        _ => None,
-    });
-    match files.into_iter().find(|path| path.symlink_metadata().is_ok() && !is_ours(path)) {
-        Some(path) => Err(SnapshotFileExists { path: path.clone() }.into()),
-        None => Ok(()),
-    }
-}
-
-/// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
-fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[guard::RefusalCode]) -> ChangeReport {
-    let report = ChangeReport::new(&plan, view, None);
-    let after = plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action));
-    let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
-    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
 }

@@ -2,23 +2,14 @@
 //! respond delays no other.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
+use super::*;
 use crate::change::judge::evidence::add_peer_evidence;
-use crate::change::view::{
-    ClusterView, HostAccess, HostObservation, MemberAnswer, MemberFailure, MemberView, PeerEvidence, PlanInputs,
-};
-use crate::context::CallContext;
-use crate::endpoint::Endpoint;
-use crate::error::{Result, SendState};
-use crate::host::{DataOwner, HostProcessState, HostView, MemberDriver};
-use crate::id::MemberId;
-use crate::member::{ClusterMembership, Member};
-use crate::rpc::{Alarm, AlarmKind, CLUSTER_MISMATCH, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
-use crate::wait::sleep;
+use crate::change::view::{DataComparison, MemberAnswer};
+use crate::member::ClusterMembership;
+use crate::rpc::{Alarm, CLUSTER_MISMATCH, StatusResponse, StrayServer};
 
 /// The amount of data to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +48,40 @@ pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Res
         }
     }
     Ok(view)
+}
+
+/// Observes a cluster. If the endpoints lead only to learners or gRPC proxies, the members behind them are observed, without their names.
+///
+/// # Errors
+/// As for [`observe_cluster`].
+pub async fn observe_servers(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<ClusterView> {
+    let unlisted = match observe_cluster(cluster, depth).await {
+        Err(error) if matches!(error.code(), "not_for_learners" | "grpc_proxy") => error,
+        observed => return observed,
+    };
+    let deadline = cluster.call_deadline();
+    let asked =
+        cluster.seed_endpoints().iter().map(|endpoint| ask_endpoint(cluster, endpoint.clone(), depth, false, deadline));
+    let mut members: Vec<MemberView> = Vec::new();
+    for answer in join_all(asked).await {
+        let Ok(status) = &answer.status else { continue };
+        // Several proxies may lead to the same member.
+        if members.iter().any(|member| member.member.id == status.member_id) {
+            continue;
+        }
+        let member = Member {
+            id: status.member_id,
+            name: String::new(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: status.is_learner,
+        };
+        members.push(answer.to_member_view(member));
+    }
+    let Some(cluster_id) = members.first().and_then(MemberView::known_status).map(|status| status.cluster_id) else {
+        return Err(unlisted);
+    };
+    Ok(ClusterView::unconfirmed(cluster_id, members))
 }
 
 /// Marks a member in whose place another cluster runs, with advice.
@@ -108,57 +133,10 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         ask_changed_members(cluster, &list.members, &newer, &mut answers, depth, cluster.call_deadline()).await;
         list = newer;
     }
-    let mut views = select_answers(cluster, &list.members, &answers);
-    views.sort_by(|a, b| a.member.compare_by_name(&b.member));
-    let alarms = collect_alarms(&views);
-    let mut view = ClusterView {
-        cluster_id: list.cluster_id,
-        confirmed: is_confirmed,
-        members: views,
-        alarms,
-        hosting: HostAccess::None,
-        inputs: PlanInputs::default(),
-    };
+    let members = select_answers(cluster, &list.members, &answers);
+    let mut view = ClusterView { confirmed: is_confirmed, ..ClusterView::unconfirmed(list.cluster_id, members) };
     add_peer_evidence(cluster, &mut view).await;
     Ok((view, answers))
-}
-
-/// Observes the hosts of these members, if the profile configures them.
-///
-/// # Errors
-/// The host settings in the profile are invalid. A host that does not respond is no error, but a result.
-pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<HostAccess> {
-    observe_hosts_except(ctx, names, &[]).await
-}
-
-/// Does the same, but leaves the state of the `silent` ones unknown.
-pub(super) async fn observe_hosts_except(
-    ctx: &CallContext<'_>,
-    names: &[String],
-    silent: &[&str],
-) -> Result<HostAccess> {
-    let profile = ctx.require_cluster()?.profile();
-    let mut observations = Vec::new();
-    for name in names {
-        if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(observe_host(ctx, name.clone(), host, silent.contains(&name.as_str())));
-        }
-    }
-    Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
-}
-
-async fn observe_host(ctx: &CallContext<'_>, name: String, host: MemberDriver, is_silent: bool) -> HostObservation {
-    let view = match is_silent {
-        true => Err("its machine does not answer".to_owned()),
-        false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
-    };
-    let view = view.unwrap_or_else(|why| HostView {
-        name,
-        process: HostProcessState::Unknown,
-        data: DataOwner::Unknown(why),
-        configured_name: None,
-    });
-    HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }
 }
 
 /// Asks the members that are new or changed in the newer list.
@@ -237,15 +215,7 @@ fn select_answer(
             "it advertises no usable client URL"
         };
         let unasked = || Err(MemberFailure::without_request("no_client_url", message));
-        return MemberView {
-            member: member.clone(),
-            endpoint: None,
-            status: member.has_started().then(unasked),
-            serializable: None,
-            linearizable: None,
-            latency: None,
-            evidence: PeerEvidence::None,
-        };
+        return MemberView { status: member.has_started().then(unasked), ..MemberView::unasked(member.clone()) };
     };
     let mut view = answer.to_member_view(member.clone());
     if let Some(other) = view.known_status().map(|status| status.member_id).filter(|id| *id != member.id) {
@@ -257,9 +227,9 @@ fn select_answer(
 }
 
 /// The responses of one endpoint.
-pub(super) struct EndpointAnswer {
+struct EndpointAnswer {
     endpoint: Endpoint,
-    pub(super) status: MemberAnswer<StatusResponse>,
+    status: MemberAnswer<StatusResponse>,
     serializable: Option<MemberAnswer<()>>,
     linearizable: Option<MemberAnswer<()>>,
     latency: Option<Duration>,
@@ -267,7 +237,7 @@ pub(super) struct EndpointAnswer {
 
 impl EndpointAnswer {
     /// Builds the view of a member from these responses.
-    pub(super) fn to_member_view(&self, member: Member) -> MemberView {
+    fn to_member_view(&self, member: Member) -> MemberView {
         MemberView {
             endpoint: Some(self.endpoint.clone()),
             status: Some(self.status.clone()),
@@ -281,7 +251,7 @@ impl EndpointAnswer {
     }
 }
 
-pub(super) async fn ask_endpoint(
+async fn ask_endpoint(
     cluster: &Arc<Cluster>,
     endpoint: Endpoint,
     depth: ObserveDepth,
@@ -372,9 +342,61 @@ pub(crate) fn parse_alarm(text: &str) -> Option<Alarm> {
     Some(Alarm { member_id: MemberId(member_id), kind })
 }
 
+/// Time between two looks at the members' revisions.
+const SECOND_LOOK_DELAY: Duration = Duration::from_millis(200);
+
+/// Compares the members' data, as far as their status shows it. A second look follows only if the first one shows a difference.
+pub(crate) async fn compare_statuses(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<DataComparison> {
+    find_different_data(view)?;
+    sleep(SECOND_LOOK_DELAY).await;
+    let later = observe_cluster(cluster, ObserveDepth::Status).await.ok()?;
+    let differing = find_lasting_difference(view, &later);
+    let reason = "its data differs from the other members'; `hash` compares them, and `doctor` tells more".to_owned();
+    (!differing.is_empty()).then_some(DataComparison { differing, reason })
+}
+
+/// Returns the members that have applied the same entry but differ in their revision. A single look may catch a member between two steps, so
+/// only what a second look confirms is certain.
+pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, Revision)>> {
+    let known: Vec<_> = view.statuses().filter(|s| !s.is_bare()).collect();
+    let group = known.iter().find_map(|status| {
+        let alike: Vec<_> =
+            known.iter().filter(|other| other.raft_applied_index == status.raft_applied_index).collect();
+        alike.iter().any(|other| other.revision != status.revision).then_some(alike)
+    })?;
+    Some(group.into_iter().map(|status| (status.member_id, status.revision)).collect())
+}
+
+/// Returns by how many revisions members differ from others that have applied the same entry.
+fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
+    let group = find_different_data(view).unwrap_or_default();
+    let compare = |(id, revision): &(MemberId, Revision)| {
+        let (id, revision) = (*id, revision.0);
+        group.iter().map(move |(_, other)| (id, revision - other.0)).filter(|(_, offset)| *offset != 0)
+    };
+    group.iter().flat_map(compare).collect()
+}
+
+/// Returns the members that differ from the majority, or all if there is none. Both looks must agree on the member, and on the number of
+/// revisions: it stays the same, unless the members were only read between two steps.
+pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) -> Vec<MemberId> {
+    let minority = |view: &ClusterView| -> Vec<MemberId> {
+        let group = find_different_data(view).unwrap_or_default();
+        let count = |revision: Revision| group.iter().filter(|(_, other)| *other == revision).count();
+        let is_minority = |(_, revision): &&(MemberId, Revision)| count(*revision) * 2 <= group.len();
+        group.iter().filter(is_minority).map(|(id, _)| *id).collect()
+    };
+    let (before, offsets) = (minority(first), list_offsets(first));
+    let is_lasting = |id: &MemberId| {
+        before.contains(id) && list_offsets(later).iter().any(|now| now.0 == *id && offsets.contains(now))
+    };
+    minority(later).into_iter().filter(is_lasting).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{build_view, build_voters};
     use rstest::rstest;
 
     #[test]
@@ -393,5 +415,28 @@ mod tests {
     #[case("memberID:x alarm:NOSPACE", None)]
     fn alarms_are_read_from_status(#[case] text: &str, #[case] expected: Option<(u64, AlarmKind)>) {
         assert_eq!(parse_alarm(text).map(|alarm| (alarm.member_id.0, alarm.kind)), expected);
+    }
+
+    fn view(states: [(i64, i64); 3]) -> ClusterView {
+        let mut voters = build_voters(3);
+        for (voter, (index, revision)) in voters.iter_mut().zip(states) {
+            if let Some(Ok(status)) = &mut voter.status {
+                (status.raft_applied_index, status.revision) = (index, Revision(revision));
+            }
+        }
+        build_view(voters)
+    }
+
+    #[test]
+    fn members_at_the_same_entry_have_the_same_revision() {
+        assert_eq!(find_different_data(&view([(10, 3), (10, 3), (9, 2)])), None);
+        let differing = view([(10, 2), (10, 3), (10, 3)]);
+        assert_eq!(find_different_data(&differing).unwrap().len(), 3);
+        assert_eq!(find_lasting_difference(&differing, &view([(12, 3), (12, 4), (12, 4)])), [MemberId(1)]);
+        assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 4), (12, 4)])), []);
+        assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 5), (11, 4)])).len(), 1);
+        // Under load, both looks may catch the same member between two steps.
+        assert_eq!(find_lasting_difference(&differing, &view([(12, 6), (12, 5), (12, 5)])), []);
+        assert_eq!(find_lasting_difference(&differing, &view([(12, 2), (12, 5), (12, 5)])), []);
     }
 }

@@ -1,28 +1,16 @@
-//! Observation of the keys that a change is about to write or delete.
+//! Observation of the keys that a change is about to write or delete, and the refusals for those of Kubernetes.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use futures_util::future::try_join_all;
-
-use crate::args::BadArgument;
-use crate::change::guard::{KubernetesUse, find_kubernetes_use, find_use_below};
-use crate::change::key_selection::{KeySelection, ObservedKeys};
-use crate::change::stored_keys::{PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key};
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::format::schema::KeyAccess;
-use crate::id::Revision;
-use crate::kube::kind_names::is_built_in_resource;
-use crate::kube::storage_key::{KNOWN_PREFIXES, KUBE_SYSTEM_KEY, ObjectKey};
+use super::*;
+use crate::change::engine::lock::LOCK_KEY;
+use crate::change::keys::{NAMED_KEYS, ObservedKeys, PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key};
+use crate::kube::kind_names::{is_built_in_resource, name_of_resource};
+use crate::kube::storage_key::{
+    BOOTSTRAP_PREFIX, COMPACTION_KEY, KNOWN_PREFIXES, KUBE_SYSTEM_KEY, KubernetesKey, ObjectKey, SERVER_RESOURCES,
+    prefix_of_kube_system,
+};
 use crate::kube::stored_value::StoredValue;
-use crate::rpc::{Cluster, KeyValue, Node, RangePage, RangeQuery, ReadConsistency, find_reader, prefix_end};
-use crate::units::KeyBytes;
+use crate::rpc::RangePage;
 
-/// The number of keys that a plan names.
-pub(crate) const NAMED_KEYS: usize = 5;
-/// The key of the lock of changes.
-const LOCK_KEY: &[u8] = b"etcdsh/change";
 /// The beginnings of values that Kubernetes writes: protobuf, and encrypted data. Its keys can have any prefix.
 const KUBERNETES_VALUES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
 /// The most parts that a storage prefix of Kubernetes is expected to have.
@@ -177,7 +165,7 @@ struct KubernetesSearch<'s> {
 }
 
 impl KubernetesSearch<'_> {
-    /// A short prefix such as `/` can have keys of Kubernetes after many others.
+    /// Below a short prefix such as `/`, keys of Kubernetes may follow many others.
     async fn find_use(&self, keys: &KeySelection, first: &RangePage) -> Result<Option<KubernetesUse>> {
         let start = keys.first_key();
         let known =
@@ -264,10 +252,10 @@ fn find_folder<'k>(prefix: &[u8], key: &'k [u8]) -> &'k [u8] {
 
 /// Checks that the keys do not include the lock of a change in progress.
 async fn check_not_locked(cluster: &Arc<Cluster>, node: &Node, keys: &KeySelection) -> Result<()> {
-    if !keys.contains(LOCK_KEY) {
+    if !keys.contains(LOCK_KEY.as_bytes()) {
         return Ok(());
     }
-    let lock = KeySelection::Key(KeyBytes(LOCK_KEY.to_vec())).to_query(Revision(0), true);
+    let lock = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), true);
     if matches!(keys, KeySelection::Key(_)) || node.read_range(&lock, cluster.call_deadline()).await?.count > 0 {
         let argument = if matches!(keys, KeySelection::Prefix(_)) { "prefix" } else { "key" };
         let help = "it disappears when that change ends; `change list` shows the changes of this machine";
@@ -276,10 +264,164 @@ async fn check_not_locked(cluster: &Arc<Cluster>, node: &Node, keys: &KeySelecti
     Ok(())
 }
 
+/// The use of a key by Kubernetes. Of two that apply, the later one counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KubernetesUse {
+    /// An object of the API server.
+    Object,
+    /// An object that the API server has encrypted.
+    Encrypted,
+    /// Data that only Kubernetes itself may change, such as allocated addresses and ports.
+    Internal,
+}
+
+/// Returns the use of a key, or of all keys with this beginning, by Kubernetes.
+pub(crate) fn find_kubernetes_use(key: &[u8]) -> Option<KubernetesUse> {
+    let is_bootstrap = key.starts_with(BOOTSTRAP_PREFIX) || BOOTSTRAP_PREFIX.strip_suffix(b"/") == Some(key);
+    if key == COMPACTION_KEY || is_bootstrap {
+        return Some(KubernetesUse::Internal);
+    }
+    let known = KNOWN_PREFIXES.iter().find_map(|prefix| find_use_below(prefix.as_bytes(), key));
+    known.or_else(|| prefix_of_kube_system(key).map(|_| KubernetesUse::Object))
+}
+
+/// Returns the use of a key below a storage prefix, or none for any other key.
+pub(crate) fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
+    let rest = key.strip_prefix(prefix)?.strip_prefix(b"/")?;
+    let part = rest.split(|byte| *byte == b'/').next().unwrap_or_default();
+    let is_internal = SERVER_RESOURCES.iter().any(|resource| resource.as_bytes() == part);
+    Some(if is_internal { KubernetesUse::Internal } else { KubernetesUse::Object })
+}
+
+/// The number of keys that are deleted without being announced by their number.
+const MAX_UNANNOUNCED: i64 = 10;
+/// The way to change objects of Kubernetes.
+const API_SERVER_HELP: &str = "change it through the Kubernetes API server, with kubectl apply or kubectl delete. The API server validates \
+                               objects and answers from a cache, which a write in etcd can make wrong";
+
+/// Returns how to change an object through the API server or, with the arguments that select an older state, how to create it again.
+fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
+    let Some(old_state) = old_state else { return API_SERVER_HELP.to_owned() };
+    let object = match keys {
+        KeySelection::Key(key) => KubernetesKey::parse(&key.0),
+        _ => None,
+    };
+    let object = match object {
+        Some(KubernetesKey::Object(ObjectKey { resource, namespace, name })) => {
+            let namespace = namespace.map(|namespace| format!(" --namespace {}", quote_argument(namespace)));
+            format!("{} {}{}", name_of_resource(resource), quote_argument(name), namespace.unwrap_or_default())
+        }
+        _ => "KIND NAME --namespace NAMESPACE".to_owned(),
+    };
+    format!(
+        "create it again through the Kubernetes API server: `kube get {object} --manifest {old_state}` shows it as JSON for \
+         `kubectl create -f -`"
+    )
+}
+
+/// Returns what can be done with an encrypted object, or with its older state. No manifest can be made of it.
+pub(crate) fn suggest_for_encrypted(keys: &KeySelection, old_state: Option<&str>) -> String {
+    let key = keys.to_arguments();
+    match old_state.map(|state| state.replacen("--db", "--snapshot", 1)) {
+        Some(state) => format!(
+            "if it was deleted and the API servers still have its encryption key, put it back as it was: \
+             `undelete {key} {state} --allow kubernetes_key`"
+        ),
+        None => format!(
+            "use kubectl. If its encryption key is lost, kubectl cannot delete it either: `delete {key} --allow kubernetes_key`"
+        ),
+    }
+}
+
+/// Refuses to change an object of Kubernetes, or to restore it from an older state, which `kube get` finds with these arguments. The refusal
+/// can be overridden for one key at a time.
+///
+/// # Errors
+/// There are several keys, or only Kubernetes itself may change the key. Nothing overrides that.
+pub(crate) fn refuse_kubernetes_key(
+    keys: &KeySelection,
+    observed: &ObservedKeys,
+    old_state: Option<String>,
+) -> Result<Option<StepRefusal>> {
+    match (keys, observed.kubernetes) {
+        (_, None) => Ok(None),
+        (KeySelection::Key(_), Some(KubernetesUse::Object)) => {
+            let message = format!("{} is an object of Kubernetes", keys.label());
+            let remedy = suggest_api_server(keys, old_state.as_deref());
+            Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
+        }
+        (KeySelection::Key(_), Some(KubernetesUse::Encrypted)) => {
+            let message = format!("{} is an encrypted object of Kubernetes", keys.label());
+            let remedy = suggest_for_encrypted(keys, old_state.as_deref());
+            Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
+        }
+        (_, Some(kind)) => Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into()),
+    }
+}
+
+/// Refuses to restore an object of Kubernetes, which its value shows: the keys of an API server can have any prefix.
+///
+/// # Errors
+/// There are several keys, or the refusal is not overridden.
+pub(crate) fn refuse_kubernetes_value(keys: &KeySelection, old_state: String, allowed: &[RefusalCode]) -> Result<()> {
+    match keys {
+        KeySelection::Key(_) if allowed.contains(&RefusalCode::KubernetesKey) => Ok(()),
+        _ => {
+            let (kind, old_state) = (KubernetesUse::Object, Some(old_state));
+            Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into())
+        }
+    }
+}
+
+/// Refuses to delete more than a few keys, unless their number was announced.
+pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<i64>) -> Option<StepRefusal> {
+    let count = observed.count;
+    let (message, remedy) = match expected {
+        Some(expected) if expected == count => return None,
+        None if count <= MAX_UNANNOUNCED => return None,
+        Some(expected) => (
+            format!("it would delete {}; {expected} were expected", observed.describe()),
+            format!("check the keys; if all of them may go, pass `--expect {count}`"),
+        ),
+        None => (
+            format!("it would delete {}", observed.describe()),
+            format!("if all of them may go, pass `--expect {count}`"),
+        ),
+    };
+    Some(refusal(RefusalCode::UnexpectedCount, message, remedy))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} {}", keys.label(), self.problem())]
+#[info(code = RefusalCode::KubernetesKey.word(), sent = SendState::Never)]
+#[help(if let KeySelection::List(_) = keys, "take them off the list, and {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KeySelection::Prefix(_) = keys, "use a longer prefix without them, or {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KubernetesUse::Internal = kind, "Kubernetes writes this key itself; restart its API server if the key seems wrong")]
+#[help(suggest_api_server(keys, old_state.as_deref()))]
+struct KubernetesKeysRefused {
+    keys: KeySelection,
+    kind: KubernetesUse,
+    old_state: Option<String>,
+}
+
+impl KubernetesKeysRefused {
+    fn problem(&self) -> &'static str {
+        match (&self.keys, self.kind) {
+            (KeySelection::Key(_), KubernetesUse::Internal) => "belongs to Kubernetes, and nothing else may change it",
+            (KeySelection::Key(_), _) => "is an object of Kubernetes",
+            _ => "has keys of Kubernetes",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Error;
+    use crate::id::Revision;
     use crate::tests::summarize_errors;
+    use crate::units::KeyBytes;
+    use rstest::rstest;
 
     #[test]
     fn exactly_one_selection_is_needed() {
@@ -300,6 +442,58 @@ mod tests {
           help: `--prefix`
         invalid_argument (prefix):
           help:
+        ");
+    }
+
+    #[rstest]
+    #[case("/registry/pods/default/web", Some(KubernetesUse::Object))]
+    #[case("/registry/apps.example.org/widgets/a", Some(KubernetesUse::Object))]
+    #[case("/kubernetes.io/secrets/default/a", Some(KubernetesUse::Object))]
+    #[case("/registry/ranges/serviceips", Some(KubernetesUse::Internal))]
+    #[case("/registry/masterleases/10.0.0.1", Some(KubernetesUse::Internal))]
+    #[case("/registry/peerserverleases/a", Some(KubernetesUse::Internal))]
+    #[case("compact_rev_key", Some(KubernetesUse::Internal))]
+    #[case("/bootstrap/abc", Some(KubernetesUse::Internal))]
+    #[case("/tenant-1/namespaces/kube-system", Some(KubernetesUse::Object))]
+    #[case("/registry-mirror/a", None)]
+    #[case("/app/registry/a", None)]
+    fn keys_of_kubernetes_are_recognized(#[case] key: &str, #[case] expected: Option<KubernetesUse>) {
+        assert_eq!(find_kubernetes_use(key.as_bytes()), expected);
+    }
+
+    fn observe(count: i64, kubernetes: Option<KubernetesUse>) -> ObservedKeys {
+        let first = (1..=count.min(3)).map(|number| KeyBytes(format!("/app/{number}").into_bytes())).collect();
+        ObservedKeys { revision: Revision(9), count, first, mod_revision: None, kubernetes }
+    }
+
+    #[test]
+    fn many_keys_have_to_be_announced() {
+        let refused = |count, expected| refuse_unexpected_count(&observe(count, None), expected).map(|r| r.remedy);
+        assert_eq!([refused(10, None), refused(11, Some(11)), refused(0, None)], [None, None, None]);
+        assert!(refused(11, None).unwrap().contains("`--expect 11`"));
+        assert!(refused(2, Some(3)).unwrap().contains("`--expect 2`"));
+    }
+
+    #[test]
+    fn override_is_for_one_object_only() {
+        let key = KeySelection::Key(KeyBytes(b"/registry/pods/a/b".to_vec()));
+        let prefix = KeySelection::Prefix(KeyBytes(b"/registry/pods/".to_vec()));
+        let refuse = |keys: &KeySelection, kind| refuse_kubernetes_key(keys, &observe(1, kind), None);
+        assert!(refuse(&key, None).unwrap().is_none());
+        let code = refuse(&key, Some(KubernetesUse::Object)).unwrap().map(|refusal| refusal.code);
+        assert_eq!(code, Some(RefusalCode::KubernetesKey));
+        let errors: [Error; 3] = [
+            refuse(&prefix, Some(KubernetesUse::Object)).unwrap_err(),
+            refuse(&key, Some(KubernetesUse::Internal)).unwrap_err(),
+            refuse_kubernetes_value(&key, "--revision 7".to_owned(), &[]).unwrap_err(),
+        ];
+        insta::assert_snapshot!(summarize_errors(errors), @"
+        kubernetes_key: /registry/pods/*
+          help:
+        kubernetes_key: /registry/pods/a/b
+          help:
+        kubernetes_key: /registry/pods/a/b
+          help: `kube get Pod b --namespace a --manifest --revision 7` `kubectl create -f -`
         ");
     }
 }

@@ -1,18 +1,8 @@
-//! Reports of changes, real or as a dry run.
+//! Reports of changes: real, as a dry run, or in the error of one that stopped early.
 
-use std::path::Path;
-use std::time::Duration;
-
-use crate::change::guard::{RefusalCode, StepRefusal};
-use crate::change::plan::{ChangePlan, PlanStep};
-use crate::change::view::{ClusterView, MemberVerdict, MemberView};
-use crate::event::StepOutcome;
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::record;
+use super::*;
 use crate::releases::ReleaseSeverity;
 use crate::rpc::CLUSTER_MISMATCH;
-use crate::units::ElapsedTime;
-use crate::value::Value;
 
 crate::choice! {
     /// The state of the cluster as a whole.
@@ -150,6 +140,13 @@ record! {
     }
 }
 
+impl StepReport {
+    pub(super) fn new(step: &PlanStep, view: &ClusterView, outcome: StepOutcome, took: Duration) -> Self {
+        let (step, target) = (step.action.word().to_owned(), step.action.target_label(view));
+        StepReport { step, target, outcome, took: took.into(), detail: String::new(), result: None }
+    }
+}
+
 record! {
     /// The report of a change, or with dry_run its plan.
     pub struct ChangeReport {
@@ -212,47 +209,41 @@ impl ChangeReport {
             start: None,
         }
     }
-}
 
-impl ChangeReport {
-    /// Adds the summary, which needs all other fields and the refusals that the user has overridden.
-    pub(crate) fn with_summary(mut self, allowed: &[RefusalCode]) -> Self {
-        self.summary = self.summarize(allowed);
-        self
+    /// Adds the summary of a run that finished, with what its actions say about the result.
+    pub(super) fn with_result(self, took: Duration, result: Option<String>) -> Self {
+        let (took, result) = (ElapsedTime::from(took).to_words(), result.unwrap_or_else(|| self.describe_voters()));
+        ChangeReport { summary: format!("{} finished in {took}: {result}", self.operation), ..self }
     }
 
-    fn summarize(&self, allowed: &[RefusalCode]) -> String {
+    /// Adds the summary of any other run, which needs all other fields.
+    pub(crate) fn with_summary(self) -> Self {
         let (operation, planned) = (&self.operation, self.plan.len());
-        match (self.executed, self.ok) {
+        let checks =
+            if self.refusals.len() == 1 { "a check".to_owned() } else { format!("{} checks", self.refusals.len()) };
+        let summary = match (self.executed, self.ok) {
             _ if planned == 0 => format!("{operation}: there is nothing to do"),
-            (false, true) => format!(
-                "dry run of {operation}: no check refuses it, and nothing was changed{}",
-                self.describe_new_quorum()
-            ),
-            (false, false) => {
-                format!(
-                    "dry run of {operation}: {} would refuse it, and nothing was changed",
-                    count_checks(&self.refusals)
-                )
+            (false, true) => {
+                let quorum = self.describe_new_quorum();
+                format!("dry run of {operation}: no check refuses it, and nothing was changed{quorum}")
             }
-            (true, false) => {
-                let is_done = |step: &&StepReport| matches!(step.outcome, StepOutcome::Done | StepOutcome::Already);
-                format!("{operation} stopped after {} of {planned} steps", self.steps.iter().filter(is_done).count())
-            }
-            (true, true) => {
-                // The members of a stopped cluster start at the same time.
-                let is_parallel = self.steps.iter().all(|step| step.step == "start_member");
-                let times = self.steps.iter().map(|step| step.took.to_duration());
-                let took: Duration = if is_parallel { times.max().unwrap_or_default() } else { times.sum() };
-                let QuorumReport { healthy_voters, voters, .. } = &self.after;
-                let took = ElapsedTime::from(took).to_words();
-                if let Some(writes) = self.describe_writes(allowed) {
-                    return format!("{operation} finished in {took}: {writes}");
-                }
-                let result = format!("{operation} finished in {took}: {healthy_voters} of {voters} voters are healthy");
-                self.describe_start().map_or_else(|| result.clone(), |start| format!("{result}\n{start}"))
-            }
-        }
+            (false, false) => format!("dry run of {operation}: {checks} would refuse it, and nothing was changed"),
+            (true, false) => format!("{operation} stopped after {} of {planned} steps", self.count_done()),
+            (true, true) => return self,
+        };
+        ChangeReport { summary, ..self }
+    }
+
+    pub(super) fn count_done(&self) -> usize {
+        self.steps.iter().filter(|step| matches!(step.outcome, StepOutcome::Done | StepOutcome::Already)).count()
+    }
+
+    pub(super) fn find_step(&self, word: &str) -> Option<&StepReport> {
+        self.steps.iter().find(|step| step.step == word)
+    }
+
+    pub(super) fn describe_voters(&self) -> String {
+        format!("{} of {} voters are healthy", self.after.healthy_voters, self.after.voters)
     }
 
     /// Describes the predicted quorum, if the number of voters changes.
@@ -266,46 +257,6 @@ impl ChangeReport {
             tolerance => format!("; afterwards: {voters}, {tolerance} may fail"),
         }
     }
-
-    /// Describes the keys that were written or deleted, and how to revert it.
-    fn describe_writes(&self, allowed: &[RefusalCode]) -> Option<String> {
-        let is_write = |step: &&StepReport| ["put_key", "delete_keys", "restore_keys"].contains(&step.step.as_str());
-        let write = self.steps.iter().find(is_write)?;
-        // Nobody wants a damaged object back.
-        if let Some(check) = self.steps.iter().find(|step| step.step == "check_object") {
-            return Some(format!("{}. {}", write.detail, check.detail));
-        }
-        let revision = write.result.as_ref()?.as_record()?.get("revision");
-        let (Some(Value::Int(revision)), false) = (revision, write.step == "restore_keys") else {
-            return Some(write.detail.clone());
-        };
-        let run = Path::new(self.journal.as_ref()?).file_stem()?.to_string_lossy();
-        let until = if self.steps.iter().any(|step| step.step == "save_snapshot") {
-            "as long as its snapshot exists".to_owned()
-        } else {
-            format!("until etcd compacts its history up to revision {revision}")
-        };
-        let allow = if allowed.contains(&RefusalCode::KubernetesKey) { " --allow kubernetes_key" } else { "" };
-        Some(format!("{}. `change undo {run}{allow}` reverts it, {until}", write.detail))
-    }
-
-    /// Returns the start settings of an added member that the change did not start.
-    fn describe_start(&self) -> Option<String> {
-        let settings = self.start.as_ref()?.as_record()?;
-        if self.steps.iter().any(|step| step.step == "start_member") {
-            return None;
-        }
-        let line = |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
-        let lines: Vec<_> = settings.iter().filter_map(line).collect();
-        Some(format!("Start the new member with these settings:\n{}", lines.join("\n")))
-    }
-}
-
-fn count_checks(refusals: &[StepRefusal]) -> String {
-    match refusals.len() {
-        1 => "a check".to_owned(),
-        count => format!("{count} checks"),
-    }
 }
 
 /// Builds the table of a plan.
@@ -317,4 +268,184 @@ pub fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedSte
         reason: step.reason.clone(),
     };
     plan.steps.iter().enumerate().map(row).collect()
+}
+
+/// Follows the command that resumes a run. A plain command writes its command line in place of it.
+pub const SAME_CLOSURE: &str = " with the same closure";
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{operation} stopped after {done} of {of} steps")]
+#[info(
+    code = source.code(), argument = source.argument_name(), member = source.member(), endpoint = source.endpoint(),
+    sent = source.send_state(), retryable = source.is_retryable(), outcome = report.as_ref().and_then(describe_report),
+    report = report.clone()
+)]
+#[help(self.suggest_resume())]
+pub struct ChangeStopped {
+    pub(crate) operation: String,
+    pub(crate) done: usize,
+    pub(crate) of: usize,
+    /// Set if a closure acts on the hosts.
+    pub(crate) by_closure: bool,
+    /// The profile of the cluster.
+    pub(crate) profile: Option<String>,
+    pub(crate) report: Option<Value>,
+    pub(crate) source: Error,
+}
+
+impl ChangeStopped {
+    /// Returns the ID of the run, for resuming it.
+    fn run_id(&self) -> Option<String> {
+        let journal = self.report.as_ref()?.as_record()?.get("journal")?.as_text()?;
+        Some(std::path::Path::new(journal).file_stem()?.to_string_lossy().into_owned())
+    }
+
+    fn suggest_resume(&self) -> Option<String> {
+        let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
+            (_, true) => Some("run it again to plan from the current state of the cluster".to_owned()),
+            (help, _) => help,
+        };
+        // After keys were deleted the cluster has to be compacted again, so resuming does not help.
+        let full = self.source.code() == RefusalCode::SpaceNotFree.word();
+        let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full);
+        let closure = if self.by_closure { SAME_CLOSURE } else { "" };
+        let profile = self.profile.as_ref().map(|name| format!(" --profile {}", crate::units::quote_argument(name)));
+        let profile = profile.unwrap_or_default();
+        let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));
+        match (help, resume) {
+            (Some(help), Some(resume)) => Some(format!("{help}. To continue where it stopped, run {resume}")),
+            (None, Some(resume)) => Some(format!("to continue where it stopped, run {resume}")),
+            (help, None) => help,
+        }
+    }
+}
+
+/// Ctrl-C was pressed after the last step. An interrupted shell shows no result, so this error carries the report.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("interrupted, but {operation} had already finished")]
+#[info(code = CallInterrupted::CODE, outcome = describe_report(report), report = report.clone())]
+struct InterruptedTooLate {
+    operation: &'static str,
+    report: Value,
+}
+
+/// Builds the error for Ctrl-C after an operation has finished. A dry run has changed nothing.
+pub(crate) fn interrupted_after_end(operation: &'static str, report: Value) -> Error {
+    let rehearsed = matches!(&report, Value::Record(report) if report.get("executed") == Some(&Value::Bool(false)));
+    if rehearsed { CallInterrupted.into() } else { InterruptedTooLate { operation, report }.into() }
+}
+
+/// Describes the result of a change: a line for each step, and the path of the journal. A report without these is shown by its plain
+/// values.
+fn describe_report(report: &Value) -> Option<String> {
+    let Value::Record(report) = report else { return None };
+    let text = |record: &Record, name: &str| record.get(name).and_then(Value::as_text).unwrap_or_default().to_owned();
+    let steps = match report.get("steps") {
+        Some(Value::List(steps)) => steps.as_slice(),
+        _ => &[],
+    };
+    let step = |step: &Value| match step {
+        Value::Record(step) => {
+            let [what, target, outcome, detail] = ["step", "target", "outcome", "detail"].map(|name| text(step, name));
+            let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
+            let space = if target.is_empty() { "" } else { " " };
+            Some(format!("{what}{space}{target}: {outcome}{detail}"))
+        }
+        _ => None,
+    };
+    let journal = Some(text(report, "journal")).filter(|path| !path.is_empty());
+    let mut lines: Vec<_> =
+        steps.iter().filter_map(step).chain(journal.map(|path| format!("journal: {path}"))).collect();
+    if lines.is_empty() {
+        let fact = |(name, value): (&str, &Value)| match value {
+            Value::Bool(fact) => Some(format!("{name}: {fact}")),
+            Value::Int(fact) => Some(format!("{name}: {fact}")),
+            Value::Text(fact) | Value::Message(fact) => Some(format!("{name}: {fact}")),
+            _ => None,
+        };
+        lines = report.iter().filter_map(fact).collect();
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::engine::NoHealthyVoter;
+    use crate::tests::extract_data;
+
+    fn record<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
+        Value::Record(fields.into_iter().collect())
+    }
+
+    fn step(outcome: &str, detail: &str) -> Value {
+        let text = |text: &str| Value::from(text);
+        let (what, target) = (text("remove_member"), text("infra2 (b)"));
+        record([("step", what), ("target", target), ("outcome", text(outcome)), ("detail", text(detail))])
+    }
+
+    #[test]
+    fn interrupt_after_the_end_reports_the_steps() {
+        let steps = Value::List(vec![step("done", "2 of 2 voters healthy"), step("skipped", "")]);
+        let report =
+            record([("executed", Value::Bool(true)), ("steps", steps), ("journal", Value::from("/changes/a.jsonl"))]);
+        let error = interrupted_after_end("member remove", report.clone());
+        let told = "remove_member infra2 (b): done (2 of 2 voters healthy)\nremove_member infra2 (b): skipped\n\
+                    journal: /changes/a.jsonl";
+        assert_eq!((error.code(), error.outcome_text().as_deref()), ("interrupted", Some(told)));
+        assert_eq!(error.partial_report(), Some(report));
+        assert!(error.to_string().contains("member remove"), "{error}");
+    }
+
+    #[test]
+    fn interrupt_after_the_end_reports_values_without_steps() {
+        let report = record([
+            ("executed", Value::Bool(true)),
+            ("revision", Value::Int(7)),
+            ("token", Value::from("again")),
+            ("journal", Value::Null),
+            ("members", Value::List(Vec::new())),
+        ]);
+        let told = interrupted_after_end("snapshot restore plan", report).outcome_text();
+        assert_eq!(told.as_deref(), Some("executed: true\nrevision: 7\ntoken: again"));
+    }
+
+    #[test]
+    fn stopped_change_names_the_command_that_resumes_it() {
+        let stopped = |of: usize| {
+            let report = record([("journal", Value::from("/changes/20261126T031500Z-defrag-87b8.jsonl"))]);
+            let source = NoHealthyVoter.into();
+            Error::from(ChangeStopped {
+                operation: "defrag".to_owned(),
+                done: 1,
+                of,
+                by_closure: of == 3,
+                profile: Some("prod".to_owned()).filter(|_| of == 3),
+                report: Some(report),
+                source,
+            })
+        };
+        let [several, single] = [stopped(3), stopped(1)].map(|error| error.help().unwrap_or_default());
+        let resume = "`change resume 20261126T031500Z-defrag-87b8 --profile prod`";
+        assert_eq!(extract_data(&several), format!("{resume} `health`"));
+        assert_eq!(extract_data(&single), "`health`");
+        assert!(several.contains("closure"), "{several}");
+    }
+
+    #[test]
+    fn interrupted_dry_run_reports_nothing() {
+        let error = interrupted_after_end(
+            "member remove",
+            record([("executed", Value::Bool(false)), ("journal", Value::Null)]),
+        );
+        assert_eq!((error.to_string().as_str(), error.outcome_text()), ("interrupted", None));
+    }
+
+    #[test]
+    fn interrupt_after_an_operation_without_steps_has_no_outcome() {
+        let rows = Value::List(vec![record([("name", Value::from("infra1"))])]);
+        let error = interrupted_after_end("sandbox start", rows);
+        assert_eq!(error.outcome_text(), None);
+        assert!(error.to_string().contains("sandbox start"), "{error}");
+    }
 }

@@ -2,10 +2,11 @@
 
 use rstest::rstest;
 
+use crate::change::actions::{AddMember, CancelDowngrade, PromoteMember, ProveWrite, RemoveMember, UpdatePeerUrls};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
 use crate::change::guard::{MAX_LAG, RefusalCode, approve_after_catch_up, approve_plan, check_action};
-use crate::change::plan::{ChangeAction, ChangePlan};
 use crate::change::view::{ClusterView, MemberView};
+use crate::change::{ChangeAction, ChangePlan};
 use crate::error::ErrorInfo;
 use crate::id::MemberId;
 
@@ -16,11 +17,11 @@ fn three_and(others: impl IntoIterator<Item = MemberView>) -> ClusterView {
 
 fn add(name: &str, urls: &[&str], learner: bool) -> ChangeAction {
     let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
-    ChangeAction::AddMember { name: name.to_owned(), peer_urls, learner }
+    ChangeAction::from(AddMember { name: name.to_owned(), peer_urls, learner })
 }
 
 fn update(id: u64, url: &str) -> ChangeAction {
-    ChangeAction::UpdatePeerUrls { id: MemberId(id), peer_urls: vec![url.to_owned()] }
+    UpdatePeerUrls { id: MemberId(id), peer_urls: vec![url.to_owned()] }.into()
 }
 
 fn codes(action: &ChangeAction, view: &ClusterView) -> Vec<&'static str> {
@@ -75,15 +76,15 @@ fn action_without_effect_needs_no_quorum() {
         add("infra9", &[NINTH], true),
         add("infra9", &[NINTH], false),
         update(3, third),
-        ChangeAction::RemoveMember { id: MemberId(7) },
-        ChangeAction::PromoteMember { who: MemberId(3).into() },
-        ChangeAction::CancelDowngrade,
+        ChangeAction::from(RemoveMember { id: MemberId(7) }),
+        ChangeAction::from(PromoteMember { who: MemberId(3).into() }),
+        ChangeAction::from(CancelDowngrade),
     ];
     for action in nothing {
         assert_eq!(codes(&action, &view), [""; 0], "{action:?}");
         assert!(view.find_reason_to_skip(&action).is_some(), "{action:?}");
     }
-    for action in [add("infra8", &["http://10.0.0.8:2380"], true), update(9, third), ChangeAction::ProveWrite] {
+    for action in [add("infra8", &["http://10.0.0.8:2380"], true), update(9, third), ChangeAction::from(ProveWrite)] {
         assert_eq!(codes(&action, &view)[0], "no_quorum", "{action:?}");
     }
 }
@@ -133,9 +134,7 @@ fn cluster_can_move_to_tls_member_by_member() {
 #[case::it_never_started(TestMemberState::Unstarted, 0, [false, false])]
 fn lag_passes_with_time(#[case] state: TestMemberState, #[case] lag: i64, #[case] good: [bool; 2]) {
     let view = three_and([build_member(9, state, true, Some(1), lag)]);
-    let plan = || {
-        ChangePlan::new("member promote", &view).with_step(ChangeAction::PromoteMember { who: MemberId(9).into() }, "")
-    };
+    let plan = || ChangePlan::new("member promote", &view).with_step(PromoteMember { who: MemberId(9).into() }, "");
     let code =
         |approved: Result<_, crate::change::guard::PlanRefused>| approved.map(drop).map_err(|refused| refused.code());
     let expected = |good: bool| if good { Ok(()) } else { Err("learner_lagging") };
@@ -148,14 +147,12 @@ fn permanent_refusals_are_returned_at_once_with_all_others() {
     let mut view = three_and([build_member(9, TestMemberState::Healthy, true, Some(1), 500)]);
     view.members[1] = build_member(2, TestMemberState::Down, false, Some(1), 0);
     view.members[2] = build_member(3, TestMemberState::Cut, false, Some(1), 0);
-    let plan =
-        ChangePlan::new("member promote", &view).with_step(ChangeAction::PromoteMember { who: MemberId(9).into() }, "");
+    let plan = ChangePlan::new("member promote", &view).with_step(PromoteMember { who: MemberId(9).into() }, "");
     let refused = approve_after_catch_up(plan, &view, &[]).unwrap_err();
     let codes: Vec<_> = refused.refusals.iter().map(|refusal| refusal.code.word()).collect();
     assert_eq!(codes, ["no_quorum", "learner_lagging"]);
     // Refusals that follow from the missing quorum appear once it is allowed.
-    let plan =
-        ChangePlan::new("member promote", &view).with_step(ChangeAction::PromoteMember { who: MemberId(9).into() }, "");
+    let plan = ChangePlan::new("member promote", &view).with_step(PromoteMember { who: MemberId(9).into() }, "");
     let refused = approve_after_catch_up(plan, &view, &[RefusalCode::NoQuorum]).unwrap_err();
     assert_eq!(refused.refusals.last().map(|refusal| refusal.code), Some(RefusalCode::ServerWouldRefuse));
 }

@@ -1,21 +1,14 @@
 //! The state of a cluster at one moment, as plain data. All methods are pure, and so is the prediction of a step's effect. Unknown values
 //! count as bad.
 
-use std::time::Duration;
-
+use super::*;
 use crate::change::access::AccessView;
-use crate::change::access::lease::LeaseView;
-pub use crate::change::failure::{MemberAnswer, MemberFailure};
-pub use crate::change::host_access::{HostAccess, HostObservation};
-use crate::change::key_selection::{NewValue, ObservedKeys};
-use crate::change::plan::ChangeAction;
-use crate::endpoint::Endpoint;
-use crate::error::{Error, Result};
-use crate::host::HostProcessState;
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::member::{ClusterMembership, Member, MemberRef, NoSuchMember};
-use crate::rpc::{Alarm, AlarmKind, StatusResponse};
-use crate::version::Version;
+use crate::change::actions::revoke_lease::LeaseView;
+use crate::change::keys::ObservedKeys;
+use crate::change::observe::collect_alarms;
+use crate::host::HostView;
+use crate::member::{ClusterMembership, NoSuchMember};
+use crate::rpc::{Alarm, StatusResponse};
 
 /// A member and its responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +29,65 @@ pub struct MemberView {
     pub evidence: PeerEvidence,
 }
 
+impl MemberView {
+    /// Returns a member that was not asked.
+    pub(crate) fn unasked(member: Member) -> Self {
+        let evidence = PeerEvidence::None;
+        MemberView {
+            member,
+            endpoint: None,
+            status: None,
+            serializable: None,
+            linearizable: None,
+            latency: None,
+            evidence,
+        }
+    }
+
+    /// Returns the status, if it is known.
+    pub fn known_status(&self) -> Option<&StatusResponse> {
+        self.status.as_ref().and_then(|status| status.as_ref().ok())
+    }
+
+    /// Returns its first failed response.
+    pub fn first_failure(&self) -> Option<&MemberFailure> {
+        let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
+        let reads = [&self.serializable, &self.linearizable];
+        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|a| a.as_ref().err())))
+    }
+
+    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
+    pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
+        self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
+    }
+
+    pub fn etcd_version(&self) -> Option<Version> {
+        self.known_status().and_then(|status| Version::parse(&status.version))
+    }
+
+    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
+    pub fn is_serving(&self) -> bool {
+        let good = |answer: &Option<MemberAnswer<()>>| matches!(answer, Some(Ok(())));
+        let reads = if self.member.is_learner { good(&self.serializable) } else { good(&self.linearizable) };
+        self.known_status().is_some_and(|status| status.leader.is_some()) && reads
+    }
+
+    fn judge_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
+        match self.status.as_ref() {
+            None => MemberVerdict::Unstarted,
+            Some(Err(failure)) => match failure.code {
+                "unreachable" | "dns" => MemberVerdict::Down,
+                "timeout" | "handshake_timeout" | "connect_timeout" => MemberVerdict::Unresponsive,
+                _ => MemberVerdict::Degraded,
+            },
+            Some(Ok(_)) if self.is_serving() && alarms.iter().all(|alarm| alarm.member_id != self.member.id) => {
+                MemberVerdict::Healthy
+            }
+            Some(Ok(_)) => MemberVerdict::Degraded,
+        }
+    }
+}
+
 /// The evidence that a silent member runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerEvidence {
@@ -45,6 +97,38 @@ pub enum PeerEvidence {
     Possible,
     /// A member of the quorum has a link to it.
     Linked,
+}
+
+/// The failure of a request to a member.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[error("{message}")]
+#[info(code = *code, sent = *sent)]
+#[help(help.clone())]
+pub struct MemberFailure {
+    pub code: &'static str,
+    /// The error with its causes, in one line.
+    pub message: String,
+    /// The advice for the user.
+    pub help: Option<String>,
+    /// The stage that the request reached: not sent, sent without a response, or answered.
+    pub sent: SendState,
+}
+
+/// The response of a member to one request.
+pub type MemberAnswer<T> = Result<T, MemberFailure>;
+
+impl MemberFailure {
+    /// Builds a failure that is known without a request.
+    pub(crate) fn without_request(code: &'static str, message: &str) -> Self {
+        MemberFailure { code, message: message.to_owned(), help: None, sent: SendState::Never }
+    }
+}
+
+impl From<Error> for MemberFailure {
+    fn from(error: Error) -> Self {
+        let sent = error.send_state().unwrap_or(SendState::Answered);
+        MemberFailure { code: error.code(), message: error.to_single_line(), help: error.help(), sent }
+    }
 }
 
 crate::choice! {
@@ -81,56 +165,9 @@ crate::choice! {
     }
 }
 
-impl MemberView {
-    /// Returns the status, if it is known.
-    pub fn known_status(&self) -> Option<&StatusResponse> {
-        self.status.as_ref().and_then(|status| status.as_ref().ok())
-    }
-
-    /// Returns its first failed response.
-    pub fn first_failure(&self) -> Option<&MemberFailure> {
-        let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
-        let reads = [&self.serializable, &self.linearizable];
-        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|a| a.as_ref().err())))
-    }
-
-    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
-    pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
-        self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
-    }
-
-    /// Returns its etcd version.
-    pub fn etcd_version(&self) -> Option<Version> {
-        self.known_status().and_then(|status| Version::parse(&status.version))
-    }
-
-    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
-    pub fn is_serving(&self) -> bool {
-        let good = |answer: &Option<MemberAnswer<()>>| matches!(answer, Some(Ok(())));
-        let reads = if self.member.is_learner { good(&self.serializable) } else { good(&self.linearizable) };
-        self.known_status().is_some_and(|status| status.leader.is_some()) && reads
-    }
-
-    fn judge_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
-        match self.status.as_ref() {
-            None => MemberVerdict::Unstarted,
-            Some(Err(failure)) => match failure.code {
-                "unreachable" | "dns" => MemberVerdict::Down,
-                "timeout" | "handshake_timeout" | "connect_timeout" => MemberVerdict::Unresponsive,
-                _ => MemberVerdict::Degraded,
-            },
-            Some(Ok(_)) if self.is_serving() && alarms.iter().all(|alarm| alarm.member_id != self.member.id) => {
-                MemberVerdict::Healthy
-            }
-            Some(Ok(_)) => MemberVerdict::Degraded,
-        }
-    }
-}
-
 /// The observed state of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
-    /// The cluster.
     pub cluster_id: ClusterId,
     /// Set if a quorum confirmed the member list. Otherwise it is the list of one member, which may be old.
     pub confirmed: bool,
@@ -144,7 +181,6 @@ pub struct ClusterView {
     pub inputs: PlanInputs,
 }
 
-/// Further inputs of planning.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlanInputs {
     /// The speed of the last defragmentation measured on this machine, in bytes a second.
@@ -165,7 +201,6 @@ pub struct PlanInputs {
     pub comparison: Option<DataComparison>,
     /// The keys that the plan is about.
     pub keys: Option<ObservedKeys>,
-    /// The value to write.
     pub new_value: Option<NewValue>,
     /// The action that reverts an earlier run.
     pub reversal: Option<ChangeAction>,
@@ -185,12 +220,17 @@ pub struct DataComparison {
 }
 
 impl ClusterView {
-    /// Returns the voters.
+    /// Returns the view of members without hosts, whose list no quorum has confirmed.
+    pub(crate) fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
+        members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+        let (alarms, hosting, inputs) = (collect_alarms(&members), HostAccess::None, PlanInputs::default());
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, inputs }
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|m| !m.member.is_learner)
     }
 
-    /// Returns the learners.
     pub fn learners(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|m| m.member.is_learner)
     }
@@ -294,7 +334,7 @@ impl ClusterView {
 
     /// Returns the leader according to the members with the highest term, if it is in the member list.
     pub fn find_leader(&self) -> Option<&MemberView> {
-        let newest = self.members.iter().filter_map(MemberView::known_status).filter(|s| s.leader.is_some());
+        let newest = self.statuses().filter(|s| s.leader.is_some());
         let leader = newest.max_by_key(|status| status.raft_term).and_then(|status| status.leader)?;
         self.get(leader)
     }
@@ -326,13 +366,13 @@ impl ClusterView {
 
     /// Returns the lag of a member in log entries, behind the newest entry that any member knows.
     pub fn member_lag(&self, view: &MemberView) -> Option<i64> {
-        let newest = self.members.iter().filter_map(MemberView::known_status).map(|s| s.raft_index).max()?;
+        let newest = self.statuses().map(|s| s.raft_index).max()?;
         view.known_status().map(|status| (newest - status.raft_applied_index).max(0))
     }
 
     /// Returns the newest revision of any member.
     pub fn newest_revision(&self) -> Option<Revision> {
-        self.members.iter().filter_map(MemberView::known_status).map(|status| status.revision).max()
+        self.statuses().map(|status| status.revision).max()
     }
 
     /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
@@ -381,7 +421,6 @@ impl ClusterView {
         self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind == kind)
     }
 
-    /// Returns the member list.
     pub fn to_membership(&self) -> ClusterMembership {
         ClusterMembership {
             cluster_id: self.cluster_id,
@@ -411,4 +450,138 @@ pub fn same_urls(a: &[String], b: &[String]) -> bool {
 /// Returns the quorum for a number of voters.
 pub fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1
+}
+impl ClusterView {
+    /// Returns the status of each member that reported one.
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
+        self.members.iter().filter_map(MemberView::known_status)
+    }
+
+    /// Returns the voters that serve. The leader comes first, because it knows best which members are connected.
+    pub(crate) fn list_serving_voters(&self) -> Vec<&MemberView> {
+        let leader = self.find_leader().map(|m| m.member.id);
+        let mut voters: Vec<_> = self.voters().filter(|m| m.is_serving()).collect();
+        voters.sort_by_key(|m| Some(m.member.id) != leader);
+        voters
+    }
+
+    /// Returns a member's name and ID for messages.
+    pub(crate) fn member_label(&self, id: MemberId) -> String {
+        self.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name_with_id())
+    }
+
+    /// Returns the names of some members for messages.
+    pub(crate) fn join_names(&self, is_wanted: impl Fn(&MemberView) -> bool) -> String {
+        self.members.iter().filter(|m| is_wanted(m)).map(|m| m.member.display_name()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the target version of a downgrade in progress, if members report it.
+    pub fn downgrade_target(&self) -> Option<&str> {
+        let version = self.statuses().find_map(|status| status.downgrade_target.as_deref())?;
+        // Some servers report the version with its patch number.
+        Some(version.strip_suffix(".0").filter(|v| v.contains('.')).unwrap_or(version))
+    }
+
+    pub(crate) fn process_state(&self, name: &str) -> Option<HostProcessState> {
+        self.hosting.find_host(name).map(|host| host.view.process)
+    }
+
+    pub(crate) fn host_data(&self, name: &str) -> Option<&DataOwner> {
+        self.hosting.find_host(name).map(|host| &host.view.data)
+    }
+}
+
+/// The parts from which actions make their predictions.
+impl ClusterView {
+    pub(crate) fn get_mut(&mut self, id: MemberId) -> Option<&mut MemberView> {
+        self.members.iter_mut().find(|m| m.member.id == id)
+    }
+
+    pub(crate) fn statuses_mut(&mut self) -> impl Iterator<Item = &mut StatusResponse> {
+        self.members.iter_mut().filter_map(|m| m.status.as_mut()?.as_mut().ok())
+    }
+
+    pub(crate) fn hosts_mut(&mut self) -> impl Iterator<Item = &mut HostView> {
+        let hosts = if let HostAccess::Drivers(hosts) = &mut self.hosting { hosts.as_mut_slice() } else { &mut [] };
+        hosts.iter_mut().map(|host| &mut host.view)
+    }
+
+    /// Returns the cluster after all responding members have caught up.
+    #[must_use]
+    pub fn predict_caught_up(&self) -> ClusterView {
+        let (mut next, newest) = (self.clone(), self.statuses().map(|status| status.raft_index).max());
+        next.statuses_mut().for_each(|status| status.raft_applied_index = newest.unwrap_or_default());
+        next
+    }
+
+    /// Returns the cluster while a member is down.
+    #[must_use]
+    pub fn predict_without(&self, id: MemberId) -> ClusterView {
+        let mut next = self.clone();
+        if let Some(m) = next.get_mut(id) {
+            let gone = MemberFailure::without_request("unreachable", "it is stopped");
+            (m.serializable, m.linearizable) = (Some(Err(gone.clone())), Some(Err(gone.clone())));
+            (m.status, m.evidence) = (Some(Err(gone)), PeerEvidence::None);
+        }
+        next.replace_leader(id);
+        next
+    }
+
+    /// Marks a member as serving, with the status of the leader.
+    pub(crate) fn mark_serving(&mut self, id: MemberId) {
+        if let Some(leader) = self.find_leader().and_then(MemberView::known_status).cloned()
+            && let Some(m) = self.get_mut(id)
+        {
+            m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..leader }));
+            (m.serializable, m.linearizable) = (Some(Ok(())), (!m.member.is_learner).then_some(Ok(())));
+        }
+    }
+
+    /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is unknown.
+    pub(crate) fn replace_leader(&mut self, id: MemberId) {
+        let next = self.voters().find(|m| m.member.id != id && m.is_serving()).map(|m| m.member.id);
+        self.statuses_mut().filter(|status| status.leader == Some(id)).for_each(|status| status.leader = next);
+    }
+}
+
+/// The access to the members' hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum HostAccess {
+    #[default]
+    None,
+    /// The caller's closure. The state of the hosts is unknown.
+    Closure,
+    /// The drivers in the profile, for some or all members.
+    Drivers(Vec<HostObservation>),
+}
+
+/// The observed state of a member's host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostObservation {
+    /// The process and its data.
+    pub view: HostView,
+    /// The member's peer URLs, if the host knows them.
+    pub peer_urls: Option<Vec<String>>,
+    /// The description of the host, for messages.
+    pub about: String,
+}
+
+impl HostAccess {
+    /// Returns the observed host of a member.
+    pub fn find_host(&self, name: &str) -> Option<&HostObservation> {
+        match self {
+            HostAccess::Drivers(hosts) => hosts.iter().find(|host| host.view.name == name),
+            HostAccess::None | HostAccess::Closure => None,
+        }
+    }
+
+    /// Returns whether the state of a member's process is known, if a driver reports it.
+    pub fn knows_process(&self, name: &str) -> bool {
+        self.find_host(name).is_none_or(|host| host.view.process != HostProcessState::Unknown)
+    }
+
+    /// Returns whether a member can be started and stopped.
+    pub fn can_control(&self, name: &str) -> bool {
+        *self == HostAccess::Closure || self.find_host(name).is_some()
+    }
 }

@@ -1,12 +1,12 @@
 //! The operation `can`.
 
-use crate::change::differing_data::compare_statuses;
-use crate::change::etcd_rules;
+use crate::change::HostClosures;
+use crate::change::actions::RestartMember;
 use crate::change::guard::{StepRefusal, approve_plan};
-use crate::change::host_checks::{check_hosts_ready, to_refusal};
+use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
 use crate::change::judge::refusals::add_refusals;
+use crate::change::observe::compare_statuses;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
-use crate::change::{HostClosures, observe_member_hosts};
 use crate::member::MemberRef;
 use crate::ops::defrag;
 use crate::ops::leader::transfer::{Args as MoveArgs, LeaderMove};
@@ -102,7 +102,7 @@ impl Operation for CanOperation {
         add_refusals(ctx, &view, &mut plan, true).await?;
         // The change itself also checks first what the hosts support.
         if let Err(error) = check_hosts_ready(ctx, &view, &mut plan, &[]).await {
-            plan.objections.push(to_refusal(&error).ok_or(error)?);
+            plan.refusals.push(to_refusal(&error).ok_or(error)?);
         }
         Ok(check_plan(&view, args.action, plan))
     }
@@ -113,7 +113,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan) -> Ch
     let mut server_accepts = true;
     let mut after = view.clone();
     for step in &plan.steps {
-        server_accepts &= etcd_rules::check_accepted(&step.action, &after).is_ok();
+        server_accepts &= step.action.check_accepted(&after).is_ok();
         after = after.predict_after(&step.action);
     }
     let label = table.last().map_or_else(String::new, |step| step.target.clone());
@@ -158,7 +158,7 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
         CheckedChange::MoveLeader => LeaderMove::plan(view, MoveArgs { member: Some(member.clone()) }),
         CheckedChange::Restart => {
             let target = view.select_member(member)?;
-            let restart = ChangeAction::restart(target.member.id, target.member.name.clone());
+            let restart = ChangeAction::from(RestartMember::new(target.member.id, target.member.name.clone()));
             let mut plan = ChangePlan::new("restart", view);
             plan.steps = plan_member_steps(view, target, restart, "");
             Ok(plan)

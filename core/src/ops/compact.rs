@@ -1,7 +1,8 @@
 //! The operation `compact`.
 
-use crate::change::revision_at_time::resolve_time;
+use crate::change::actions::CompactHistory;
 use crate::change::revision_samples;
+use crate::change::revision_samples::resolve_time;
 use crate::error::ErrorInfo;
 use crate::id::{ClusterId, Revision};
 use crate::ops::prelude::*;
@@ -99,7 +100,7 @@ impl ClusterChange for CompactOperation {
             // There is nothing to compact before revision 1, and etcd rejects smaller numbers.
             return Ok(plan);
         }
-        Ok(plan.with_step(ChangeAction::Compact { revision: Revision(revision), physical: args.physical }, reason))
+        Ok(plan.with_step(CompactHistory { revision: Revision(revision), physical: args.physical }, reason))
     }
 }
 
@@ -129,7 +130,7 @@ mod tests {
     fn planned(revision: Option<i64>, keep: Option<i64>) -> Result<Option<i64>> {
         let plan = CompactOperation::plan(&view(100), Args { revision, keep, age: None, physical: false, at: None })?;
         let only = plan.steps.first().map(|step| match step.action {
-            ChangeAction::Compact { revision, .. } => revision.0,
+            ChangeAction::CompactHistory(CompactHistory { revision, .. }) => revision.0,
             _ => 0,
         });
         Ok(only)

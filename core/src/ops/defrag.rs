@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::change::record::list_runs;
-use crate::change::space::find_skip_reason;
-use crate::change::step_errors::NoHostDriver;
+use crate::change::actions::defragment::find_skip_reason;
+use crate::change::actions::{DefragmentMember, RestartMember};
+use crate::change::engine::journal::list_runs;
+use crate::change::hosts::NoHostDriver;
 use crate::change::view::MemberView;
 use crate::change::{HostClosures, HostRequirements};
 use crate::host::defragment_flag;
@@ -85,13 +86,13 @@ impl ClusterChange for DefragOperation {
             }
             let id = member.member.id;
             if let Some(why) = find_skip_reason(member).filter(|_| view.inputs.sizes_are_current) {
-                plan = plan.with_step(ChangeAction::Defragment { id, only_if_free: true }, why);
+                plan = plan.with_step(DefragmentMember { id, only_if_free: true }, why);
                 continue;
             }
             let (action, reason) = if restart {
                 (plan_restart(view, member)?, "it defragments its database before it serves again".to_owned())
             } else {
-                (ChangeAction::defragment(id), describe_downtime(view, member))
+                (ChangeAction::from(DefragmentMember::new(id)), describe_downtime(view, member))
             };
             plan.steps.extend(plan_member_steps(view, member, action, &reason));
         }
@@ -112,7 +113,7 @@ fn plan_restart(view: &ClusterView, member: &MemberView) -> Result<ChangeAction>
         let problem = format!("needs etcd 3.5, and {} runs an older version", member.member.display_name());
         return Err(BadArgument::invalid("restart", problem, "leave it out").into());
     }
-    Ok(ChangeAction::RestartMember { id, name, defragment: true })
+    Ok(RestartMember { id, name, defragment: true }.into())
 }
 
 /// Time to wait for writes that update the reported sizes.

@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::change::guard::{refuse_kubernetes_key, refuse_unexpected_count};
-use crate::change::key_selection::{KeySelection, ObservedKeys, label_key};
-use crate::change::observe_keys::{observe_keys, observe_list, select_keys};
+use crate::change::actions::{DeleteKeys, SaveSnapshot};
+use crate::change::keys::{KeySelection, ObservedKeys, label_key};
+use crate::change::observe_keys::{
+    observe_keys, observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys,
+};
 use crate::change::view::MemberView;
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
@@ -85,16 +87,16 @@ impl ClusterChange for DeleteOperation {
             // A resumed run finds the keys in the step.
             plan = plan.with_resume_argument("keys", Value::List(Vec::new()));
         }
-        plan.objections.extend(refuse_kubernetes_key(&keys, observed, None)?);
+        plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
         if observed.count == 0 {
             return Ok(plan);
         }
-        plan.objections.extend(refuse_unexpected_count(observed, args.expect));
+        plan.refusals.extend(refuse_unexpected_count(observed, args.expect));
         if args.snapshot_first {
-            let action = ChangeAction::SaveSnapshot { path: None, except: None };
+            let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep the deleted keys, also after a compaction");
         }
-        Ok(plan.with_step(ChangeAction::DeleteKeys { keys, revision: observed.revision }, observed.describe()))
+        Ok(plan.with_step(DeleteKeys { keys, revision: observed.revision }, observed.describe()))
     }
 }
 
@@ -114,7 +116,7 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
     };
     // The rest is deleted as it was approved: only with the values of that time.
     let planned = state.planned.iter().find_map(|step| match ChangeAction::deserialize(step) {
-        Ok(ChangeAction::DeleteKeys { keys: KeySelection::List(keys), revision }) => Some((keys, revision)),
+        Ok(ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(keys), revision })) => Some((keys, revision)),
         _ => None,
     });
     let (listed, revision) = planned.unwrap_or((Vec::new(), Revision(0)));
@@ -216,7 +218,7 @@ mod tests {
     fn plan_names_the_number_and_the_first_keys() {
         let plan = plan(12, Some(12)).unwrap();
         assert_eq!(plan.steps[0].reason, "12 keys: /app/1, /app/2, /app/3, /app/4, /app/5, …");
-        assert!(matches!(plan.steps[0].action, ChangeAction::DeleteKeys { revision: Revision(9), .. }));
+        assert!(matches!(plan.steps[0].action, ChangeAction::DeleteKeys(DeleteKeys { revision: Revision(9), .. })));
     }
 
     #[test]

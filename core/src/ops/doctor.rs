@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts};
 use crate::change::judge::finding::{ClusterFinding, build_rows};
 use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
-use crate::change::offline::is_no_answer;
 use crate::change::revision_samples::record_revision;
+use crate::change::unreachable_cluster::is_no_answer;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -80,7 +80,7 @@ impl Operation for DoctorOperation {
             Err(error) => return Ok(build_rows(vec![explain_expired_certificate(error)?], 0)),
         };
         let ctx = &ctx.with_cluster(cluster);
-        crate::change::offline::find_other_members(ctx).await?;
+        crate::change::unreachable_cluster::find_other_members(ctx).await?;
         let cluster = ctx.require_cluster()?;
         let backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
         let (findings, members) = match facts::gather_facts(ctx, sample.to_duration(), backups).await {

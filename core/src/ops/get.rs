@@ -1,6 +1,6 @@
 //! The operation `get`.
 
-use crate::change::revision_at_time::resolve_revision;
+use crate::change::revision_samples::resolve_revision;
 use crate::format::view::{KeyQuery, KeyView};
 use crate::offline;
 use crate::ops::keys::{KeyRow, check_key, check_revision};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::change::hash::{DataConsistency, HashReport, HashRow, compare_members};
-use crate::change::revision_at_time::resolve_revision;
+use crate::change::revision_samples::resolve_revision;
 use crate::format::bolt::BoltFile;
 use crate::format::hashkv::compute_hashkv;
 use crate::id::Revision;

@@ -2,13 +2,12 @@
 
 use futures_util::future::join_all;
 
-use crate::change::differing_data::compare_statuses;
 use crate::change::judge::checks::run_checks;
-use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::facts::{add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports};
+use crate::change::judge::facts::{ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports};
 use crate::change::judge::finding::ClusterFinding;
 use crate::change::judge::{describe_problem, judge_with_findings};
-use crate::change::offline::{add_known_rows, observe_with_hosts};
+use crate::change::observe::compare_statuses;
+use crate::change::unreachable_cluster::{add_known_rows, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberRole, MemberVerdict, MemberView};
 use crate::endpoint::Endpoint;
 use crate::id::MemberId;

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::change::execute::refuse_large_value;
-use crate::change::guard::{KubernetesUse, refuse_kubernetes_key};
-use crate::change::key_selection::{KeySelection, NewValue};
-use crate::change::observe_keys::{is_kubernetes_value, observe_keys};
+use crate::change::actions::write_keys::refuse_large_value;
+use crate::change::actions::{PutKey, SaveSnapshot};
+use crate::change::keys::{KeySelection, NewValue};
+use crate::change::observe_keys::{KubernetesUse, is_kubernetes_value, observe_keys, refuse_kubernetes_key};
 use crate::context::ResumeState;
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
@@ -96,7 +96,7 @@ impl ClusterChange for PutOperation {
             // The journal has no value. A file is read again.
             .with_resume_argument("value", Value::Null)
             .with_resume_argument("stdin", Value::Null);
-        plan.objections.extend(refuse_kubernetes_key(&keys, observed, None)?);
+        plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
         // The interrupted run has already written it.
         let Some(new_value) = &view.inputs.new_value else { return Ok(plan) };
         plan.new_value = Some(new_value.clone());
@@ -106,11 +106,11 @@ impl ClusterChange for PutOperation {
             None => format!("{size} are written; the key does not exist yet"),
         };
         if args.snapshot_first {
-            let action = ChangeAction::SaveSnapshot { path: None, except: None };
+            let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep the old value, also after a compaction");
         }
         let unchanged = observed.mod_revision.unwrap_or(Revision(0));
-        Ok(plan.with_step(ChangeAction::PutKey { key: args.key, unchanged, revision: observed.revision }, reason))
+        Ok(plan.with_step(PutKey { key: args.key, unchanged, revision: observed.revision }, reason))
     }
 }
 
@@ -222,7 +222,7 @@ struct InputUnreadable {
 mod tests {
     use super::*;
     use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::key_selection::ObservedKeys;
+    use crate::change::keys::ObservedKeys;
     use crate::tests::summarize_errors;
 
     fn build_args(key: &str) -> Args {
@@ -239,7 +239,10 @@ mod tests {
             Some(ObservedKeys { revision: Revision(9), count: 1, first, mod_revision, kubernetes: None });
         view.inputs.new_value = Some(NewValue { value: b"secret"[..].into(), lease: None });
         let plan = PutOperation::plan(&view, build_args("/a")).unwrap();
-        assert!(matches!(plan.steps[1].action, ChangeAction::PutKey { unchanged: Revision(7), .. }), "{plan:?}");
+        assert!(
+            matches!(plan.steps[1].action, ChangeAction::PutKey(PutKey { unchanged: Revision(7), .. })),
+            "{plan:?}"
+        );
         assert!(!serde_json::to_string(&plan).unwrap().contains("secret"));
         assert!(!format!("{plan:?}").contains("secret"));
     }

@@ -1,9 +1,9 @@
 //! The operation `quorum`.
 
-use crate::change::differing_data::compare_statuses;
 use crate::change::judge::facts::ask_hosts_of_unreached;
-use crate::change::offline::{has_running_quorum, is_no_answer, view_of_hosts};
+use crate::change::observe::compare_statuses;
 use crate::change::report::{QuorumReport, QuorumVerdict};
+use crate::change::unreachable_cluster::{has_running_quorum, is_no_answer, view_of_hosts};
 use crate::ops::prelude::*;
 
 pub struct QuorumOperation;

@@ -1,9 +1,9 @@
 //! The operation `rolling-restart`.
 
-use crate::change::plan::PlanStep;
-use crate::change::step_errors::NoHostDriver;
+use crate::change::actions::{MoveLeader, RestartMember};
+use crate::change::hosts::NoHostDriver;
 use crate::change::view::MemberView;
-use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements};
+use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
 use crate::error::Error;
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
@@ -59,7 +59,7 @@ impl ClusterChange for RollingRestart {
         Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 
-    async fn run_offline(ctx: &CallContext<'_>, args: ChangeArgs<Args>, unanswered: Error) -> Result<ChangeReport> {
+    async fn run_unreachable(ctx: &CallContext<'_>, args: ChangeArgs<Args>, unanswered: Error) -> Result<ChangeReport> {
         if args.args.restart.is_some() {
             return Err(unanswered);
         }
@@ -78,7 +78,7 @@ impl ClusterChange for RollingRestart {
             if !view.hosting.can_control(&name) {
                 return Err(NoHostDriver { member: member.member.display_name() }.into());
             }
-            plan.steps.extend(plan_member_steps(view, member, ChangeAction::restart(id, name), ""));
+            plan.steps.extend(plan_member_steps(view, member, ChangeAction::from(RestartMember::new(id, name)), ""));
         }
         Ok(plan)
     }
@@ -97,7 +97,9 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
         members.retain(|m| ids.contains(&m.member.id));
     } else if !view.has_quorum() {
         // Without a quorum, only stopped members are started, which can restore it.
-        let is_stopped = |m: &&MemberView| view.only_starts(&ChangeAction::restart(m.member.id, m.member.name.clone()));
+        let is_stopped = |m: &&MemberView| {
+            ChangeAction::from(RestartMember::new(m.member.id, m.member.name.clone())).only_starts(view)
+        };
         if members.iter().any(is_stopped) {
             members.retain(is_stopped);
         }
@@ -121,7 +123,7 @@ pub(crate) fn plan_member_steps(
     action: ChangeAction,
     more: &str,
 ) -> Vec<PlanStep> {
-    let starts = view.only_starts(&action);
+    let starts = action.only_starts(view);
     // A stopped leader still counts as the leader until the others notice.
     let leads = !starts && view.find_leader().is_some_and(|leader| leader.member.id == member.member.id);
     let mut steps = Vec::new();
@@ -130,10 +132,7 @@ pub(crate) fn plan_member_steps(
         let reason = format!(
             "transfer leadership before the leader goes down; this healthy follower has the smallest lag, {lag} entries"
         );
-        steps.push(PlanStep {
-            action: ChangeAction::MoveLeader { to: next.member.id, from: Some(member.member.id) },
-            reason,
-        });
+        steps.push(PlanStep { action: MoveLeader { to: next.member.id, from: Some(member.member.id) }.into(), reason });
     }
     let why = if starts {
         "its process is stopped, so it is only started"

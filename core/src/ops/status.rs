@@ -1,10 +1,9 @@
 //! The operation `status`.
 
 use crate::change::judge::describe_failure;
-use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::facts::add_quotas;
+use crate::change::judge::facts::{ClusterFacts, add_quotas};
 use crate::change::observe_servers;
-use crate::change::offline::add_known_rows;
+use crate::change::unreachable_cluster::add_known_rows;
 use crate::change::view::{ClusterView, MemberRole, MemberView};
 use crate::endpoint::Endpoint;
 use crate::id::MemberId;

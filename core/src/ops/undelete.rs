@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
-use crate::change::key_scan::{DeletionSummary, KeyScan};
-use crate::change::key_selection::{KeySelection, ObservedKeys};
-use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys, select_keys};
-use crate::change::revision_at_time::resolve_time;
-use crate::change::stored_keys::{ValueSource, count_missing_keys};
+use crate::change::actions::RestoreKeys;
+use crate::change::keys::{
+    DeletionSummary, KeyScan, KeySelection, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys,
+};
+use crate::change::observe_keys::{
+    add_older_use, find_kubernetes_use, observe_keys, refuse_kubernetes_key, select_keys,
+};
+use crate::change::revision_samples::resolve_time;
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::Revision;
@@ -106,7 +108,7 @@ impl ClusterChange for UndeleteOperation {
         let mut plan = ChangePlan::new(Self::CARD.name, view)
             .with_resume_argument("revision", args.revision.map_or(Value::Null, Value::Int))
             .with_resume_argument("at", Value::Null);
-        plan.objections.extend(refuse_kubernetes_key(&keys, observed, Some(source.to_arguments()))?);
+        plan.refusals.extend(refuse_kubernetes_key(&keys, observed, Some(source.to_arguments()))?);
         if observed.count == 0 {
             return Ok(plan);
         }
@@ -116,7 +118,7 @@ impl ClusterChange for UndeleteOperation {
         };
         let reason = format!("{}; from {place}", observed.describe());
         let (since, count) = (observed.revision, observed.count);
-        Ok(plan.with_step(ChangeAction::RestoreKeys { keys, source, since, count, without_lease }, reason))
+        Ok(plan.with_step(RestoreKeys { keys, source, since, count, without_lease }, reason))
     }
 }
 
@@ -236,7 +238,7 @@ mod tests {
         view.inputs.keys = Some(observed.clone());
         let planned = plan(&view);
         assert_eq!(planned.steps[0].reason, "1 key: /a; from revision 7");
-        assert!(matches!(planned.steps[0].action, ChangeAction::RestoreKeys { since: Revision(9), .. }));
+        assert!(matches!(planned.steps[0].action, ChangeAction::RestoreKeys(RestoreKeys { since: Revision(9), .. })));
         view.inputs.keys = Some(ObservedKeys { count: 0, ..observed });
         assert!(plan(&view).steps.is_empty());
     }

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use super::{format_errors, summarize_errors};
-use crate::change::ClusterChange;
+use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, StopMember, UpdatePeerUrls};
+use crate::change::engine::journal::RunJournal;
+use crate::change::engine::{AlreadyResumed, ClusterChanged, NoHealthyVoter, OutcomeUnknown};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view};
 use crate::change::guard::check_action;
-use crate::change::journal::RunJournal;
-use crate::change::plan::ChangeAction;
-use crate::change::step_errors::{AlreadyResumed, ClusterChanged, NoHealthyVoter, OutcomeUnknown};
-use crate::change::stopped::ChangeStopped;
+use crate::change::report::ChangeStopped;
 use crate::change::view::{ClusterView, DataComparison, MemberView};
+use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{CallInterrupted, Error, SendState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::MemberRef;
@@ -34,11 +34,11 @@ fn add_alarm(mut view: ClusterView, kind: AlarmKind) -> ClusterView {
 }
 
 fn add(name: &str, url: &str, learner: bool) -> ChangeAction {
-    ChangeAction::AddMember { name: name.to_owned(), peer_urls: vec![url.to_owned()], learner }
+    AddMember { name: name.to_owned(), peer_urls: vec![url.to_owned()], learner }.into()
 }
 
 fn update(id: u64, url: &str) -> ChangeAction {
-    ChangeAction::UpdatePeerUrls { id: MemberId(id), peer_urls: vec![url.to_owned()] }
+    UpdatePeerUrls { id: MemberId(id), peer_urls: vec![url.to_owned()] }.into()
 }
 
 #[test]
@@ -47,11 +47,13 @@ fn guards_refuse_dangerous_actions() {
     let three = || voters(&[Healthy, Healthy, Healthy]);
     let two = || voters(&[Healthy, Healthy, Down]);
     let learner = |state, lag| add_member_view(three(), build_member(9, state, true, Some(1), lag));
-    let (remove, promote) =
-        (|id| ChangeAction::RemoveMember { id: MemberId(id) }, ChangeAction::PromoteMember { who: MemberId(9).into() });
+    let (remove, promote) = (
+        |id| ChangeAction::from(RemoveMember { id: MemberId(id) }),
+        ChangeAction::from(PromoteMember { who: MemberId(9).into() }),
+    );
     let (to, stop) = (
-        |id| ChangeAction::MoveLeader { to: MemberId(id), from: None },
-        |id| ChangeAction::StopMember { id: MemberId(id), name: String::new() },
+        |id| ChangeAction::from(MoveLeader { to: MemberId(id), from: None }),
+        |id| ChangeAction::from(StopMember { id: MemberId(id), name: String::new() }),
     );
     let mut behind = three();
     behind.members[1] = build_member(2, Healthy, false, Some(1), 500);
@@ -228,7 +230,7 @@ fn stopped_changes_name_cause_and_next_command() {
     };
     let errors: [Error; 5] = [
         stopped(CallInterrupted.into()).into(),
-        stopped(OutcomeUnknown { step: "remove_member", source: lost.into() }.into()).into(),
+        stopped(OutcomeUnknown { step: "remove_member", writes_keys: false, source: lost.into() }.into()).into(),
         stopped(ClusterChanged { planned: ClusterId(0xa), found: ClusterId(0xb) }.into()).into(),
         AlreadyResumed {
             run: "20261126T031500Z-defrag-1111".to_owned(),
@@ -278,10 +280,12 @@ fn journal_cannot_be_created() {
 
 #[test]
 fn errors_of_steps_have_codes() {
-    use crate::change::step_errors::{
-        DataMayDiffer, MemberExited, NoHostDriver, RestartNotSeen, SnapshotFailed, SnapshotFileExists, SpaceNotFreed,
-        StartNotSeen,
-    };
+    use crate::change::actions::check_space::SpaceNotFreed;
+    use crate::change::actions::checks::DataMayDiffer;
+    use crate::change::actions::restart_member::RestartNotSeen;
+    use crate::change::actions::save_snapshot::{SnapshotFailed, SnapshotFileExists};
+    use crate::change::actions::start_member::StartNotSeen;
+    use crate::change::hosts::{MemberExited, NoHostDriver};
     let full = || crate::change::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 5s until every database is below nine tenths of its quota".to_owned(),

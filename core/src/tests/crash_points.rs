@@ -10,11 +10,9 @@ use rstest::rstest;
 
 use crate::caller_dirs::CallerDirs;
 use crate::catalogue::find_entry;
-use crate::change::ChangeOptions;
+use crate::change::engine::journal::{JournalEntry, RunState, find_run};
 use crate::change::guard::{ApprovedPlan, approve_after_catch_up};
-use crate::change::journal::JournalEntry;
-use crate::change::plan::{ChangeAction, PlanStep};
-use crate::change::record::{RunState, find_run};
+use crate::change::{ChangeAction, ChangeOptions, PlanStep};
 use crate::context::ResumeState;
 use crate::error::Result;
 use crate::event::StepOutcome;
@@ -113,9 +111,8 @@ impl ModelRun {
             panic!("{action:?} was approved, and is refused now: {}", refused.reasons());
         }
         self.write_entry(JournalEntry::Intent { number, step });
-        if let ChangeAction::RestartMember { id, name, .. } = action {
-            let cluster = &mut self.current.cluster;
-            cluster.stop_member(*id, name);
+        if action.traits().is_restart() {
+            self.current.cluster.stop_member(action.target_member().unwrap(), action.host_name().unwrap());
             self.crash_points.push(self.current.clone());
         }
         self.current.cluster.apply(action);
@@ -188,7 +185,7 @@ fn complete_change(
     assert!(done.is_superset(&all), "only {done:?} of {all:?} after {context}");
     if journal == JournalState::Kept {
         let later = end.list_effects().iter().skip(point.cluster.list_effects().len());
-        let repeated: Vec<_> = later.filter(|a| a.leaves_no_trace() && point.recorded.contains(a)).collect();
+        let repeated: Vec<_> = later.filter(|a| a.traits().leaves_no_trace && point.recorded.contains(a)).collect();
         assert!(repeated.is_empty(), "{repeated:?} is repeated after {context}");
     }
     crash_points

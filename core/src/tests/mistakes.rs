@@ -1,11 +1,11 @@
 //! Typical mistakes of operators, and the refusals that prevent damage. These tests need no cluster.
 
 use super::views::{args, data_of, host, url, with_second_member};
-use crate::change::ClusterChange;
+use crate::change::actions::{RemoveMember, StopMember};
 use crate::change::exhaustive::{TestMemberState, build_member};
 use crate::change::guard::{RefusalCode, StepRefusal, approve_plan, check_action};
-use crate::change::plan::ChangeAction;
 use crate::change::view::ClusterView;
+use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{Error, Result};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
@@ -31,7 +31,7 @@ fn three_members() -> ClusterView {
 #[test]
 fn replace_refuses_wrong_names_and_peer_urls() {
     let mut view = three_members();
-    let crate::change::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+    let crate::change::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, data_of(0xdead)));
     let to = |name: &str, urls: &[u64]| Args {
         name: Some(name.to_owned()),
@@ -75,7 +75,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
     // The replacement of an unstarted learner would be a voter, but no voter is missing.
     let mut waits = three_members();
     waits.members.push(build_member(4, TestMemberState::Unstarted, true, Some(1), 0));
-    let crate::change::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
+    let crate::change::view::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, DataOwner::None));
     let mut grows = args("4");
     grows.name = Some("infra4".to_owned());
@@ -94,7 +94,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
 #[test]
 fn another_members_process_is_not_stopped() {
     let view = three_members();
-    let stop = |id: u64| ChangeAction::StopMember { id: MemberId(id), name: "infra2".to_owned() };
+    let stop = |id: u64| ChangeAction::from(StopMember { id: MemberId(id), name: "infra2".to_owned() });
     assert!(check_action(&stop(2), &view).is_empty());
     let refusals = check_action(&stop(9), &view).into_iter().map(|refusal| {
         Error::from(crate::change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
@@ -118,7 +118,7 @@ fn another_members_process_is_not_stopped() {
 
 #[test]
 fn missing_quorum_is_explained() {
-    let remove = ChangeAction::RemoveMember { id: MemberId(2) };
+    let remove = ChangeAction::from(RemoveMember { id: MemberId(2) });
     let refused = |view: &ClusterView| {
         let refusals =
             check_action(&remove, view).into_iter().filter(|refusal| refusal.code == RefusalCode::NoQuorum).collect();
@@ -167,7 +167,7 @@ fn stopped_member_is_started_without_quorum() {
     let restart = |[second, third]: [HostProcessState; 2], members: &[&str]| {
         let (one, two) = (down(2, second), down(3, third));
         let mut view = with_second_member(Some(one.0), one.1);
-        let crate::change::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+        let crate::change::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
         hosts[2] = two.1;
         (view.members[0], view.members[1]) = (build_member(1, TestMemberState::Cut, false, None, 0), two.0);
         view.confirmed = false;
@@ -274,8 +274,8 @@ fn invalid_numbers_are_refused() {
 
 #[test]
 fn stale_plan_and_alarms_have_codes() {
+    use crate::change::actions::checks::MemberHasAlarm;
     use crate::change::guard::PlanRefused;
-    use crate::change::step_errors::MemberHasAlarm;
     use crate::rpc::AlarmKind;
     let alarmed = |alarm| MemberHasAlarm { member: "infra2".to_owned(), alarm };
     let errors: [Error; 3] = [

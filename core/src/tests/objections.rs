@@ -1,12 +1,14 @@
 //! Refusals with codes of their own, each in the state that causes it.
 
 use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
-use crate::change::ClusterChange;
+use crate::change::actions::check_space::refuse_full_database;
+use crate::change::actions::{
+    AddMember, ArchiveData, DefragmentMember, EnableDowngrade, RemoveMember, RestartMember, StartMember, StopMember,
+};
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
 use crate::change::guard::{StepRefusal, approve_plan, check_action};
-use crate::change::plan::ChangeAction;
-use crate::change::space::refuse_full_database;
 use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use crate::change::{ChangeAction, ClusterChange};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
 use crate::ops::member::remove::{self, MemberRemove};
@@ -31,8 +33,8 @@ fn with_alarm(mut view: ClusterView, id: u64, kind: AlarmKind) -> ClusterView {
 
 #[test]
 fn process_and_data_must_belong_to_the_member() {
-    let restart = ChangeAction::restart(MemberId(2), "infra2");
-    let start = ChangeAction::StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] };
+    let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
+    let start = ChangeAction::from(StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] });
     let stopped = |data| {
         with_second_member(
             Some(build_member(2, TestMemberState::Down, false, Some(1), 0)),
@@ -40,9 +42,9 @@ fn process_and_data_must_belong_to_the_member() {
         )
     };
     let swapped = view(healthy(), vec![host(2, HostProcessState::Running, data_of(3))]);
-    let stop = ChangeAction::StopMember { id: MemberId(2), name: "infra2".to_owned() };
-    let stray = ChangeAction::StopMember { id: MemberId(0), name: "infra2".to_owned() };
-    let aside = ChangeAction::SetDataAside { name: "infra2".to_owned(), id: None };
+    let stop = ChangeAction::from(StopMember { id: MemberId(2), name: "infra2".to_owned() });
+    let stray = ChangeAction::from(StopMember { id: MemberId(0), name: "infra2".to_owned() });
+    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
     let unknown = || DataOwner::Unknown("there are files, and none of them is a WAL file".to_owned());
     let calling = |called: Option<&str>, data| {
         let mut seen = host(2, HostProcessState::Running, data);
@@ -124,8 +126,8 @@ fn process_and_data_must_belong_to_the_member() {
 
 #[test]
 fn corrupt_alarm_and_downgrade_block_changes() {
-    let restart = ChangeAction::restart(MemberId(2), "infra2");
-    let defragment = ChangeAction::defragment(MemberId(2));
+    let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
+    let defragment = ChangeAction::from(DefragmentMember::new(MemberId(2)));
     let mut frozen = healthy();
     frozen[1] = build_member(2, TestMemberState::Down, false, Some(1), 0);
     let mut downgraded = view(healthy(), vec![]);
@@ -144,9 +146,9 @@ fn corrupt_alarm_and_downgrade_block_changes() {
         (corrupt(0), &restart),
         (view(frozen.clone(), vec![]), &defragment),
         // The version of one member is unknown.
-        (view(frozen, vec![]), &ChangeAction::EnableDowngrade { version: "3.5".to_owned() }),
+        (view(frozen, vec![]), &ChangeAction::from(EnableDowngrade { version: "3.5".to_owned() })),
         (downgraded.clone(), &defragment),
-        (downgraded.clone(), &ChangeAction::RemoveMember { id: MemberId(2) }),
+        (downgraded.clone(), &ChangeAction::from(RemoveMember { id: MemberId(2) })),
         // A downgrade needs restarts, once the data is ready.
         (downgraded.clone(), &restart),
         (ready, &restart),
@@ -330,7 +332,7 @@ fn space_that_cannot_be_freed_is_refused() {
 fn second_learner_is_refused() {
     let mut members = healthy();
     members.push(build_member(4, TestMemberState::Healthy, true, Some(1), 0));
-    let add = ChangeAction::AddMember { name: "infra5".to_owned(), peer_urls: vec![url(5)], learner: true };
+    let add = ChangeAction::from(AddMember { name: "infra5".to_owned(), peer_urls: vec![url(5)], learner: true });
     insta::assert_snapshot!(format_refusals(&check_action(&add, &view(members, vec![]))), @"
     server_would_refuse: etcd would reject it: etcdserver: too many learner members in cluster
       remedy: promote the existing learner with `member promote infra4`, or remove it with `member remove infra4`; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`

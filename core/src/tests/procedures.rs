@@ -1,11 +1,14 @@
 //! Plans of long changes, from every state in which they can start or resume. These tests need no cluster.
 
 use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
-use crate::change::ClusterChange;
+use crate::change::actions::{
+    ArchiveData, DefragmentMember, DisarmAlarm, EnableDowngrade, MemberSelector, PromoteMember, RestartMember,
+    StartMember,
+};
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
 use crate::change::guard::{RefusalCode, approve_plan, check_action};
-use crate::change::plan::{ChangeAction, MemberSelector};
 use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{Error, ErrorInfo};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
@@ -35,7 +38,7 @@ fn stopped_member_is_removed_before_its_replacement_is_added() {
     let plan = MemberReplace::plan(&view, args("infra2")).unwrap();
     assert!(approve_plan(plan.clone(), &view, &[]).is_ok());
     // A resumed run needs these arguments once the member is removed from the list.
-    let again = |name: &str| plan.again.get(name).cloned();
+    let again = |name: &str| plan.resume_args.get(name).cloned();
     assert_eq!(again("member").unwrap().as_text(), Some("2"));
     assert_eq!(again("name").unwrap().as_text(), Some("infra2"));
 }
@@ -130,7 +133,7 @@ fn new_member_without_data_is_removed_and_added_again() {
     let all = format!("save_snapshot stop_member remove_member add_member start_member promote_member {FINISH}");
     assert_eq!(plan_words(&lost, args("infra2")), all);
     // The data of a current member is never archived.
-    let aside = ChangeAction::SetDataAside { name: "infra2".to_owned(), id: Some(MemberId(7)) };
+    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(7)) });
     let codes =
         |view: &ClusterView| check_action(&aside, view).into_iter().map(|refusal| refusal.code).collect::<Vec<_>>();
     let started = with_second_member(
@@ -194,7 +197,7 @@ fn alarms_of_removed_members_are_disarmed() {
     ];
     let plan = MemberReplace::plan(&down, args("infra2")).unwrap();
     let disarmed = plan.steps.iter().filter_map(|step| match step.action {
-        ChangeAction::DisarmAlarm { id, kind } => Some((id.0, kind)),
+        ChangeAction::DisarmAlarm(DisarmAlarm { id, kind }) => Some((id.0, kind)),
         _ => None,
     });
     assert_eq!(disarmed.collect::<Vec<_>>(), [(2, AlarmKind::Corrupt), (0xdead, AlarmKind::NoSpace)]);
@@ -266,10 +269,10 @@ fn followers_are_restarted_before_the_leader() {
 fn guards_refuse_to_take_members_down() {
     let healthy = || build_voters(3);
     let hosts = |data: DataOwner, process: HostProcessState| vec![host(2, process, data)];
-    let restart = ChangeAction::restart(MemberId(2), "infra2");
-    let defragment = ChangeAction::defragment(MemberId(2));
-    let aside = ChangeAction::SetDataAside { name: "infra2".to_owned(), id: None };
-    let start = ChangeAction::StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] };
+    let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
+    let defragment = ChangeAction::from(DefragmentMember::new(MemberId(2)));
+    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
+    let start = ChangeAction::from(StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] });
     let stale = |lag: i64| {
         let mut members = healthy();
         members[2] = build_member(3, TestMemberState::Healthy, false, Some(1), lag);
@@ -307,8 +310,11 @@ fn guards_refuse_to_take_members_down() {
             ),
             start,
         ),
-        (view(healthy(), vec![]), ChangeAction::EnableDowngrade { version: "3.4".to_owned() }),
-        (view(version(0, "3.5.30", healthy()), vec![]), ChangeAction::EnableDowngrade { version: "3.4".to_owned() }),
+        (view(healthy(), vec![]), ChangeAction::from(EnableDowngrade { version: "3.4".to_owned() })),
+        (
+            view(version(0, "3.5.30", healthy()), vec![]),
+            ChangeAction::from(EnableDowngrade { version: "3.4".to_owned() }),
+        ),
     ];
     let mut text = String::new();
     for (view, action) in cases {
@@ -372,5 +378,5 @@ fn member_is_found_by_peer_urls_and_labelled_by_name() {
         host(2, HostProcessState::Stopped, DataOwner::None),
     );
     assert_eq!(who.find_member(&seen).map(|m| m.member.id), Some(MemberId(7)));
-    assert_eq!(ChangeAction::PromoteMember { who }.target_label(&seen), "infra2");
+    assert_eq!(ChangeAction::from(PromoteMember { who }).target_label(&seen), "infra2");
 }

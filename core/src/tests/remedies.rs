@@ -6,6 +6,7 @@ use super::crash_points::cases::plan_from_record;
 use super::views::{data_of, host, view};
 use crate::caller_dirs::CallerDirs;
 use crate::card::OperationEffect;
+use crate::change::actions::{CancelDowngrade, StopMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
 use crate::change::guard::{RefusalCode, StepRefusal, approve_after_catch_up};
 use crate::change::view::{MemberFailure, MemberView};
@@ -72,7 +73,7 @@ const FAULTS: [(&str, ModelFault); 8] = [
 ];
 
 fn stop_member(view: &mut ClusterView, id: u64) {
-    *view = view.predict_after(&ChangeAction::StopMember { id: MemberId(id), name: format!("infra{id}") });
+    *view = view.predict_after(&ChangeAction::from(StopMember { id: MemberId(id), name: format!("infra{id}") }));
 }
 
 fn set_host(view: &mut ClusterView, id: u64, process: HostProcessState, data: DataOwner) {
@@ -121,7 +122,7 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
         // A restart is predicted to bring back only the member that an interrupted run took down.
         view.inputs.taken_down = step.action.target_member();
         view = view.predict_after(&step.action);
-        if step.action == ChangeAction::CancelDowngrade {
+        if step.action == ChangeAction::from(CancelDowngrade) {
             edit_statuses(&mut view, |status| status.downgrade_target = None);
         }
     }

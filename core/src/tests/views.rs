@@ -1,7 +1,7 @@
 //! Clusters with access to the hosts of their members, and the arguments of a replacement, for tests of plans.
 
+use crate::change::ChangePlan;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
-use crate::change::plan::ChangePlan;
 use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::{ClusterId, MemberId};

@@ -10,7 +10,7 @@ use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
 use etcdsh_core::args::Kind;
 use etcdsh_core::card::OperationTarget;
-use etcdsh_core::change::record::list_selectable;
+use etcdsh_core::change::engine::journal::list_selectable;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::member::Member;
 use etcdsh_core::profile;

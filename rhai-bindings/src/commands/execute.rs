@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use etcdsh_core::args::{BadArgument, Column, Kind};
 use etcdsh_core::blocking::OperationCall;
-use etcdsh_core::change::stopped::SAME_CLOSURE;
+use etcdsh_core::change::report::SAME_CLOSURE;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};

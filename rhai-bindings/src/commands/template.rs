@@ -2,7 +2,7 @@
 //! a replaced field is always part of one word.
 
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::change::execute::{HostTask, RestartTask};
+use etcdsh_core::change::hosts::{HostTask, RestartTask};
 use etcdsh_core::error::{Error, ErrorInfo, Result, find_similar_name};
 use etcdsh_core::report::Row;
 use etcdsh_core::value::{Record, Value};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use etcdsh_core::change::etcd_rules::check_accepted;
-use etcdsh_core::change::plan::MemberSelector;
+use etcdsh_core::change::actions::MemberSelector;
+use etcdsh_core::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
 use etcdsh_core::change::view::MemberView;
 use etcdsh_core::change::{ChangeAction, ClusterView};
 use etcdsh_core::id::MemberId;
@@ -41,7 +41,7 @@ fn check_prediction(cluster: &TestCluster, action: &ChangeAction) -> bool {
 /// removed in the same second.
 fn is_temporary(action: &ChangeAction, error: &str) -> bool {
     error.contains("unhealthy cluster")
-        || (matches!(action, ChangeAction::AddMember { .. }) && error.contains("member not found"))
+        || (matches!(action, ChangeAction::AddMember(_)) && error.contains("member not found"))
 }
 
 fn describe_state(view: &ClusterView) -> String {
@@ -60,23 +60,25 @@ fn send_action(cluster: &TestCluster, action: &ChangeAction, view: &ClusterView)
     etcdctl.arg("--command-timeout=3s");
     let hex = |id: &MemberId| id.to_string();
     match action {
-        ChangeAction::AddMember { name, peer_urls, learner } => {
+        ChangeAction::AddMember(AddMember { name, peer_urls, learner }) => {
             etcdctl.args(["member", "add", name, "--peer-urls", &peer_urls.join(",")]);
             etcdctl.args(learner.then_some("--learner"))
         }
-        ChangeAction::RemoveMember { id } => etcdctl.args(["member", "remove", &hex(id)]),
-        ChangeAction::PromoteMember { who: MemberSelector::Id(id) } => etcdctl.args(["member", "promote", &hex(id)]),
-        ChangeAction::UpdatePeerUrls { id, peer_urls } => {
+        ChangeAction::RemoveMember(RemoveMember { id }) => etcdctl.args(["member", "remove", &hex(id)]),
+        ChangeAction::PromoteMember(PromoteMember { who: MemberSelector::Id(id) }) => {
+            etcdctl.args(["member", "promote", &hex(id)])
+        }
+        ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) => {
             etcdctl.args(["member", "update", &hex(id), "--peer-urls", &peer_urls.join(",")])
         }
-        ChangeAction::MoveLeader { to, .. } => etcdctl.args(["move-leader", &hex(to)]),
+        ChangeAction::MoveLeader(MoveLeader { to, .. }) => etcdctl.args(["move-leader", &hex(to)]),
         _ => panic!("this action is not sent to a server"),
     };
     run_command(&mut etcdctl, "")
 }
 
 fn add_member(peer_url: &str, learner: bool) -> ChangeAction {
-    ChangeAction::AddMember { name: "new".to_owned(), peer_urls: vec![peer_url.to_owned()], learner }
+    AddMember { name: "new".to_owned(), peer_urls: vec![peer_url.to_owned()], learner }.into()
 }
 
 fn add_learner(peer_url: &str) -> ChangeAction {
@@ -99,20 +101,22 @@ fn name_or_url(member: &etcdsh_core::member::Member) -> &str {
 }
 
 fn remove_member(cluster: &TestCluster, member: &str) -> bool {
-    check_prediction(cluster, &ChangeAction::RemoveMember { id: find_member_id(cluster, member) })
+    check_prediction(cluster, &ChangeAction::from(RemoveMember { id: find_member_id(cluster, member) }))
 }
 
 fn promote_member(cluster: &TestCluster, member: &str) -> bool {
-    check_prediction(cluster, &ChangeAction::PromoteMember { who: find_member_id(cluster, member).into() })
+    check_prediction(cluster, &ChangeAction::from(PromoteMember { who: find_member_id(cluster, member).into() }))
 }
 
 fn move_leader(cluster: &TestCluster, member: &str) -> bool {
-    check_prediction(cluster, &ChangeAction::MoveLeader { to: find_member_id(cluster, member), from: None })
+    check_prediction(cluster, &ChangeAction::from(MoveLeader { to: find_member_id(cluster, member), from: None }))
 }
 
 fn update_peer_url(cluster: &TestCluster, member: &str, peer_url: &str) -> bool {
-    let action =
-        ChangeAction::UpdatePeerUrls { id: find_member_id(cluster, member), peer_urls: vec![peer_url.to_owned()] };
+    let action = ChangeAction::from(UpdatePeerUrls {
+        id: find_member_id(cluster, member),
+        peer_urls: vec![peer_url.to_owned()],
+    });
     check_prediction(cluster, &action)
 }
 
@@ -157,8 +161,8 @@ fn check_three_members(version: &str) {
     assert!(!update_peer_url(cluster, "infra1", cluster.member("infra2").peer_url()));
     assert!(update_peer_url(cluster, "infra1", cluster.member("infra1").peer_url()));
     assert!(!promote_member(cluster, &follower));
-    assert!(!check_prediction(cluster, &ChangeAction::RemoveMember { id: MemberId(0x1234) }));
-    assert!(!check_prediction(cluster, &ChangeAction::MoveLeader { to: MemberId(0x1234), from: None }));
+    assert!(!check_prediction(cluster, &ChangeAction::from(RemoveMember { id: MemberId(0x1234) })));
+    assert!(!check_prediction(cluster, &ChangeAction::from(MoveLeader { to: MemberId(0x1234), from: None })));
     let leader = cluster.wait_for_leader();
     assert!(move_leader(cluster, &leader) && move_leader(cluster, &follower) && move_leader(cluster, &leader));
 

@@ -36,15 +36,16 @@ fn storage_has_no_async_code_and_no_network() {
 }
 
 #[test]
-fn only_send_rs_sends_changing_requests() {
-    let sends = [
-        "core/src/change/execute/send.rs: let writer = node.cluster_writer();",
-        "core/src/change/execute/send.rs: let answer = node.cluster_writer().compact_store(revision, true, deadline).await;",
-        "core/src/change/execute/send.rs: node.cluster_writer().create_keys(items, needs_empty_range, deadline).await",
-    ];
-    assert_eq!(find_lines_outside_rpc(&[".cluster_writer()", "ClusterWriter<"]), sends);
-    // Only `change/lock.rs` writes the lock.
-    let is_outside = |line: &String| !line.starts_with("core/src/change/lock.rs: ");
+fn only_a_running_step_sends_changing_requests() {
+    // The writer needs a `WritePermit`, which no other file can create.
+    assert_eq!(
+        find_lines_outside_rpc(&[".cluster_writer()"]),
+        ["core/src/change/engine/step.rs: node.cluster_writer()"]
+    );
+    let permits = find_lines_outside_rpc(&["WritePermit("]);
+    assert_eq!(permits.len(), 2, "it is declared, and created in one place: {permits:?}");
+    // Only `change/engine/lock.rs` writes the lock.
+    let is_outside = |line: &String| !line.starts_with("core/src/change/engine/lock.rs: ");
     let locks = find_lines_outside_rpc(&[".lease_lock()", "LeaseLock<"]);
     assert!(!locks.is_empty());
     assert_eq!(locks.into_iter().filter(is_outside).collect::<Vec<_>>(), [""; 0]);

@@ -1,4 +1,4 @@
-//! Lock on a key with a lease. It is held as long as the lease is kept alive. Only `change/lock.rs` uses it.
+//! Lock on a key with a lease. It is held as long as the lease is kept alive. Only `change/engine/lock.rs` uses it.
 
 use std::time::{Duration, Instant};
 

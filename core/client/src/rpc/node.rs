@@ -289,12 +289,12 @@ impl Node {
         Ok(answer.version)
     }
 
-    /// Returns the calls that change the cluster. Only `change/execute/send.rs` may use them.
+    /// Returns the calls that change the cluster. Only `change/engine/step.rs` may use them.
     pub fn cluster_writer(&self) -> ClusterWriter<'_> {
         ClusterWriter { node: self }
     }
 
-    /// Returns the calls for locks. Only `change/lock.rs` may use them.
+    /// Returns the calls for locks. Only `change/engine/lock.rs` may use them.
     pub fn lease_lock(&self) -> LeaseLock<'_> {
         LeaseLock { node: self }
     }

@@ -2,8 +2,6 @@
 
 use rstest::rstest;
 
-use super::common_revision::CommonPoint;
-use super::compare::{HashAnswer, check_answering_member, compare_hashes, find_common_error, should_retry};
 use super::*;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
 use crate::rpc::StoreHash;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::metrics::MemberMetrics;
-use crate::change::offline::NO_ANSWER_CODES;
+use crate::change::unreachable_cluster::NO_ANSWER_CODES;
 use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::endpoint::Endpoint;
 use crate::host::HostProcessState;

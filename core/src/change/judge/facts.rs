@@ -9,11 +9,11 @@ use tokio::time::timeout;
 
 use super::metrics::MemberMetrics;
 use super::visit::{VisitRecord, read_visits};
-use crate::change::offline::{NO_ANSWER_CODES, observe_with_hosts};
-use crate::change::record::list_runs;
+use crate::change::engine::journal::{StepRecord, list_runs};
 use crate::change::revision_samples::{find_last_sample, list_terms};
+use crate::change::unreachable_cluster::{NO_ANSWER_CODES, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
-use crate::change::{ObserveDepth, observe_cluster, observe_hosts, record};
+use crate::change::{ChangeAction, ObserveDepth, observe_cluster, observe_hosts};
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::Result;
@@ -399,9 +399,8 @@ fn newest_counters(view: &ClusterView, now: UtcTimestamp) -> (i64, i64, i64) {
 
 /// Lists the times at which runs of this machine made a member go down or the leader change.
 fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
-    let is_disturbing = |step: &record::StepRecord| {
-        let action = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
-        ["move_leader", "restart_member", "stop_member", "remove_member", "defragment"].contains(&action)
+    let is_disturbing = |step: &StepRecord| {
+        serde_json::from_value::<ChangeAction>(step.action.clone()).is_ok_and(|it| it.traits().may_change_leader())
     };
     let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     let steps = runs.flat_map(|run| run.steps).filter(is_disturbing);

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::checks::SUBJECTS;
 use crate::args::{Kind, Typed};
+use crate::change::actions::check_space::is_nearly_full;
 use crate::change::guard::RefusalCode;
-use crate::change::space::is_nearly_full;
 use crate::change::view::{ClusterView, MemberView};
 use crate::id::MemberId;
 use crate::record;

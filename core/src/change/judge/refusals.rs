@@ -4,10 +4,11 @@ use super::checks::run_checks;
 use super::facts::{ClusterFacts, PeerPort};
 use super::facts::{gather_ports, parse_peer_urls, probe_peer_url};
 use super::finding::{ClusterFinding, RefusedPlans};
-use crate::change::etcd_rules::{self, MAX_LEARNERS};
+use crate::change::actions::add_member::{MAX_LEARNERS, depends_on_settings};
+use crate::change::actions::{AddMember, RemoveMember, RestartMember, UpdatePeerUrls};
 use crate::change::guard::{RefusalCode, StepRefusal, refuse_as_server, refuse_not_reached};
-use crate::change::plan::{ChangeAction, ChangePlan};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, same_urls};
+use crate::change::{ChangeAction, ChangePlan};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
@@ -21,7 +22,7 @@ pub(crate) async fn add_refusals(
 ) -> Result<()> {
     let mut refusals = Vec::new();
     let is_start =
-        |action: &ChangeAction| matches!(action, ChangeAction::RestartMember { .. } | ChangeAction::AddMember { .. });
+        |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse all that is more than a start.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx.require_cluster()?, view).await;
@@ -30,13 +31,13 @@ pub(crate) async fn add_refusals(
     }
     refusals.extend(refuse_blind_removal(view, plan));
     for action in list_actions(view, plan) {
-        if let ChangeAction::UpdatePeerUrls { id, peer_urls } = action
+        if let ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) = action
             && let Some(member) = view.get(*id)
         {
             refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
         }
     }
-    plan.objections.extend(refusals);
+    plan.refusals.extend(refusals);
     Ok(())
 }
 
@@ -57,16 +58,16 @@ pub(crate) fn refuse_by_findings(facts: &ClusterFacts, plan: &ChangePlan) -> Vec
 
 fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans: RefusedPlans) -> bool {
     let is_removed =
-        list_actions(view, plan).any(|action| *action == ChangeAction::RemoveMember { id: member.member.id });
+        list_actions(view, plan).any(|action| *action == ChangeAction::from(RemoveMember { id: member.member.id }));
     list_actions(view, plan).any(|action| match (action, plans) {
-        (ChangeAction::RestartMember { .. }, _) if view.members.len() == 1 => false,
-        (ChangeAction::RestartMember { id, .. }, RefusedPlans::OwnRestart) => *id == member.member.id,
+        (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
         // A member that is down has no link to lose.
-        (ChangeAction::RestartMember { id, .. }, RefusedPlans::NewLinks) => {
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::NewLinks) => {
             view.get(*id).is_some_and(|restarted| view.judge_member(restarted) != MemberVerdict::Down)
         }
         // A replacement at another address leaves the fault behind.
-        (ChangeAction::AddMember { peer_urls, .. }, RefusedPlans::Joins | RefusedPlans::NewLinks) => {
+        (ChangeAction::AddMember(AddMember { peer_urls, .. }), RefusedPlans::Joins | RefusedPlans::NewLinks) => {
             !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
         }
         _ => false,
@@ -75,17 +76,17 @@ fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans:
 
 /// Refuses to remove a member that may be well. If too few voters are reached for a quorum, the guards do.
 pub(crate) fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
-    let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember { id } if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
+    let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
     (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
 }
 
 /// Predicts what the guards leave to the server, whose --max-learners may come from a variable or a file.
 fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<StepRefusal> {
     let (view, [only]) = (&facts.view, plan.steps.as_slice()) else { return None };
-    let answer = etcd_rules::check_accepted(&only.action, view).err()?;
+    let answer = only.action.check_accepted(view).err()?;
     let limit = facts.members.iter().filter_map(|known| known.setting(&["max-learners"])?.parse().ok()).min();
     let is_full = view.learners().count() >= limit.unwrap_or(MAX_LEARNERS);
-    (is_full && etcd_rules::depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
+    (is_full && depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
 }
 
 /// Connects to the new peer URLs of a member. Silence is only a warning, because a member may be updated before it moves.

@@ -1,6 +1,7 @@
 //! The operation `alarm disarm`.
 
-use crate::change::space::refuse_full_database;
+use crate::change::actions::check_space::refuse_full_database;
+use crate::change::actions::{CompareHashes, DisarmAlarm};
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
@@ -63,16 +64,15 @@ impl ClusterChange for AlarmDisarm {
                 let help = "name the member; `alarm list` and `hash` show which one differs";
                 return Err(BadArgument::invalid("member", "is required to disarm a CORRUPT alarm", help).into());
             }
-            plan =
-                plan.with_step(ChangeAction::CompareHashes { all: true }, "check that all members hold the same data");
+            plan = plan.with_step(CompareHashes { all: true }, "check that all members hold the same data");
         }
         let raised = view.alarms.iter().filter(|a| a.kind == wanted && only.is_none_or(|id| id == a.member_id));
         for alarm in raised {
-            let action = ChangeAction::DisarmAlarm { id: alarm.member_id, kind: alarm.kind };
+            let action = DisarmAlarm { id: alarm.member_id, kind: alarm.kind };
             plan = plan.with_step(action, "requested");
         }
         if kind == DisarmKind::NoSpace && !plan.steps.is_empty() {
-            plan.objections.extend(refuse_full_database(view, quota.map(|quota| quota.0)));
+            plan.refusals.extend(refuse_full_database(view, quota.map(|quota| quota.0)));
         }
         Ok(plan)
     }

@@ -1,6 +1,6 @@
 //! The operation `auth disable`.
 
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::add_access_inputs;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -30,7 +30,7 @@ impl ClusterChange for AuthDisable {
             false => "everybody",
         };
         let reason = format!("{who} who reaches {} then has full access to all keys and members", urls.join(", "));
-        let action = ChangeAction::Access(AccessChange::DisableAuth);
+        let action = AccessChange::DisableAuth;
         Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
     }
 }

@@ -1,8 +1,8 @@
 //! The operation `auth enable`.
 
-use crate::change::access::guard::{refuse_api_server_lockout, refuse_certificate, refuse_lockout};
-use crate::change::access::login::check_login;
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::{
+    add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
+};
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -46,10 +46,10 @@ impl ClusterChange for AuthEnable {
         let access = view.require_access_view()?;
         let reason = format!("every program then needs one of the {} users", access.users.len());
         let plan = ChangePlan::new(Self::CARD.name, view);
-        let mut plan = plan.with_step(ChangeAction::Access(AccessChange::EnableAuth), reason);
-        plan.objections.extend(refuse_lockout(access));
-        plan.objections.extend(refuse_certificate(access));
-        plan.objections.extend(refuse_api_server_lockout(view, access));
+        let mut plan = plan.with_step(AccessChange::EnableAuth, reason);
+        plan.refusals.extend(refuse_lockout(access));
+        plan.refusals.extend(refuse_certificate(access));
+        plan.refusals.extend(refuse_api_server_lockout(view, access));
         Ok(plan)
     }
 }
@@ -57,7 +57,7 @@ impl ClusterChange for AuthEnable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::access::login::LoginCheck;
+    use crate::change::access::LoginCheck;
     use crate::error::Error;
     use crate::ops::user::tests::{approve, view_with_users};
     use crate::tests::summarize_errors;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::folder::read_folder;
 use crate::caller_dirs::CallerDirs;
-use crate::change::list_saved_snapshots;
+use crate::change::actions::save_snapshot::list_saved_snapshots;
 use crate::context::CallContext;
 use crate::id::ClusterId;
 use crate::units::UtcTimestamp;

@@ -1,6 +1,6 @@
 //! The operation `change list`.
 
-use crate::change::record::{RunState, list_runs, list_unreadable};
+use crate::change::engine::journal::{RunState, list_runs, list_unreadable};
 use crate::change::report::to_i64;
 use crate::event::OperationEvent;
 use crate::id::ClusterId;
@@ -45,7 +45,7 @@ impl Operation for ChangeList {
     type Report = Vec<ChangeRunRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ChangeRunRow>> {
-        let row = |run: crate::change::record::RunRecord| ChangeRunRow {
+        let row = |run: crate::change::engine::journal::RunRecord| ChangeRunRow {
             started: super::parse_journal_time(&run.started),
             done: to_i64(run.count_finished_steps()),
             steps: to_i64(run.planned.len()),

@@ -3,9 +3,9 @@
 use std::marker::PhantomData;
 
 use crate::args::Kind;
+use crate::change::actions::check_space::SpaceNotFreed;
+use crate::change::engine::journal::{RunName, RunRecord, RunState, find_last_resume, find_run};
 use crate::change::guard::RefusalCode;
-use crate::change::record::{RunName, RunRecord, RunState, find_last_resume, find_run};
-use crate::change::step_errors::SpaceNotFreed;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
 use crate::error::{Error, ErrorInfo, SendState};
@@ -75,7 +75,7 @@ pub(crate) fn restore_arguments(
     options: &ChangeOptions,
 ) -> Result<Record> {
     let mut record: Record =
-        run.again.clone().into_iter().map(|(name, field)| (name, super::convert_json(field))).collect();
+        run.resume_args.clone().into_iter().map(|(name, field)| (name, super::convert_json(field))).collect();
     let hook = entry.all_params().find(|param| param.kind == Kind::Closure);
     match (hook, closure) {
         (Some(param), Some(ClosureId(number))) => {

@@ -1,6 +1,6 @@
 //! The operation `change show`.
 
-use crate::change::record::{RunName, RunState, find_run};
+use crate::change::engine::journal::{RunName, RunState, find_run};
 use crate::change::report::to_i64;
 use crate::id::ClusterId;
 use crate::ops::prelude::*;
@@ -79,7 +79,7 @@ impl Operation for ChangeShow {
 
     async fn run(ctx: &CallContext<'_>, Args { id }: Args) -> Result<RecordedRun> {
         let run = find_run(&ctx.caller_dirs().state, &id.0)?;
-        let step = |step: crate::change::record::StepRecord| {
+        let step = |step: crate::change::engine::journal::StepRecord| {
             let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
             RecordedStep {
                 number: step.number,
@@ -100,7 +100,7 @@ impl Operation for ChangeShow {
             planned: to_i64(run.planned.len()),
             steps: run.steps.into_iter().map(step).collect(),
             allow: run.allow,
-            args: super::convert_json(serde_json::Value::Object(run.again)),
+            args: super::convert_json(serde_json::Value::Object(run.resume_args)),
             resumes: run.resumes,
         })
     }

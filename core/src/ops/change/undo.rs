@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::change::KeysChanged;
-use crate::change::guard::{find_kubernetes_use, refuse_kubernetes_key};
-use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
-use crate::change::observe_keys::{NAMED_KEYS, add_older_use, observe_keys};
-use crate::change::record::{RunName, RunRecord, find_last_resume, find_run};
-use crate::change::step_errors::ClusterChanged;
-use crate::change::stored_keys::{ValueSource, count_missing_keys, is_revision_readable, read_stored_key};
+use crate::change::actions::write_keys::KeysChanged;
+use crate::change::actions::{DeleteKeys, PutKey, RestoreKeys, SaveSnapshot};
+use crate::change::engine::ClusterChanged;
+use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
+use crate::change::keys::{
+    KeySelection, NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable,
+    read_stored_key,
+};
+use crate::change::observe_keys::{add_older_use, find_kubernetes_use, observe_keys, refuse_kubernetes_key};
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, LeaseId, Revision};
@@ -52,8 +54,10 @@ impl ClusterChange for ChangeUndo {
             return Err(ClusterChanged { planned: write.cluster, found: view.cluster_id }.into());
         }
         match &write.action {
-            ChangeAction::DeleteKeys { keys, .. } => undo_deletion(ctx, view, &write, keys, args.without_lease).await?,
-            ChangeAction::PutKey { key, unchanged, .. } => {
+            ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) => {
+                undo_deletion(ctx, view, &write, keys, args.without_lease).await?
+            }
+            ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
                 undo_put(ctx, view, &write, key, *unchanged, args.without_lease).await?;
             }
             _ => return Err(NothingToUndo { id: write.run }.into()),
@@ -66,21 +70,23 @@ impl ClusterChange for ChangeUndo {
         let mut plan = ChangePlan::new(Self::CARD.name, view);
         let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
         let keys = match &action {
-            ChangeAction::PutKey { key, .. } => KeySelection::Key(key.clone()),
-            ChangeAction::DeleteKeys { keys, .. } | ChangeAction::RestoreKeys { keys, .. } => keys.clone(),
+            ChangeAction::PutKey(PutKey { key, .. }) => KeySelection::Key(key.clone()),
+            ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) | ChangeAction::RestoreKeys(RestoreKeys { keys, .. }) => {
+                keys.clone()
+            }
             _ => return Err(Error::internal("the reversal writes no keys")),
         };
         let old_state = match &action {
-            ChangeAction::RestoreKeys { source, .. } => Some(source.to_arguments()),
+            ChangeAction::RestoreKeys(RestoreKeys { source, .. }) => Some(source.to_arguments()),
             _ => None,
         };
-        plan.objections.extend(refuse_kubernetes_key(&keys, observed, old_state)?);
+        plan.refusals.extend(refuse_kubernetes_key(&keys, observed, old_state)?);
         if observed.count == 0 {
             return Ok(plan);
         }
         plan.new_value.clone_from(&view.inputs.new_value);
         let effect = match &action {
-            ChangeAction::DeleteKeys { .. } => "did not exist before",
+            ChangeAction::DeleteKeys(_) => "did not exist before",
             _ => "as before",
         };
         let reason = format!("{}; {effect} run {}", observed.describe(), args.id.0);
@@ -114,12 +120,12 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
 fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
     let read = |step: &serde_json::Value| ChangeAction::deserialize(step).ok();
     let (action, revision, last) = run.steps.iter().find_map(|step| {
-        let action = read(&step.action).filter(ChangeAction::writes_keys)?;
+        let action = read(&step.action).filter(|action| action.traits().writes_keys)?;
         let number = |name| step.result.get(name)?.as_i64().map(Revision);
         let (first, last) = match (number("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
             (Some(revision), _) => (revision, number("last_revision").unwrap_or(revision)),
             // Any part of the list may be deleted, with the values that the plan has seen.
-            (None, ChangeAction::DeleteKeys { keys: KeySelection::List(_), revision }) => {
+            (None, ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })) => {
                 (Revision(revision.0 + 1), Revision(i64::MAX))
             }
             (None, _) => return None,
@@ -127,7 +133,7 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
         Some((action, first, last))
     })?;
     let snapshot = run.steps.iter().find_map(|step| match read(&step.action)? {
-        ChangeAction::SaveSnapshot { path, .. } => {
+        ChangeAction::SaveSnapshot(SaveSnapshot { path, .. }) => {
             // A resumed run does not repeat the revision.
             let revision = step.result.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(i64::MAX);
             Some((path.filter(|path| path.exists())?, Revision(revision)))
@@ -146,7 +152,7 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
     let Some((path, revision)) = write.snapshot.clone() else {
         return Err(OldStateCompacted { run: write.run.clone(), keys: keys.clone() }.into());
     };
-    if let ChangeAction::DeleteKeys { revision: planned, .. } = &write.action
+    if let ChangeAction::DeleteKeys(DeleteKeys { revision: planned, .. }) = &write.action
         && revision < *planned
     {
         let file = path.display();
@@ -176,7 +182,7 @@ async fn undo_deletion(
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
     });
     let (keys, since, count) = (keys.clone(), write.last, missing.count);
-    view.inputs.reversal = Some(ChangeAction::RestoreKeys { keys, source, since, count, without_lease });
+    view.inputs.reversal = Some(RestoreKeys { keys, source, since, count, without_lease }.into());
     Ok(())
 }
 
@@ -197,7 +203,7 @@ async fn undo_put(
         if current.is_some() && !is_ours {
             return Err(KeysChanged { keys }.into());
         }
-        view.inputs.reversal = Some(ChangeAction::DeleteKeys { keys, revision: write.revision });
+        view.inputs.reversal = Some(DeleteKeys { keys, revision: write.revision }.into());
         view.inputs.keys = Some(observed);
         return Ok(());
     }
@@ -214,7 +220,7 @@ async fn undo_put(
     let lease = select_lease(ctx, &old, without_lease).await?;
     view.inputs.new_value = Some(NewValue { value: old.value.into(), lease });
     let (key, revision) = (key.clone(), observed.revision);
-    view.inputs.reversal = Some(ChangeAction::PutKey { key, unchanged: write.revision, revision });
+    view.inputs.reversal = Some(PutKey { key, unchanged: write.revision, revision }.into());
     view.inputs.keys = Some(observed);
     Ok(())
 }

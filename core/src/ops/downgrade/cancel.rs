@@ -1,5 +1,6 @@
 //! The operation `downgrade cancel`.
 
+use crate::change::actions::CancelDowngrade;
 use crate::ops::prelude::*;
 
 pub struct DowngradeCancel;
@@ -16,6 +17,6 @@ impl ClusterChange for DowngradeCancel {
     type Args = NoArgs;
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(ChangeAction::CancelDowngrade, "requested"))
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(CancelDowngrade, "requested"))
     }
 }

@@ -1,5 +1,6 @@
 //! The operation `downgrade enable`.
 
+use crate::change::actions::EnableDowngrade;
 use crate::event::OperationEvent;
 use crate::ops::downgrade::check_older_settings;
 use crate::ops::prelude::*;
@@ -64,6 +65,6 @@ impl ClusterChange for DowngradeEnable {
         let version = format!("{}.{}", line.major, line.minor);
         Ok(ChangePlan::new(Self::CARD.name, view)
             .with_resume_argument("version", version.clone())
-            .with_step(ChangeAction::EnableDowngrade { version }, "requested"))
+            .with_step(EnableDowngrade { version }, "requested"))
     }
 }

@@ -1,6 +1,6 @@
 //! The operation `downgrade status`.
 
-use crate::change::downgrade::{DowngradeProgress, derive_progress};
+use crate::change::actions::downgrade::{DowngradeProgress, derive_progress};
 use crate::ops::prelude::*;
 
 pub struct DowngradeStatus;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::change::differing_data::compare_statuses;
-use crate::change::downgrade::refuse_unsupported_downgrade;
+use crate::change::actions::downgrade::refuse_unsupported_downgrade;
 use crate::change::guard::StepRefusal;
 use crate::change::judge::facts::gather_ports_and_hosts;
+use crate::change::observe::compare_statuses;
 use crate::error::Error;
 use crate::ops::cluster::upgrade_check::{VersionFinding, check_members};
 use crate::ops::downgrade::check_older_settings;

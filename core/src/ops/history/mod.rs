@@ -11,7 +11,7 @@ use self::range::{ChangeFilter, stream_changes};
 use self::watch::HistoryReader;
 use crate::args::{Kind, Typed};
 use crate::caller_dirs::CallerDirs;
-use crate::change::key_selection::KeySelection;
+use crate::change::keys::KeySelection;
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::list_revision_times;
 use crate::error::ErrorInfo;

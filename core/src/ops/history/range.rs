@@ -4,10 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{HistoryRow, HistorySender, RowBuffer};
-use crate::change::key_scan::{ChangeSink, KeyScan};
-use crate::change::key_selection::KeySelection;
-use crate::change::revision_at_time::resolve_time;
-use crate::change::revision_samples::find_time_of;
+use crate::change::keys::{ChangeSink, KeyScan, KeySelection};
+use crate::change::revision_samples::{find_time_of, resolve_time};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::context::CallContext;
 use crate::error::Result;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::change::revision_at_time::resolve_revision;
+use crate::change::revision_samples::resolve_revision;
 use crate::format::view::{self, StoredKey};
 use crate::id::{LeaseId, Revision};
 use crate::offline;

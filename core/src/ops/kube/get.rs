@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::scope::ScopeRequest;
-use crate::change::guard::suggest_for_encrypted;
-use crate::change::key_selection::{KeySelection, label_key};
-use crate::change::revision_at_time::resolve_revision;
-use crate::change::stored_keys::ValueSource;
+use crate::change::keys::{KeySelection, ValueSource, label_key};
+use crate::change::observe_keys::suggest_for_encrypted;
+use crate::change::revision_samples::resolve_revision;
 use crate::error::ErrorInfo;
 use crate::event::OperationEvent;
 use crate::format::view::select_keys;

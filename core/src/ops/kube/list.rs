@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::scope::{ObjectScope, ScopeRequest};
-use crate::change::revision_at_time::resolve_revision;
+use crate::change::revision_samples::resolve_revision;
 use crate::error::CallInterrupted;
 use crate::format::view;
 use crate::id::{LeaseId, Revision};

@@ -1,10 +1,9 @@
 //! The operation `kube repair`.
 
 use super::scope::ScopeRequest;
-use crate::change::guard::suggest_for_encrypted;
-use crate::change::key_selection::{KeySelection, NewValue, ObservedKeys};
-use crate::change::observe_keys::{observe_keys, select_keys};
-use crate::change::stored_keys::{ValueSource, read_stored_key};
+use crate::change::actions::{CheckObject, DeleteKeys, PutKey, SaveSnapshot};
+use crate::change::keys::{KeySelection, NewValue, ObservedKeys, ValueSource, read_stored_key};
+use crate::change::observe_keys::{observe_keys, select_keys, suggest_for_encrypted};
 use crate::error::{Error, ErrorInfo, SendState};
 use crate::id::Revision;
 use crate::kube::kind_names::name_of_resource;
@@ -73,22 +72,22 @@ impl ClusterChange for KubeRepair {
         let prefix = args.prefix.as_deref().unwrap_or(DEFAULT_PREFIX);
         let kind = name_kind(prefix, &args.key).ok_or_else(|| Error::internal("the key is not that of an object"))?;
         let (key, revision) = (args.key, observed.revision);
-        let action = ChangeAction::SaveSnapshot { path: None, except: None };
+        let action = SaveSnapshot { path: None, except: None };
         let mut plan = plan.with_step(action, "keep the damaged value");
         plan.new_value.clone_from(&view.inputs.new_value);
         let (action, reason) = match &view.inputs.new_value {
             Some(old) => {
                 let size = ByteSize::new(old.value.len() as u64);
                 let reason = format!("no API server can read the value; its newest readable version has {size}");
-                (ChangeAction::PutKey { key: key.clone(), unchanged, revision }, reason)
+                (ChangeAction::from(PutKey { key: key.clone(), unchanged, revision }), reason)
             }
             None => {
                 let keys = KeySelection::Key(key.clone());
                 let reason = "no API server can read the value, and the history has no readable version";
-                (ChangeAction::DeleteKeys { keys, revision }, reason.to_owned())
+                (ChangeAction::from(DeleteKeys { keys, revision }), reason.to_owned())
             }
         };
-        let check = ChangeAction::CheckObject { key, kind };
+        let check = CheckObject { key, kind };
         Ok(plan.with_step(action, reason).with_step(check, "another client could have written the key again"))
     }
 }

@@ -1,5 +1,6 @@
 //! The operation `leader move`. `move` is a Rust keyword, so the file has another name.
 
+use crate::change::actions::MoveLeader;
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
 
@@ -41,6 +42,6 @@ impl ClusterChange for LeaderMove {
         };
         let to = to.member.id;
         let plan = ChangePlan::new(Self::CARD.name, view).with_resume_argument("member", to.to_string());
-        Ok(plan.with_step(ChangeAction::MoveLeader { to, from: None }, reason))
+        Ok(plan.with_step(MoveLeader { to, from: None }, reason))
     }
 }

@@ -1,7 +1,7 @@
 //! The operation `lease revoke`.
 
-use crate::change::access::lease::LeaseNotFound;
-use crate::change::access::observe::observe_lease;
+use crate::change::actions::RevokeLease;
+use crate::change::actions::revoke_lease::{LeaseNotFound, observe_lease};
 use crate::error::Error;
 use crate::id::LeaseId;
 use crate::ops::prelude::*;
@@ -41,8 +41,8 @@ impl ClusterChange for LeaseRevoke {
             return Err(LeaseNotFound(id).into());
         }
         let plan = ChangePlan::new(Self::CARD.name, view);
-        let mut plan = plan.with_step(ChangeAction::RevokeLease { id }, lease.describe_loss());
-        plan.objections.extend(lease.refuse_if_needed());
+        let mut plan = plan.with_step(RevokeLease { id }, lease.describe_loss());
+        plan.refusals.extend(lease.refuse_if_needed());
         Ok(plan)
     }
 }
@@ -50,7 +50,7 @@ impl ClusterChange for LeaseRevoke {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::access::lease::LeaseView;
+    use crate::change::actions::revoke_lease::LeaseView;
     use crate::change::exhaustive::{build_view, build_voters};
     use crate::ops::user::tests::approve;
 

@@ -1,5 +1,6 @@
 //! The operation `member add`.
 
+use crate::change::actions::AddMember;
 use crate::endpoint::parse_peer_urls;
 use crate::member::check_member_name;
 use crate::ops::prelude::*;
@@ -50,7 +51,6 @@ impl ClusterChange for MemberAdd {
             "a learner has no vote and cannot cost the cluster its quorum while it catches up"
         };
         let peer_urls = parse_peer_urls(&given)?;
-        Ok(ChangePlan::new(Self::CARD.name, view)
-            .with_step(ChangeAction::AddMember { name, peer_urls, learner: !voter }, reason))
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
     }
 }

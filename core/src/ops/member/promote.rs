@@ -1,5 +1,6 @@
 //! The operation `member promote`.
 
+use crate::change::actions::PromoteMember;
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
 
@@ -35,6 +36,6 @@ impl ClusterChange for MemberPromote {
         }
         Ok(ChangePlan::new(Self::CARD.name, view)
             .with_resume_argument("member", target.member.id.to_string())
-            .with_step(ChangeAction::PromoteMember { who: target.member.id.into() }, "requested"))
+            .with_step(PromoteMember { who: target.member.id.into() }, "requested"))
     }
 }

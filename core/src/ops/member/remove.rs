@@ -1,6 +1,7 @@
 //! The operation `member remove`.
 
-use crate::change::plan::plan_disarming;
+use crate::change::actions::disarm_alarm::plan_disarming;
+use crate::change::actions::{MoveLeader, RemoveMember};
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
 
@@ -37,9 +38,9 @@ impl ClusterChange for MemberRemove {
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
         if let Some(next) = view.choose_transferee().filter(|_| leads) {
             let reason = "transfer leadership before the leader is removed, which avoids an election";
-            plan = plan.with_step(ChangeAction::MoveLeader { to: next.member.id, from: Some(id) }, reason);
+            plan = plan.with_step(MoveLeader { to: next.member.id, from: Some(id) }, reason);
         }
-        plan = plan.with_step(ChangeAction::RemoveMember { id }, "requested");
+        plan = plan.with_step(RemoveMember { id }, "requested");
         plan.steps.extend(plan_disarming(view, Some(id)));
         Ok(plan)
     }

@@ -7,11 +7,15 @@ mod objections;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use crate::change::actions::disarm_alarm::plan_disarming;
+use crate::change::actions::{
+    AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
+    SaveSnapshot, StartMember, StopMember,
+};
 use crate::change::hash::compare_for_plan;
-use crate::change::plan::{MemberSelector, PlanStep, plan_disarming};
-use crate::change::step_errors::NoHostDriver;
+use crate::change::hosts::{NoHostDriver, observe_member_hosts};
 use crate::change::view::{MemberView, same_urls};
-use crate::change::{HostAccess, HostClosures, HostRequirements, observe_member_hosts};
+use crate::change::{HostAccess, HostClosures, HostRequirements, PlanStep};
 use crate::endpoint::parse_peer_urls;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
 use crate::id::MemberId;
@@ -198,16 +202,14 @@ impl<'v> MemberReplacement<'v> {
         // The snapshot comes from the old member only if no other voter serves.
         let another = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
         let except = self.old.or(self.new).map(|m| m.member.id).filter(another);
-        let mut plan = ChangePlan::new(MemberReplace::CARD.name, view).with_step(
-            ChangeAction::SaveSnapshot { path: snapshot, except },
-            "keep a copy of the data before anything is removed",
-        );
-        plan.objections.extend(
+        let mut plan = ChangePlan::new(MemberReplace::CARD.name, view)
+            .with_step(SaveSnapshot { path: snapshot, except }, "keep a copy of the data before anything is removed");
+        plan.refusals.extend(
             self.refuse_healthy_member(view)
                 .or_else(|| self.refuse_unknown_member(view))
                 .or_else(|| self.refuse_learner(view)),
         );
-        plan.objections.extend(self.refuse_unknown_process(view));
+        plan.refusals.extend(self.refuse_unknown_process(view));
         let (mut leave, join) = (self.plan_removal(view), self.plan_addition(view));
         leave.extend(plan_disarming(view, self.old.map(|old| old.member.id)));
         plan.steps.extend(if self.adds_before_removing() {
@@ -216,8 +218,8 @@ impl<'v> MemberReplacement<'v> {
             leave.into_iter().chain(join)
         });
         Ok(plan
-            .with_step(ChangeAction::CompareHashes { all: false }, "check that all members hold the same data")
-            .with_step(ChangeAction::AwaitHealthy { who: self.new_member() }, "confirm that the new member is healthy"))
+            .with_step(CompareHashes { all: false }, "check that all members hold the same data")
+            .with_step(AwaitHealthy { who: self.new_member() }, "confirm that the new member is healthy"))
     }
 
     /// Returns the new member by name and peer URLs, because it may have no ID yet.
@@ -246,7 +248,7 @@ impl<'v> MemberReplacement<'v> {
         if let (Some(from), Some(next)) = (leader, view.choose_transferee().filter(|next| next.member.id != id)) {
             let to = next.member.id;
             add_step(
-                ChangeAction::MoveLeader { to, from: Some(from) },
+                MoveLeader { to, from: Some(from) }.into(),
                 "transfer leadership away from a leader that is replaced or has different data",
             );
         }
@@ -257,13 +259,13 @@ impl<'v> MemberReplacement<'v> {
         let is_unreachable = moves_host && view.host_data(&self.name).is_some_and(|data| !own(data));
         if view.hosting.can_control(&old.member.name) && !is_unreachable {
             let name = old.member.name.clone();
-            add_step(ChangeAction::StopMember { id, name }, "a removed member must not keep running on its old data");
+            add_step(StopMember { id, name }.into(), "a removed member must not keep running on its old data");
         }
-        add_step(ChangeAction::RemoveMember { id }, "remove the old member; its ID is never reused");
+        add_step(RemoveMember { id }.into(), "remove the old member; its ID is never reused");
         // With two voters, the removal needs the vote of the old member. It is removed first and stopped afterwards.
         let voters_with_new = view.voters().count() + usize::from(self.new.is_none_or(|new| new.member.is_learner));
         if self.adds_before_removing() && voters_with_new == 2 {
-            steps.sort_by_key(|step| matches!(step.action, ChangeAction::StopMember { .. }));
+            steps.sort_by_key(|step| matches!(step.action, ChangeAction::StopMember(_)));
         }
         steps
     }
@@ -275,10 +277,7 @@ impl<'v> MemberReplacement<'v> {
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
         if let Some(id) = self.find_stray_process(view) {
             let name = name.clone();
-            add_step(
-                ChangeAction::StopMember { id, name },
-                "a removed member still runs where the new member will start",
-            );
+            add_step(StopMember { id, name }.into(), "a removed member still runs where the new member will start");
         }
         if self.has_foreign_data(view) {
             let id = match view.host_data(&name) {
@@ -286,21 +285,21 @@ impl<'v> MemberReplacement<'v> {
                 _ => self.old.map(|old| old.member.id),
             };
             add_step(
-                ChangeAction::SetDataAside { name: name.clone(), id },
+                ArchiveData { name: name.clone(), id }.into(),
                 "a new member needs an empty data dir; the old one is archived",
             );
         }
         if self.new.is_none() {
-            let action = ChangeAction::AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
+            let action = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true }.into();
             add_step(action, "a learner has no vote and cannot cost the cluster its quorum while it catches up");
         }
         if self.new.is_none_or(|new| !new.is_serving()) {
-            let action = ChangeAction::StartMember { name, peer_urls };
+            let action = StartMember { name, peer_urls }.into();
             add_step(action, "the new member copies the data from the leader");
         }
         if self.new.is_none_or(|new| new.member.is_learner) {
             add_step(
-                ChangeAction::PromoteMember { who: self.new_member() },
+                PromoteMember { who: self.new_member() }.into(),
                 "make the new member a voter when it has caught up",
             );
         }

@@ -1,5 +1,6 @@
 //! The operation `member update`.
 
+use crate::change::actions::UpdatePeerUrls;
 use crate::endpoint::parse_peer_urls;
 use crate::member::MemberRef;
 use crate::ops::prelude::*;
@@ -35,7 +36,7 @@ impl ClusterChange for MemberUpdate {
 
     fn plan(view: &ClusterView, Args { member, peer_urls: given }: Args) -> Result<ChangePlan> {
         let id = view.select_member(&member)?.member.id;
-        let action = ChangeAction::UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
+        let action = UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
         Ok(ChangePlan::new(Self::CARD.name, view)
             .with_resume_argument("member", id.to_string())
             .with_step(action, "requested"))

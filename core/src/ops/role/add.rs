@@ -1,6 +1,6 @@
 //! The operation `role add`.
 
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::add_access_inputs;
 use crate::ops::prelude::*;
 use crate::ops::user::check_new_name;
 use crate::rpc::AccessChange;
@@ -32,7 +32,7 @@ impl ClusterChange for RoleAdd {
 
     fn plan(view: &ClusterView, Args { role }: Args) -> Result<ChangePlan> {
         check_new_name("role", &role)?;
-        let action = ChangeAction::Access(AccessChange::AddRole { role });
+        let action = AccessChange::AddRole { role };
         Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, "requested"))
     }
 }

@@ -1,6 +1,6 @@
 //! The operation `role delete`.
 
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::add_lockout_inputs;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::escape_word;
@@ -41,8 +41,8 @@ impl ClusterChange for RoleDelete {
             true => "no user has it".to_owned(),
             false => format!("these users lose it: {}", users.join(", ")),
         };
-        let action = ChangeAction::Access(AccessChange::DeleteRole { role });
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_objections(access))
+        let action = AccessChange::DeleteRole { role };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(access))
     }
 }
 

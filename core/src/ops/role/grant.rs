@@ -1,7 +1,7 @@
 //! The operation `role grant`.
 
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::add_lockout_inputs;
 use crate::format::schema::KeyAccess;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
@@ -60,8 +60,8 @@ impl ClusterChange for RoleGrant {
         if let Some(had) = replaced.filter(|had| had.access != access) {
             reason.push_str(&format!(", instead of {}", describe_permission(had)));
         }
-        let action = ChangeAction::Access(AccessChange::GrantPermission { role, access, key, range_end });
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_objections(known))
+        let action = AccessChange::GrantPermission { role, access, key, range_end };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(known))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The operation `role revoke`.
 
 use super::key_range::{KeyRangeArgs, describe_permission, describe_range};
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::add_lockout_inputs;
 use crate::error::{ErrorInfo, SendState};
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
@@ -55,8 +55,8 @@ impl ClusterChange for RoleRevoke {
         let reason = describe_permission(permission);
         // etcd compares the stored bytes.
         let (key, range_end) = (KeyBytes(permission.key.clone()), KeyBytes(permission.range_end.clone()));
-        let action = ChangeAction::Access(AccessChange::RevokePermission { role, key, range_end });
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_objections(access))
+        let action = AccessChange::RevokePermission { role, key, range_end };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(access))
     }
 }
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
+use crate::change::actions::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
 use crate::change::observe_servers;
-use crate::change::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
 use crate::event::OperationEvent;
 use crate::file::NewFile;
 use crate::member::MemberRef;

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use crate::change::actions::check_space::{is_nearly_full, refuse_unknown_space, suggest_remedy};
+use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite, SaveSnapshot};
 use crate::change::guard::{RefusalCode, StepRefusal};
-use crate::change::revision_at_time::resolve_time;
-use crate::change::space::{is_nearly_full, refuse_unknown_space, suggest_remedy};
+use crate::change::revision_samples::resolve_time;
 use crate::change::view::MemberView;
 use crate::id::Revision;
 use crate::ops::alarm::disarm::check_quota;
@@ -99,7 +100,7 @@ impl ClusterChange for SpaceRecover {
             .with_resume_argument("at", Value::Null)
             .with_resume_argument("quota", quota.map_or(Value::Null, Value::Size))
             .with_step(
-                ChangeAction::SaveSnapshot { path: args.snapshot, except: None },
+                SaveSnapshot { path: args.snapshot, except: None },
                 "keep a copy of the older revisions before the compaction",
             );
         if revision > 1 {
@@ -108,18 +109,18 @@ impl ClusterChange for SpaceRecover {
                 .largest_consumer
                 .clone()
                 .unwrap_or_else(|| "the use of the space was not analyzed".to_owned());
-            plan = plan.with_step(ChangeAction::Compact { revision: Revision(revision), physical: true }, consumer);
+            plan = plan.with_step(CompactHistory { revision: Revision(revision), physical: true }, consumer);
         }
         // Members that do not serve cannot be defragmented. The guards then refuse to defragment the others, unless that is allowed.
         for member in order_members(view, None)?.into_iter().filter(|m| !m.member.is_learner && m.is_serving()) {
-            let action = ChangeAction::defragment(member.member.id);
+            let action = DefragmentMember::new(member.member.id).into();
             plan.steps.extend(plan_member_steps(view, member, action, &describe_downtime(view, member)));
         }
         // Without this check, the run would stop only after all the work.
-        plan.objections.extend(refuse_futile_recovery(view, quota));
+        plan.refusals.extend(refuse_futile_recovery(view, quota));
         let unknown_space = refuse_unknown_space(view, quota);
         let check = |plan: ChangePlan, reason| {
-            if unknown_space.is_none() { plan.with_step(ChangeAction::CheckSpace { quota }, reason) } else { plan }
+            if unknown_space.is_none() { plan.with_step(CheckSpace { quota }, reason) } else { plan }
         };
         plan = check(plan, "the next write would raise the alarm again if there were too little space");
         let mut raised: Vec<_> = alarmed.map(|alarm| alarm.member_id).collect();
@@ -130,14 +131,11 @@ impl ClusterChange for SpaceRecover {
             raised.dedup();
         }
         for id in raised {
-            plan = plan.with_step(
-                ChangeAction::DisarmAlarm { id, kind: AlarmKind::NoSpace },
-                "there is enough free space again",
-            );
+            plan = plan.with_step(DisarmAlarm { id, kind: AlarmKind::NoSpace }, "there is enough free space again");
         }
-        plan = plan.with_step(ChangeAction::ProveWrite, "confirm that the cluster accepts writes");
+        plan = plan.with_step(ProveWrite, "confirm that the cluster accepts writes");
         plan = check(plan, "confirm that there is space for more writes");
-        plan.objections.extend(unknown_space);
+        plan.refusals.extend(unknown_space);
         Ok(plan)
     }
 }
@@ -196,15 +194,15 @@ mod tests {
           help: 2 `--allow space_not_free` `--quota`
         ");
         let checks =
-            |plan: &ChangePlan| plan.steps.iter().any(|step| matches!(step.action, ChangeAction::CheckSpace { .. }));
+            |plan: &ChangePlan| plan.steps.iter().any(|step| matches!(step.action, ChangeAction::CheckSpace(_)));
         assert!(checks(&planned(&[])) && checks(&planned(&[2])));
     }
 
     #[test]
     fn alarms_raised_during_the_recovery_are_disarmed() {
         let disarmed = |alarmed: &[u64]| -> Vec<u64> {
-            let id = |step: crate::change::plan::PlanStep| match step.action {
-                ChangeAction::DisarmAlarm { id, .. } => Some(id.0),
+            let id = |step: crate::change::PlanStep| match step.action {
+                ChangeAction::DisarmAlarm(DisarmAlarm { id, .. }) => Some(id.0),
                 _ => None,
             };
             planned(alarmed).steps.into_iter().filter_map(id).collect()
@@ -216,7 +214,7 @@ mod tests {
     fn leadership_is_transferred_although_all_members_have_the_alarm() {
         for alarmed in [&[] as &[u64], &[1], &[2, 3], &[1, 2, 3]] {
             let moves =
-                planned(alarmed).steps.into_iter().any(|step| matches!(step.action, ChangeAction::MoveLeader { .. }));
+                planned(alarmed).steps.into_iter().any(|step| matches!(step.action, ChangeAction::MoveLeader(_)));
             assert!(moves, "{alarmed:?}");
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::change::space::suggest_remedy;
+use crate::change::actions::check_space::suggest_remedy;
 use crate::change::view::ClusterView;
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Result};

@@ -2,9 +2,8 @@
 
 use super::check_new_name;
 use crate::change::PasswordRequest;
-use crate::change::access::error::UserExists;
-use crate::change::access::new_password::SecretFile;
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::{UserExists, add_access_inputs};
+use crate::change::actions::access::SecretFile;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 use crate::units::quote_argument;
@@ -61,7 +60,7 @@ impl ClusterChange for UserAdd {
                 .to_owned(),
             false => format!("it may do nothing before `user grant {} ROLE`", quote_argument(&name)),
         };
-        let action = ChangeAction::Access(AccessChange::AddUser { user: name, no_password });
+        let action = AccessChange::AddUser { user: name, no_password };
         Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
     }
 }

@@ -1,6 +1,6 @@
 //! The operation `user delete`.
 
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::add_lockout_inputs;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -33,9 +33,9 @@ impl ClusterChange for UserDelete {
     fn plan(view: &ClusterView, Args { name }: Args) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
-        let action = ChangeAction::Access(AccessChange::DeleteUser { user: name });
+        let action = AccessChange::DeleteUser { user: name };
         let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
-        Ok(plan.with_access_objections(access))
+        Ok(plan.with_access_refusals(access))
     }
 }
 

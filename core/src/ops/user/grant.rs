@@ -1,7 +1,6 @@
 //! The operation `user grant`.
 
-use crate::change::access::ROOT;
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::{ROOT, add_access_inputs};
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -36,7 +35,7 @@ impl ClusterChange for UserGrant {
         access.check_user(&name)?;
         access.check_role(&role)?;
         let reason = if role == ROOT { "it then has full access to the cluster" } else { "requested" };
-        let action = ChangeAction::Access(AccessChange::GrantUserRole { user: name, role });
+        let action = AccessChange::GrantUserRole { user: name, role };
         Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
     }
 }

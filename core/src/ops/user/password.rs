@@ -1,11 +1,8 @@
 //! The operation `user password`.
 
 use crate::change::PasswordRequest;
-use crate::change::access::ROOT;
-use crate::change::access::error::UserWithoutPassword;
-use crate::change::access::login::lacks_password;
-use crate::change::access::new_password::SecretFile;
-use crate::change::access::observe::add_access_inputs;
+use crate::change::access::{ROOT, UserWithoutPassword, add_access_inputs, lacks_password};
+use crate::change::actions::access::SecretFile;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -61,7 +58,7 @@ impl ClusterChange for UserPassword {
             }
             _ => "programs that use the old password cannot log in any more",
         };
-        let action = ChangeAction::Access(AccessChange::SetUserPassword { user: name });
+        let action = AccessChange::SetUserPassword { user: name };
         Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
     }
 }

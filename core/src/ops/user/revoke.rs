@@ -1,6 +1,6 @@
 //! The operation `user revoke`.
 
-use crate::change::access::observe::add_lockout_inputs;
+use crate::change::access::add_lockout_inputs;
 use crate::ops::prelude::*;
 use crate::rpc::AccessChange;
 
@@ -35,9 +35,9 @@ impl ClusterChange for UserRevoke {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
         access.check_role(&role)?;
-        let action = ChangeAction::Access(AccessChange::RevokeUserRole { user: name, role });
+        let action = AccessChange::RevokeUserRole { user: name, role };
         let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
-        Ok(plan.with_access_objections(access))
+        Ok(plan.with_access_refusals(access))
     }
 }
 

@@ -7,7 +7,7 @@ mod reader;
 use std::sync::Arc;
 
 use self::reader::{ChangeReader, WatchLimits};
-use crate::change::revision_at_time::resolve_revision;
+use crate::change::revision_samples::resolve_revision;
 use crate::id::{LeaseId, Revision};
 use crate::ops::history::KeyChangeKind;
 use crate::ops::keys::{check_key, check_limit};

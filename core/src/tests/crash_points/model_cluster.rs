@@ -1,19 +1,19 @@
-//! A cluster without servers. It changes as `ClusterView::predict_after` says, and an action that does harm fails the test.
+//! A cluster without servers. It changes as `ClusterView::simulate_step` says, and an action that does harm fails the test.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::change::access::lease::LeaseView;
-use crate::change::etcd_rules;
-use crate::change::exhaustive::{TestMemberState, build_member};
-use crate::change::key_selection::{NewValue, ObservedKeys};
-use crate::change::plan::ChangeAction;
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView};
+use crate::change::ChangeAction;
+use crate::change::actions::revoke_lease::LeaseView;
+use crate::change::actions::{RestartMember, StopMember};
+use crate::change::exhaustive::{ActionSamples, TestMemberState, build_member};
+use crate::change::keys::{NewValue, ObservedKeys};
+use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::{LeaseId, MemberId, Revision};
 use crate::member::Member;
 use crate::ops::user::tests::view_with_users;
-use crate::rpc::{Alarm, AlarmKind, StatusResponse};
+use crate::rpc::{Alarm, AlarmKind};
 use crate::tests::views::{data_of, host, view};
 use crate::units::KeyBytes;
 
@@ -60,7 +60,7 @@ impl ModelCluster {
         state.inputs.lease = Some(LeaseView { id: LeaseId(7), keys: Some(vec![b"/a".to_vec()]) });
         let mut cluster =
             ModelCluster { state, access, compacted: Revision(0), snapshots: Vec::new(), effects: Vec::new() };
-        for status in cluster.iter_statuses() {
+        for status in cluster.state.statuses_mut() {
             (status.db_size, status.db_in_use, status.revision) = (100_000_000, 10_000_000, Revision(100));
         }
         cluster
@@ -78,79 +78,30 @@ impl ModelCluster {
 
     /// Applies an action, as etcd and the hosts do.
     pub(super) fn apply(&mut self, action: &ChangeAction) {
-        self.check_harmless(action);
-        self.state = self.state.predict_after(action);
-        // The prediction has no temporary effects, and is pessimistic about the rest.
+        if let Err(answer) = action.check_accepted(&self.state) {
+            // `--max-learners` can allow more of them.
+            assert!(answer.contains("too many learner"), "etcd rejects {action:?}: {answer}");
+        }
+        action.assert_harmless(&self.state);
+        self.state.simulate_step(action);
+        // A view shows neither files nor the key history.
         match action {
-            ChangeAction::SaveSnapshot { path, .. } => self.save_snapshot(path.as_ref().unwrap()),
-            ChangeAction::AddMember { .. } => {
-                let id = MemberId(0x20 + self.effects.len() as u64);
-                self.find_member(MemberId(0)).member.id = id;
-            }
-            ChangeAction::UpdatePeerUrls { id, .. } => {
-                let member = self.find_member(*id);
-                member.linearizable = (!member.member.is_learner).then_some(Ok(()));
-            }
-            ChangeAction::RestartMember { id, name, .. } => {
-                self.stop_member(*id, name);
-                self.start_member(*id, name);
-            }
-            ChangeAction::Defragment { id, .. } => {
-                assert!(self.state.predict_without(*id).has_quorum(), "{action:?} costs the quorum");
-                for status in self.iter_statuses().filter(|status| status.member_id == *id) {
-                    status.db_size = status.db_in_use;
-                }
-            }
-            ChangeAction::Compact { revision, .. } => self.compacted = self.compacted.max(*revision),
-            ChangeAction::EnableDowngrade { version } => self.set_downgrade(Some(version.as_str())),
-            ChangeAction::CancelDowngrade => self.set_downgrade(None),
-            ChangeAction::AwaitHealthy { who } => {
-                let member = who.find_member(&self.state).unwrap();
-                assert_eq!(self.state.judge_member(member), MemberVerdict::Healthy, "{member:?}");
-            }
+            ChangeAction::SaveSnapshot(save) => self.save_snapshot(save.path.as_ref().unwrap()),
+            ChangeAction::CompactHistory(compact) => self.compacted = self.compacted.max(compact.revision),
             _ => {}
         }
         self.effects.push(action.clone());
         assert!(self.state.has_quorum(), "{action:?} costs the quorum");
     }
 
-    /// Checks what the guards cannot always see: the answer of etcd, and the data on a host.
-    fn check_harmless(&self, action: &ChangeAction) {
-        if let Err(answer) = etcd_rules::check_accepted(action, &self.state) {
-            // `--max-learners` can allow more of them.
-            assert!(answer.contains("too many learner"), "etcd rejects {action:?}: {answer}");
-        }
-        let data = |name: &str| match self.state.host_data(name) {
-            Some(DataOwner::Member { member, .. }) => Some(*member),
-            _ => None,
-        };
-        match action {
-            ChangeAction::SetDataAside { name, .. } => {
-                assert!(
-                    data(name).is_none_or(|id| self.state.get(id).is_none()),
-                    "a member loses its data: {action:?}"
-                );
-            }
-            ChangeAction::StartMember { name, peer_urls } => {
-                let id = self.state.find_by_peer_urls(peer_urls).map(|m| m.member.id);
-                assert!(data(name).is_none_or(|owner| Some(owner) == id), "a member gets foreign data: {action:?}");
-            }
-            _ => {}
-        }
-    }
-
     pub(super) fn stop_member(&mut self, id: MemberId, name: &str) {
-        self.state = self.state.predict_after(&ChangeAction::StopMember { id, name: name.to_owned() });
+        self.state = self.state.predict_after(&ChangeAction::from(StopMember { id, name: name.to_owned() }));
         assert!(self.state.has_quorum(), "without {name}, there is no quorum");
     }
 
     /// Starts a stopped member with its data.
     fn start_member(&mut self, id: MemberId, name: &str) {
-        // A restart is predicted to bring back only the member that an interrupted run took down.
-        self.state.inputs.taken_down = Some(id);
-        self.state = self.state.predict_after(&ChangeAction::restart(id, name));
-        self.state.inputs.taken_down = None;
-        self.find_host(name).process = HostProcessState::Running;
+        self.state.simulate_step(&ChangeAction::from(RestartMember::new(id, name)));
     }
 
     /// Starts all stopped members, and returns whether there were any.
@@ -180,7 +131,7 @@ impl ModelCluster {
     }
 
     pub(super) fn set_downgrade(&mut self, version: Option<&str>) {
-        for status in self.iter_statuses() {
+        for status in self.state.statuses_mut() {
             status.downgrade_target = version.map(str::to_owned);
         }
     }
@@ -204,14 +155,6 @@ impl ModelCluster {
         self.snapshots.clear();
     }
 
-    fn iter_statuses(&mut self) -> impl Iterator<Item = &mut StatusResponse> {
-        self.state.members.iter_mut().filter_map(|m| m.status.as_mut()?.as_mut().ok())
-    }
-
-    fn find_member(&mut self, id: MemberId) -> &mut MemberView {
-        self.state.members.iter_mut().find(|m| m.member.id == id).unwrap()
-    }
-
     fn find_host(&mut self, name: &str) -> &mut HostView {
         let HostAccess::Drivers(hosts) = &mut self.state.hosting else { unreachable!() };
         &mut hosts.iter_mut().find(|host| host.view.name == name).unwrap().view
@@ -224,7 +167,7 @@ impl ModelCluster {
 
     /// Returns the actions that the cluster does not show, each with its member.
     pub(super) fn list_effects_without_trace(&self) -> BTreeSet<(&'static str, Option<MemberId>)> {
-        let hidden = self.effects.iter().filter(|action| action.leaves_no_trace());
+        let hidden = self.effects.iter().filter(|action| action.traits().leaves_no_trace);
         hidden.map(|action| (action.word(), action.target_member())).collect()
     }
 

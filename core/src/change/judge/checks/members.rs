@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::change::guard::MAX_LAG;
 use crate::change::judge::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use crate::change::judge::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
-use crate::change::offline::has_running_quorum;
+use crate::change::unreachable_cluster::has_running_quorum;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};

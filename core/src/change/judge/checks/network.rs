@@ -4,7 +4,7 @@ use crate::change::guard::RefusalCode;
 use crate::change::judge::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::change::judge::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::change::judge::metrics::ROUND_TRIP;
-use crate::change::offline::NO_ANSWER_CODES;
+use crate::change::unreachable_cluster::NO_ANSWER_CODES;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::id::MemberId;

@@ -1,11 +1,11 @@
 //! The data and its room: differences between members, backups, alarms, the quota, the history and the disks.
 
-use crate::change::differing_data::{find_different_data, find_lasting_difference};
+use crate::change::actions::check_space::is_nearly_full;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts, MemberFacts, SoundBackup, to_integer};
 use crate::change::judge::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::change::judge::metrics::LatencyHistogram;
 use crate::change::judge::visit::{COMMIT, FSYNC, VisitRecord};
-use crate::change::space::is_nearly_full;
+use crate::change::observe::{find_different_data, find_lasting_difference};
 use crate::change::view::{ClusterView, MemberView};
 use crate::host::DiskFacts;
 use crate::id::MemberId;

@@ -1,6 +1,7 @@
 //! Rules of evidence, and findings that refuse plans.
 
 use super::*;
+use crate::change::actions::{AddMember, ProveWrite, RemoveMember, RestartMember, StopMember};
 use crate::change::guard::{RefusalCode, check_action};
 use crate::change::judge::evidence::weigh_links;
 use crate::change::judge::refusals::refuse_by_findings;
@@ -39,8 +40,8 @@ fn silence_is_weighed(
     weigh_links(&mut view, links.map(|ids| ids.into_iter().map(MemberId).collect::<Vec<_>>()).as_deref());
     let found = [1, 2].map(|at| view.judge_member(&view.members[at]).word()).join(" ");
     assert_eq!((found.as_str(), view.working_voters()), (verdicts, working));
-    assert!(check_action(&ChangeAction::ProveWrite, &view).is_empty());
-    assert!(!check_action(&ChangeAction::restart(MemberId(1), "infra1"), &view).is_empty());
+    assert!(check_action(&ChangeAction::from(ProveWrite), &view).is_empty());
+    assert!(!check_action(&ChangeAction::from(RestartMember::new(MemberId(1), "infra1")), &view).is_empty());
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn host_knows_better_and_no_quorum_proves_nothing() {
     (view.confirmed, view.members[0].linearizable) = (false, None);
     weigh_links(&mut view, None);
     assert_eq!(view.judge_member(&view.members[1]), MemberVerdict::Down);
-    let stop = ChangeAction::StopMember { id: MemberId(1), name: "infra1".to_owned() };
+    let stop = ChangeAction::from(StopMember { id: MemberId(1), name: "infra1".to_owned() });
     let refused: Vec<_> = check_action(&stop, &view).iter().map(|refusal| refusal.code).collect();
     assert_eq!(refused, [RefusalCode::NoQuorum, RefusalCode::LastVoter]);
 }
@@ -117,14 +118,14 @@ fn finding_refuses_the_plans_that_it_breaks(#[case] expected: [bool; 4], #[case]
     fault(&mut facts);
     let plan = |action| ChangePlan::new("test", &facts.view).with_step(action, "");
     let replace = |host| {
-        let add = ChangeAction::AddMember {
+        let add = ChangeAction::from(AddMember {
             name: "new".to_owned(),
             peer_urls: vec![format!("https://10.0.0.{host}:2380")],
             learner: true,
-        };
-        plan(ChangeAction::RemoveMember { id: MemberId(2) }).with_step(add, "")
+        });
+        plan(ChangeAction::from(RemoveMember { id: MemberId(2) })).with_step(add, "")
     };
-    let restart = |id| plan(ChangeAction::restart(MemberId(id), ""));
+    let restart = |id| plan(ChangeAction::from(RestartMember::new(MemberId(id), "")));
     assert_eq!(
         [restart(1), restart(2), replace(2), replace(4)].map(|plan| !refuse_by_findings(&facts, &plan).is_empty()),
         expected

@@ -13,9 +13,8 @@ pub(crate) use health::check_members;
 pub(crate) use inspect::{ClusterInspection, inspect_cluster};
 pub(crate) use settings::check_settings;
 
-use crate::change::differing_data::compare_statuses;
-use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::facts::gather_ports_and_hosts;
+use crate::change::judge::facts::{ClusterFacts, gather_ports_and_hosts};
+use crate::change::observe::compare_statuses;
 use crate::change::view::{ClusterView, MemberView};
 use crate::ops::prelude::*;
 pub use crate::releases::ReleaseSeverity;

@@ -3,7 +3,6 @@
 use super::MemberReplacement;
 use crate::change::ClusterView;
 use crate::change::guard::{RefusalCode, StepRefusal};
-use crate::change::plan::member_label;
 use crate::change::view::{MemberVerdict, same_urls};
 use crate::host::DataOwner;
 
@@ -19,7 +18,7 @@ impl MemberReplacement<'_> {
         };
         healthy.then(|| StepRefusal {
             code: RefusalCode::MemberHealthy,
-            message: format!("{} is healthy: {data}", member_label(view, id)),
+            message: format!("{} is healthy: {data}", view.member_label(id)),
             remedy: "run `health` and `hash` to find the member to replace".to_owned(),
         })
     }
@@ -49,7 +48,7 @@ impl MemberReplacement<'_> {
             code: RefusalCode::NotAVoter,
             message: format!(
                 "{} is a learner, its replacement would be a voter, and {} voters tolerate no more failures than {voters}",
-                member_label(view, target.member.id),
+                view.member_label(target.member.id),
                 voters + 1
             ),
             remedy: "to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`"

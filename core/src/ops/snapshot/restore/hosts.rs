@@ -24,7 +24,7 @@ use super::old_cluster::connect_any_cluster;
 use super::plan::{check_peer_urls_free, list_members};
 use super::staging::{RestoreSource, data_dir_in};
 use crate::change::hash::{DataConsistency, compare_members};
-use crate::change::step_errors::MemberExited;
+use crate::change::hosts::MemberExited;
 use crate::change::{ClusterView, ObserveDepth, observe_cluster, revision_samples};
 use crate::context::CallContext;
 use crate::error::{Error, Result};

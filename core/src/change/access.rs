@@ -1,0 +1,411 @@
+//! Users, roles and authentication as a change sees them, and the refusals of changes that would lock somebody out.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join;
+
+use super::*;
+use crate::change::actions::save_snapshot::save_snapshot;
+use crate::change::observe_keys::find_storage_prefixes;
+use crate::error::find_similar_name;
+use crate::file::StagingDir;
+use crate::format::schema::{PermissionRecord, read_password_hash};
+use crate::format::store::open_store;
+use crate::kube::storage_key::COMPACTION_KEY;
+use crate::profile::{SecretText, UserCredentials};
+use crate::rpc::{covers_range, find_certificate_user};
+
+/// The user and the role that etcd requires before authentication can be enabled.
+pub(crate) const ROOT: &str = "root";
+
+/// The users and roles of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AccessView {
+    /// Set if authentication is enabled.
+    pub auth_enabled: bool,
+    /// The roles of each user.
+    pub users: BTreeMap<String, Vec<String>>,
+    /// The permissions of each role.
+    pub roles: BTreeMap<String, Vec<PermissionRecord>>,
+    /// The user of this connection.
+    pub caller: Option<String>,
+    /// The common name of this connection's certificate, if it has no user.
+    pub(crate) certificate: Option<String>,
+    /// The storage prefixes of Kubernetes, if the change can take access away.
+    pub(crate) kubernetes: BTreeSet<Vec<u8>>,
+    /// Whether the caller could log in, if that was checked.
+    pub(crate) login: Option<LoginCheck>,
+}
+
+impl ClusterView {
+    /// Returns the users and roles, which a change of them has observed.
+    pub(crate) fn require_access_view(&self) -> Result<&AccessView> {
+        self.inputs.access.as_ref().ok_or_else(|| Error::internal("the users and roles were not observed"))
+    }
+}
+
+impl AccessView {
+    /// Returns whether a user has a role.
+    pub(crate) fn has_role(&self, user: &str, role: &str) -> bool {
+        self.users.get(user).is_some_and(|roles| roles.iter().any(|known| known == role))
+    }
+
+    /// Checks that a user exists.
+    pub(crate) fn check_user(&self, user: &str) -> Result<()> {
+        check_known("user", user, self.users.keys())
+    }
+
+    /// Checks that a role exists. The role root always does, even if it is not stored.
+    pub(crate) fn check_role(&self, role: &str) -> Result<()> {
+        if role == ROOT { Ok(()) } else { check_known("role", role, self.roles.keys()) }
+    }
+
+    /// Returns whether etcd would enable authentication: it is disabled, and the user root has the role root.
+    pub(crate) fn is_ready_for_auth(&self) -> bool {
+        !self.auth_enabled && self.has_role(ROOT, ROOT)
+    }
+
+    /// Returns the users that have a role.
+    pub(crate) fn list_users_with(&self, role: &str) -> Vec<&str> {
+        self.users.keys().map(String::as_str).filter(|user| self.has_role(user, role)).collect()
+    }
+}
+
+fn check_known<'n>(kind: &'static str, name: &str, mut known: impl Iterator<Item = &'n String> + Clone) -> Result<()> {
+    if known.clone().any(|known| known == name) {
+        return Ok(());
+    }
+    let names: Vec<&str> = known.by_ref().map(String::as_str).collect();
+    Err(UnknownName { kind, name: name.to_owned(), suggestion: find_similar_name(name, &names) }.into())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("there is no {kind} named {name:?}")]
+#[info(
+    code = if *kind == "user" { "user_not_found" } else { "role_not_found" },
+    argument = if *kind == "user" { "name" } else { "role" }, sent = SendState::Never
+)]
+#[help(if let Some(near) = suggestion, "did you mean {near}?")]
+#[help(if *kind == "user", "`user list` shows all; `user add {}` adds it", quote_argument(name))]
+#[help("`role list` shows all; `role add {}` adds it", quote_argument(name))]
+pub(crate) struct UnknownName {
+    pub(crate) kind: &'static str,
+    pub(crate) name: String,
+    pub(crate) suggestion: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the user {user:?} already exists")]
+#[info(code = "user_exists", argument = "name", sent = SendState::Never)]
+#[help("to change its password, run `user password {}`", quote_argument(user))]
+pub(crate) struct UserExists {
+    pub(crate) user: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the user {user:?} was added without a password, and etcd would ignore a new one")]
+#[info(code = "user_without_password", argument = "name", sent = SendState::Never)]
+#[help(self.suggest_new_user())]
+pub(crate) struct UserWithoutPassword {
+    pub(crate) user: String,
+    pub(crate) roles: Vec<String>,
+    /// It is root or the caller, and cannot be deleted.
+    pub(crate) is_needed: bool,
+}
+
+impl UserWithoutPassword {
+    fn suggest_new_user(&self) -> Option<String> {
+        let user = if self.is_needed { "NAME".to_owned() } else { quote_argument(&self.user) };
+        let grants: String =
+            self.roles.iter().map(|role| format!(", `user grant {user} {}`", quote_argument(role))).collect();
+        Some(match self.is_needed {
+            true => format!("add another user with a password: `user add {user}`{grants}"),
+            false => format!("delete it and add it again: `user delete {user}`, `user add {user}`{grants}"),
+        })
+    }
+}
+
+/// Adds the users and roles to the inputs of a plan.
+pub(crate) async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    view.inputs.access = Some(observe_access(ctx.require_cluster()?).await?);
+    Ok(())
+}
+
+/// Like [`add_access_inputs`], for a change that can lock API servers of Kubernetes out.
+pub(crate) async fn add_lockout_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    let cluster = ctx.require_cluster()?;
+    let access = observe_access(cluster).await?;
+    view.inputs.access = Some(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access });
+    Ok(())
+}
+
+/// Reads all users and roles. With authentication, this needs the role root.
+pub(crate) async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
+    let deadline = cluster.call_deadline();
+    let ask = |node: Arc<Node>| async move {
+        let auth_enabled = node.is_auth_enabled(deadline).await?;
+        let users = async {
+            let names = node.user_names(deadline).await?;
+            let roles = try_join_all(names.iter().map(|name| node.user_roles(name, deadline))).await?;
+            Ok::<_, Error>(names.into_iter().zip(roles).collect())
+        };
+        let roles = async {
+            let names = node.role_names(deadline).await?;
+            let roles = try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await?;
+            Ok::<_, Error>(roles.into_iter().map(|role| (role.name, role.permissions)).collect())
+        };
+        let (users, roles) = try_join(users, roles).await?;
+        Ok(AccessView { auth_enabled, users, roles, ..AccessView::default() })
+    };
+    let caller = cluster.profile().user.as_ref().map(|user| user.name.clone());
+    Ok(AccessView {
+        caller,
+        certificate: find_certificate_user(cluster.profile()),
+        ..cluster.read_any(deadline, ask).await?
+    })
+}
+
+impl ChangePlan {
+    /// Adds the refusals of all steps that take access away from the caller or from Kubernetes, or the last way to enable authentication.
+    #[must_use]
+    pub(crate) fn with_access_refusals(mut self, access: &AccessView) -> Self {
+        let mut after = access.clone();
+        for step in &self.steps {
+            if let ChangeAction::Access(change) = &step.action {
+                after.apply(change);
+            }
+        }
+        self.refusals.extend(refuse_own_loss(access, &after));
+        self.refusals.extend(refuse_root_loss(access, &after));
+        self.refusals.extend(refuse_api_server_loss(access, &after));
+        self
+    }
+}
+
+/// Refuses to take the caller's own access away. The caller could then not take the change back.
+fn refuse_own_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
+    // etcd itself protects root.
+    let by_certificate = before.certificate.as_deref().filter(|name| before.auth_enabled && *name != ROOT);
+    let caller = before.caller.as_deref().or(by_certificate).filter(|caller| before.users.contains_key(*caller))?;
+    let lost = match (after.users.contains_key(caller), before.has_role(caller, ROOT), after.has_role(caller, ROOT)) {
+        (false, ..) => format!("this connection uses the user {caller}, which would be deleted"),
+        (true, true, false) => format!("this connection uses the user {caller}, which would lose the role root"),
+        _ => return None,
+    };
+    Some(refusal(RefusalCode::OwnAccess, lost, "connect as another user with the role root, with `--user`"))
+}
+
+/// Refuses to take the role root from the user root. etcd needs both to enable authentication, and protects them only while it is enabled.
+fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
+    if !before.has_role(ROOT, ROOT) || after.has_role(ROOT, ROOT) {
+        return None;
+    }
+    if before.auth_enabled {
+        let message = "etcd would reject it: the user root needs the role root while authentication is enabled";
+        return Some(refusal(
+            RefusalCode::ServerWouldRefuse,
+            message,
+            "to change them anyway, run `auth disable` first",
+        ));
+    }
+    let message = "authentication could not be enabled any more: it needs the user root with the role root";
+    Some(refusal(RefusalCode::LastRoot, message, "keep them; without authentication, nobody has to log in as root"))
+}
+
+/// Refuses to enable authentication if nobody could log in as root afterwards.
+pub(crate) fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
+    if access.auth_enabled {
+        return None;
+    }
+    if !access.users.contains_key(ROOT) {
+        let message = "etcd would reject it: there is no user root";
+        return Some(refusal(
+            RefusalCode::ServerWouldRefuse,
+            message,
+            "run `user add root`, then `user grant root root`",
+        ));
+    }
+    if !access.has_role(ROOT, ROOT) {
+        let message = "etcd would reject it: the user root does not have the role root";
+        return Some(refusal(RefusalCode::ServerWouldRefuse, message, "run `user grant root root`"));
+    }
+    let caller = access.caller.as_deref().unwrap_or_default();
+    let named = escape_word(access.certificate.as_deref().unwrap_or_default());
+    let (message, remedy) = match &access.login {
+        Some(LoginCheck::Accepted) if access.has_role(caller, ROOT) => return None,
+        Some(LoginCheck::Accepted) => {
+            (format!("the user {caller} of this connection does not have the role root"), "pass `--user root`".to_owned())
+        }
+        Some(LoginCheck::WrongPassword) => (
+            format!("the password of this connection is not the one of the user {caller}"),
+            format!("pass the right one, or set a new one with `user password {}`", quote_argument(caller)),
+        ),
+        Some(LoginCheck::NoPassword) => (
+            format!("the user {caller} has no password, so it can log in only with a certificate"),
+            "pass another user with the role root; a certificate is accepted only if every member runs with --client-cert-auth"
+                .to_owned(),
+        ),
+        Some(LoginCheck::Unknown(reason)) => {
+            (format!("the password of the user {caller} could not be checked: {reason}"), "try again".to_owned())
+        }
+        None if access.certificate.as_ref().is_some_and(|name| access.has_role(name, ROOT)) => (
+            format!("the certificate of this connection names the user {named}, who has the role root; whether the members accept it is unknown"),
+            "check that every member runs with --client-cert-auth".to_owned(),
+        ),
+        None => (
+            "this connection has no user, so nobody is known to be able to log in as root".to_owned(),
+            "pass `--user root` with `--password-file`. If root logs in with a certificate, every member must run with \
+             --client-cert-auth"
+                .to_owned(),
+        ),
+    };
+    Some(refusal(RefusalCode::LoginUnverified, message, remedy))
+}
+
+/// Refuses to enable authentication if the caller's certificate certainly gives no access afterwards.
+pub(crate) fn refuse_certificate(access: &AccessView) -> Option<StepRefusal> {
+    let name =
+        access.certificate.as_deref().filter(|name| access.is_ready_for_auth() && !access.has_role(name, ROOT))?;
+    let message = format!(
+        "this connection would be locked out: its certificate names {}, who lacks the role root",
+        escape_word(name)
+    );
+    Some(refusal(
+        RefusalCode::OwnAccess,
+        message,
+        format!("if it is to keep its access, run {}", list_root_grants(access, name)),
+    ))
+}
+
+/// Returns the commands that give the role root to the name in a certificate.
+fn list_root_grants(access: &AccessView, name: &str) -> String {
+    let user = quote_argument(name);
+    let add =
+        if access.users.contains_key(name) { String::new() } else { format!("`user add {user} --no-password` and ") };
+    format!("{add}`user grant {user} root`")
+}
+
+/// The common name in the certificate of kubeadm's API servers.
+const KUBEADM_USER: &str = "kube-apiserver-etcd-client";
+
+impl AccessView {
+    /// Returns the permissions of all roles of a user.
+    fn list_permissions(&self, user: &str) -> Vec<&PermissionRecord> {
+        self.users.get(user).into_iter().flatten().filter_map(|role| self.roles.get(role)).flatten().collect()
+    }
+
+    /// Returns whether a user has each access that API servers need: to their objects, and to the key for compactions.
+    fn rate_api_server_access(&self, user: &str, prefix: &[u8]) -> [bool; 2] {
+        let (folder, permissions) = ([prefix, b"/"].concat(), self.list_permissions(user));
+        [(&folder[..], &prefix_end(&folder)[..]), (COMPACTION_KEY, &[])]
+            .map(|(key, end)| self.has_role(user, ROOT) || covers_range(&permissions, KeyAccess::ReadWrite, key, end))
+    }
+
+    /// Returns the users that seem to be API servers: etcd does not tell who its clients are. They have a name that distributions use, or
+    /// a permission that was made for the storage prefix.
+    fn list_api_servers(&self, prefix: &[u8]) -> Vec<&str> {
+        let is_for_prefix =
+            |p: &&PermissionRecord| p.access != KeyAccess::Read && p.key.strip_suffix(b"/").unwrap_or(&p.key) == prefix;
+        let is_named = |user: &&str| user.contains("apiserver") || ["etcd-client", "kubernetes"].contains(user);
+        let users = self.users.keys().map(String::as_str);
+        users.filter(|user| is_named(user) || self.list_permissions(user).iter().any(is_for_prefix)).collect()
+    }
+}
+
+/// Refuses to enable authentication if API servers of Kubernetes could not log in. They have certificates, and no passwords.
+pub(crate) fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView) -> Option<StepRefusal> {
+    let has_tls = view.members.iter().flat_map(|m| &m.member.client_urls).any(|url| !url.starts_with("http://"));
+    let has_user = |prefix| {
+        access.list_api_servers(prefix).iter().any(|user| access.rate_api_server_access(user, prefix) == [true; 2])
+    };
+    let prefix =
+        access.kubernetes.iter().filter(|_| !access.auth_enabled).find(|prefix| !has_tls || !has_user(prefix))?;
+    let user = access.list_api_servers(prefix).first().copied().unwrap_or(KUBEADM_USER);
+    let (keys, commands) = (label_key(prefix), list_root_grants(access, user));
+    let (message, remedy) = match has_tls {
+        true => (
+            format!("API servers of Kubernetes use this etcd, and no user for them has {keys}/ and compact_rev_key: all would stop"),
+            format!("give access to the common name in their --etcd-certfile first; if that is {}, run {commands}", escape_word(user)),
+        ),
+        false => (
+            format!("API servers of Kubernetes use {keys}/ in this etcd, and cannot log in without TLS: all would stop"),
+            "start the members with https client URLs and --client-cert-auth, and add a user for the name in the API servers' \
+             certificate first".to_owned(),
+        ),
+    };
+    Some(refusal(RefusalCode::KubernetesAccess, message, remedy))
+}
+
+/// Refuses to take access from a user that API servers of Kubernetes may log in as.
+fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
+    before.kubernetes.iter().filter(|_| before.auth_enabled).find_map(|prefix| {
+        let has_objects = |user: &&str| matches!(before.rate_api_server_access(user, prefix), [true, _]);
+        let mut users: Vec<&str> = before.list_api_servers(prefix).into_iter().filter(has_objects).collect();
+        if users.is_empty() {
+            users = before.users.keys().map(String::as_str).filter(has_objects).collect();
+        }
+        users.retain(|user| after.rate_api_server_access(user, prefix) < before.rate_api_server_access(user, prefix));
+        let (names, keys) = (escape_word(&users.join(", ")), label_key(prefix));
+        let message = format!("API servers of Kubernetes may log in as {names}, who would lose access to {keys}/ or compact_rev_key");
+        let remedy = "check that no API server has this common name in its --etcd-certfile, or give the user that access by another role first";
+        (!users.is_empty()).then(|| refusal(RefusalCode::KubernetesAccess, message, remedy))
+    })
+}
+
+// While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This changes nothing,
+// unlike a trial with authentication enabled, which could end without anybody who may disable it again.
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LoginCheck {
+    Accepted,
+    WrongPassword,
+    /// The user has no password.
+    NoPassword,
+    /// It could not be checked.
+    Unknown(String),
+}
+
+/// Checks the password of this connection's user.
+pub(crate) async fn check_login(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> LoginCheck {
+    match compare_hash(ctx, view, user).await {
+        Ok(checked) => checked,
+        Err(error) => LoginCheck::Unknown(error.to_single_line()),
+    }
+}
+
+/// The largest database that is read only to see whether a user has a password.
+const MAX_READ_BYTES: i64 = 100_000_000;
+
+/// Returns whether a user is known to have been added without a password.
+pub(crate) async fn lacks_password(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<bool> {
+    if view.require_access_view()?.auth_enabled {
+        let cluster = ctx.require_cluster()?;
+        let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+        return Ok(node.lacks_password(name, cluster.call_deadline()).await);
+    }
+    if view.statuses().all(|status| status.db_size <= MAX_READ_BYTES) {
+        let user = UserCredentials { name: name.to_owned(), password: SecretText::new(String::new()) };
+        if let Ok(login) = compare_hash(ctx, view, &user).await {
+            return Ok(login == LoginCheck::NoPassword);
+        }
+    }
+    let message = "it was not checked whether the user was added without a password; etcd then ignores a new one";
+    ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
+    Ok(false)
+}
+
+async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> Result<LoginCheck> {
+    let folder = StagingDir::create_beside(&ctx.caller_dirs().state.join("login-check"))?;
+    let file = folder.path().join("snapshot.db");
+    save_snapshot(ctx, view, &file, None).await?;
+    let user = user.clone();
+    let compare = move || -> Result<LoginCheck> {
+        let store = open_store(&file, std::sync::Arc::default())?;
+        let Some(hash) = read_password_hash(&store, &user.name)? else { return Ok(LoginCheck::NoPassword) };
+        let is_right = bcrypt::verify(user.password.expose_secret(), &hash).map_err(Error::internal)?;
+        Ok(if is_right { LoginCheck::Accepted } else { LoginCheck::WrongPassword })
+    };
+    let checked = tokio::task::spawn_blocking(compare).await.map_err(Error::internal)?;
+    drop(folder);
+    checked
+}

@@ -1,0 +1,254 @@
+//! Changes users, roles or authentication. `change/access.rs` has the refusals, which judge a plan as a whole.
+
+use super::*;
+use crate::args::{Kind, Typed};
+use crate::change::access::{AccessView, observe_access};
+use crate::change::engine::judge_shown;
+use crate::format::schema::PermissionRecord;
+use crate::profile::{SecretText, UserCredentials};
+use crate::text_file::read_secret;
+
+#[async_trait(?Send)]
+impl Action for AccessChange {
+    fn traits(&self) -> ActionTraits {
+        // After a new password, this connection may not be able to log in any more.
+        let is_password = matches!(self, AccessChange::SetUserPassword { .. });
+        ActionTraits { leaves_no_trace: is_password, is_confirmed_by_answer: is_password, ..ActionTraits::AGREED }
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        escape_word(self.target_name())
+    }
+
+    async fn observe_inputs(&self, cluster: &Arc<Cluster>, view: &mut ClusterView) -> Result<()> {
+        view.inputs.access = Some(observe_access(cluster).await?);
+        Ok(())
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        view.inputs.access.as_ref()?.find_reason_to_skip(self)
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        view.inputs.access.iter_mut().for_each(|access| access.apply(self));
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let password = step.ctx.new_password.get();
+        step.send(async |writer, deadline| writer.change_access(self, password, deadline).await).await?;
+        // Whether the next request needs a token may have changed.
+        step.cluster.drop_token();
+        Ok(StepEffect::default())
+    }
+
+    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+        step.wait_for_lost_effect(lost, async |view| is_password_set(self, step, view).await).await?;
+        Ok(StepEffect::default())
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        // Only a cluster with authentication refuses a user.
+        let may_lock_out = *self == AccessChange::EnableAuth && step.allows(RefusalCode::LoginUnverified);
+        let lockout: &[&str] = if may_lock_out { &["unauthenticated", "permission_denied"] } else { &[] };
+        let judge = |view: &ClusterView| Ok(judge_shown(view, self.find_done_reason(view).is_some()));
+        match step.wait_until_confirmed(step.timeout, lockout, judge).await {
+            Err(source) if lockout.contains(&source.code()) => Err(CallerLockedOut { source }.into()),
+            confirmed => confirmed,
+        }
+    }
+}
+
+/// Returns whether the user can log in with a new password. This is only known while authentication is enabled.
+async fn is_password_set(change: &AccessChange, run: &Executor<'_>, view: &ClusterView) -> bool {
+    let AccessChange::SetUserPassword { user } = change else { return false };
+    let is_enabled = view.inputs.access.as_ref().is_some_and(|access| access.auth_enabled);
+    let Some(password) = run.ctx.new_password.get().filter(|_| is_enabled) else { return false };
+    let user = &UserCredentials { name: user.clone(), password: password.clone() };
+    let deadline = run.cluster.call_deadline();
+    let ask = |node: Arc<Node>| async move { node.can_log_in(user, deadline).await };
+    run.ctx.run_cancellable(run.cluster.read_any(deadline, ask)).await.unwrap_or(false)
+}
+
+impl AccessView {
+    /// Returns why a change has nothing to do, if so.
+    pub(crate) fn find_reason_to_skip(&self, change: &AccessChange) -> Option<String> {
+        let permission = |role: &str, key: &[u8], end: &[u8]| {
+            self.roles.get(role).and_then(|all| all.iter().find(|known| known.covers_exactly(key, end)))
+        };
+        let reason = match change {
+            AccessChange::AddUser { user, .. } if self.users.contains_key(user) => {
+                "it already exists; its password was not changed"
+            }
+            AccessChange::DeleteUser { user } if !self.users.contains_key(user) => "it does not exist",
+            AccessChange::GrantUserRole { user, role } if self.has_role(user, role) => "it already has the role",
+            AccessChange::RevokeUserRole { user, role } if !self.has_role(user, role) => "it does not have the role",
+            AccessChange::AddRole { role } if self.roles.contains_key(role) => "it already exists",
+            AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "it does not exist",
+            AccessChange::GrantPermission { role, access, key, range_end }
+                if permission(role, &key.0, &range_end.0).is_some_and(|known| known.access == *access) =>
+            {
+                "it already has the permission"
+            }
+            AccessChange::RevokePermission { role, key, range_end }
+                if permission(role, &key.0, &range_end.0).is_none() =>
+            {
+                "it does not have the permission"
+            }
+            AccessChange::EnableAuth if self.auth_enabled => "authentication is already enabled",
+            AccessChange::DisableAuth if !self.auth_enabled => "authentication is already disabled",
+            _ => return None,
+        };
+        Some(reason.to_owned())
+    }
+
+    /// Applies a change, as etcd does.
+    pub(crate) fn apply(&mut self, change: &AccessChange) {
+        match change {
+            AccessChange::AddUser { user, .. } => drop(self.users.entry(user.clone()).or_default()),
+            AccessChange::DeleteUser { user } => drop(self.users.remove(user)),
+            AccessChange::SetUserPassword { .. } => {}
+            AccessChange::GrantUserRole { user, role } => {
+                if let Some(roles) = self.users.get_mut(user) {
+                    roles.push(role.clone());
+                    roles.sort();
+                    roles.dedup();
+                }
+            }
+            AccessChange::RevokeUserRole { user, role } => {
+                self.users.entry(user.clone()).and_modify(|roles| roles.retain(|known| known != role));
+            }
+            AccessChange::AddRole { role } => drop(self.roles.entry(role.clone()).or_default()),
+            AccessChange::DeleteRole { role } => {
+                self.roles.remove(role);
+                self.users.values_mut().for_each(|roles| roles.retain(|known| known != role));
+            }
+            AccessChange::GrantPermission { role, access, key, range_end } => {
+                if let Some(all) = self.roles.get_mut(role) {
+                    all.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
+                    let (key, range_end) = (key.0.clone(), range_end.0.clone());
+                    all.push(PermissionRecord { access: *access, key, range_end });
+                }
+            }
+            AccessChange::RevokePermission { role, key, range_end } => {
+                if let Some(all) = self.roles.get_mut(role) {
+                    all.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
+                }
+            }
+            AccessChange::EnableAuth => self.auth_enabled = true,
+            AccessChange::DisableAuth => self.auth_enabled = false,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("authentication is enabled, and this connection has no access any more")]
+#[info(code = "locked_out")]
+#[help(
+    "log in as root. If nobody can, stop the members and restore from a data dir with --scrub-auth, which keeps all keys"
+)]
+pub(crate) struct CallerLockedOut {
+    pub(crate) source: Error,
+}
+
+/// bcrypt, with which etcd stores passwords, uses no more. Old versions accept a longer password, and then also every other one that begins
+/// with the same bytes.
+const MAX_PASSWORD_BYTES: usize = 72;
+
+/// A file with a new password. Without it, the front end reads the password itself: from its input, or from the terminal without an echo.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+pub struct SecretFile(pub PathBuf);
+
+impl Typed for SecretFile {
+    const KIND: Kind = Kind::SecretFile;
+}
+
+/// Source of a new password.
+#[derive(Debug, Clone)]
+pub struct PasswordRequest {
+    /// The user who gets it.
+    pub(crate) user: String,
+    /// The file; if there is none, the front end reads the password.
+    pub(crate) file: Option<PathBuf>,
+}
+
+impl PasswordRequest {
+    pub(crate) fn new(user: &str, file: Option<&SecretFile>) -> Self {
+        PasswordRequest { user: user.to_owned(), file: file.map(|file| file.0.clone()) }
+    }
+
+    pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
+        let secret = match &self.file {
+            Some(file) => read_password_file(file)?,
+            None => ctx.read_secret(&format!("New password of the user {}", crate::units::escape_word(&self.user)))?,
+        };
+        match check_password(secret.expose_secret()) {
+            Some(problem) => Err(InvalidPassword { problem, file: self.file.clone() }.into()),
+            None => {
+                if secret.expose_secret().trim() != secret.expose_secret() {
+                    let message = "the new password begins or ends with white space, which is part of it".to_owned();
+                    ctx.send_event(&OperationEvent::Warning { message });
+                }
+                Ok(secret)
+            }
+        }
+    }
+}
+
+fn read_password_file(file: &Path) -> Result<SecretText> {
+    let unreadable = |source| PasswordFileUnreadable { path: file.to_owned(), source };
+    Ok(SecretText::new(read_secret(file).map_err(unreadable)?))
+}
+
+/// Returns what is wrong with a new password.
+fn check_password(password: &str) -> Option<&'static str> {
+    match password {
+        "" => Some("is empty"),
+        _ if password.contains(['\n', '\0']) => Some("has more than one line"),
+        _ if password.len() > MAX_PASSWORD_BYTES => Some("is longer than 72 bytes, the most that etcd can check"),
+        _ => None,
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the new password {problem}")]
+#[info(code = "invalid_password", argument = file.as_ref().map(|_| "new_password_file"), sent = SendState::Never)]
+#[help(
+    "enter it, send one line to the standard input, or pass a file with one line as `--new-password-file`; for a user who logs \
+     in with a certificate, pass `--no-password`"
+)]
+struct InvalidPassword {
+    problem: &'static str,
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot read the new password from {}", path.display())]
+#[info(code = "unreadable", argument = "new_password_file", sent = SendState::Never)]
+struct PasswordFileUnreadable {
+    path: PathBuf,
+    source: std::io::Error,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::AccessChange;
+    use rstest::rstest;
+
+    impl ActionSamples for AccessChange {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![AccessChange::AddRole { role: "reader".to_owned() }, AccessChange::EnableAuth]
+        }
+    }
+
+    #[rstest]
+    #[case("p", true)]
+    #[case(" with blanks ", true)]
+    #[case("", false)]
+    #[case("a\nb", false)]
+    #[case("0123456789012345678901234567890123456789012345678901234567890123456789ab", true)]
+    #[case("0123456789012345678901234567890123456789012345678901234567890123456789abc", false)]
+    fn unusable_passwords_are_refused(#[case] password: &str, #[case] is_valid: bool) {
+        assert_eq!(check_password(password).is_none(), is_valid);
+    }
+}

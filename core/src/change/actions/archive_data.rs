@@ -1,0 +1,107 @@
+//! Archives the data dir of a removed member: renames it, and deletes nothing.
+
+use super::*;
+use crate::change::hosts::find_foreign_data;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveData {
+    pub name: String,
+    /// The expected owner of the data.
+    pub id: Option<MemberId>,
+}
+
+#[async_trait(?Send)]
+impl Action for ArchiveData {
+    fn target_member(&self) -> Option<MemberId> {
+        self.id
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        escape_word(&self.name)
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        (*view.host_data(&self.name)? == DataOwner::None).then(|| "it has no data".to_owned())
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        view.hosts_mut().filter(|host| host.name == self.name).for_each(|host| host.data = DataOwner::None);
+    }
+
+    /// The data must belong to no current member. A started member that loses its data cannot rejoin (etcd issues 10254, 20269 and
+    /// 21178). So the ID in the data dir decides, not the earlier steps.
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        let name = self.name.as_str();
+        let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };
+        if host.process == HostProcessState::Running {
+            let message = format!("{name} is still running and uses its data");
+            refusals.push(refusal(RefusalCode::ProcessRuns, message, "stop it first"));
+        }
+        if let Some(foreign) = find_foreign_data(view, host) {
+            refusals.push(foreign);
+            return;
+        }
+        let (message, remedy) = match &host.data {
+            DataOwner::Member { member, .. } if view.get(*member).is_some() => {
+                let message =
+                    format!("the data dir of {name} belongs to {}, which is a member", view.member_label(*member));
+                let own = view.get(*member).is_some_and(|m| m.member.name == name || !m.member.has_started());
+                let remedy = if own {
+                    "remove that member first; a started member cannot rejoin without its data"
+                } else {
+                    "correct the host and data dir in the profile; that member needs its data"
+                };
+                (message, remedy)
+            }
+            // The data of a removed member can always be archived.
+            DataOwner::Unknown(why) if host.process == HostProcessState::Unknown || is_still_listed(view, name) => {
+                (format!("cannot identify the data of {name}: {why}"), "check its data dir")
+            }
+            _ => return,
+        };
+        refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        if let Some(closure) = step.closures.host {
+            return call_host_closure(step.ctx, closure, Self::WORD, &self.name, self.id, None);
+        }
+        let archived = require_driver(step.ctx, &self.name)?.archive_data(step.ctx, None).await?;
+        let path = archived.clone().map_or(Value::Null, Value::from);
+        let detail =
+            archived.map_or_else(|| "there was no data".to_owned(), |path| format!("the old data is in {path}"));
+        Ok(StepEffect::with_fields(detail, [("data_dir_aside", path)]))
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        step.wait_until_shown(|_| true).await
+    }
+}
+
+/// Returns whether the member list has this name, or a started member with the peer URLs of this host.
+fn is_still_listed(view: &ClusterView, name: &str) -> bool {
+    let urls = view.hosting.find_host(name).and_then(|host| host.peer_urls.as_ref());
+    view.members.iter().any(|m| m.member.name == name)
+        || urls.is_some_and(|urls| view.find_by_peer_urls(urls).is_some_and(|m| m.member.has_started()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ActionSamples for ArchiveData {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(2)) }]
+        }
+
+        fn assert_harmless(&self, view: &ClusterView) {
+            if let Some(DataOwner::Member { member, .. }) = view.host_data(&self.name) {
+                assert!(view.get(*member).is_none(), "a member loses its data: {self:?}");
+            }
+        }
+    }
+}

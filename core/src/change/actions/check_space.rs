@@ -1,0 +1,148 @@
+//! Checks that every database is well below its quota.
+
+use super::*;
+use crate::change::observe_keys::find_kubernetes_use;
+
+/// The longest time that members need to report their new sizes after a defragmentation.
+const SIZE_REPORT_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckSpace {
+    /// The quota, if the servers do not report it.
+    pub quota: Option<i64>,
+}
+
+#[async_trait(?Send)]
+impl Action for CheckSpace {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits::READ
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let (what, quota) = ("every database is below 90 % of its quota", self.quota);
+        let mut is_unknown = false;
+        let fullest = poll_until(step.ctx, what, step.timeout.min(SIZE_REPORT_DELAY), async || {
+            let view = step.ctx.run_cancellable(observe_cluster(step.cluster, ObserveDepth::Status)).await?;
+            is_unknown = refuse_unknown_space(&view, quota).is_some();
+            Ok(match (refuse_full_database(&view, quota), view.find_fullest(quota)) {
+                (None, Some((member, size, quota))) => {
+                    let (name, size, quota) = (member.member.display_name(), ByteSize(size), ByteSize(quota));
+                    WaitStatus::Ready(format!("the fullest member, {name}, uses {size} of {quota}"))
+                }
+                (refusal, _) => WaitStatus::NotYet(refusal.map(|refusal| refusal.message).unwrap_or_default()),
+            })
+        });
+        match fullest.await {
+            // A member that is down may have free space, so the error stays a timeout.
+            Err(source) if source.code() == WaitTimedOut::CODE && !is_unknown => {
+                let remedy = step.last_view.borrow().inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
+                Err(SpaceNotFreed { remedy, source }.into())
+            }
+            fullest => fullest.map(StepEffect::with_detail),
+        }
+    }
+}
+
+impl ClusterView {
+    /// Returns the member that is closest to its quota, with both sizes as in [`MemberView::size_and_quota`].
+    pub fn find_fullest(&self, quota: Option<i64>) -> Option<(&MemberView, i64, i64)> {
+        let all = self.members.iter().filter_map(|m| m.size_and_quota(quota).map(|(size, quota)| (m, size, quota)));
+        all.max_by(|(_, a, of_a), (_, b, of_b)| {
+            (i128::from(*a) * i128::from(*of_b)).cmp(&(i128::from(*b) * i128::from(*of_a)))
+        })
+    }
+}
+
+/// Returns true from 90 % of the quota on, where the next writes may exceed it.
+pub(crate) fn is_nearly_full(size: i64, quota: i64) -> bool {
+    size.saturating_mul(10) >= quota.saturating_mul(9)
+}
+
+/// Refuses to disarm a NOSPACE alarm while a database is nearly full or its free space is unknown.
+pub(crate) fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
+    let fullest = view.find_fullest(quota).filter(|(_, size, quota)| is_nearly_full(*size, *quota));
+    let Some((member, size, quota)) = fullest else { return refuse_unknown_space(view, quota) };
+    let message =
+        format!("{} uses {} of its quota of {}", member.member.display_name(), ByteSize(size), ByteSize(quota));
+    let remedy = "compact and defragment first; `space recover` does both and disarms the alarm".to_owned();
+    Some(StepRefusal { code: RefusalCode::SpaceNotFree, message, remedy })
+}
+
+/// Refuses to continue while members do not report their database size or quota.
+pub(crate) fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
+    let started = || view.members.iter().filter(|m| m.member.has_started());
+    let silent: Vec<_> = started().filter(|m| m.known_status().is_none()).map(|m| m.member.display_name()).collect();
+    let no_quota = |m: &&MemberView| m.known_status().is_some() && m.size_and_quota(quota).is_none();
+    let unlimited: Vec<_> = started().filter(no_quota).map(|m| m.member.display_name()).collect();
+    let (message, remedy) = if !silent.is_empty() {
+        let message =
+            format!("the free space of these members is unknown, because they do not respond: {}", silent.join(", "));
+        (
+            message,
+            if silent == view.list_not_reached() {
+                REACH_ALL
+            } else {
+                "make them healthy first; `health` shows the cause"
+            },
+        )
+    } else if !unlimited.is_empty() {
+        let message = format!(
+            "the free space of these members is unknown, because they do not report a quota: {}",
+            unlimited.join(", ")
+        );
+        (message, "pass `--quota` with the value of their --quota-backend-bytes, which is 2 GiB by default")
+    } else {
+        return None;
+    };
+    Some(StepRefusal { code: RefusalCode::SpaceNotFree, message, remedy: remedy.to_owned() })
+}
+
+/// Suggests how to free space, and names the largest prefix. Kubernetes objects must be deleted through the Kubernetes API server, which
+/// would not notice a deletion in etcd.
+pub(crate) fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
+    let raise = "raise --quota-backend-bytes on all members; then run the command again";
+    match largest {
+        Some((prefix, size)) if find_kubernetes_use(prefix.as_bytes()).is_some() => format!(
+            "delete objects with kubectl, never in etcd itself (the largest prefix is {prefix:?} with {size}); or {raise}"
+        ),
+        Some((prefix, size)) => {
+            format!("delete keys (the largest prefix is {prefix:?} with {size}), or {raise}")
+        }
+        None => format!("delete keys, or {raise}"),
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the database is still too full after compaction and defragmentation")]
+#[info(code = "space_not_free")]
+#[help("current keys fill it: {remedy}")]
+pub(crate) struct SpaceNotFreed {
+    /// The advice for freeing space.
+    pub(crate) remedy: String,
+    pub(crate) source: Error,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ActionSamples for CheckSpace {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![CheckSpace { quota: Some(1 << 30) }]
+        }
+    }
+
+    #[test]
+    fn kubernetes_objects_are_deleted_through_its_api_server() {
+        let remedies =
+            [Some(("/registry/events/", ByteSize(1_200_000_000))), Some(("load/one/", ByteSize(5_000))), None]
+                .map(suggest_remedy);
+        assert_eq!(remedies.each_ref().map(|text| text.contains("kubectl")), [true, false, false]);
+        // OpenShift has prefixes of its own.
+        for prefix in ["/kubernetes.io/events/", "/openshift.io/builds/"] {
+            assert!(suggest_remedy(Some((prefix, ByteSize(1)))).contains("kubectl"), "{prefix}");
+        }
+        let data = remedies.each_ref().map(|text| crate::tests::extract_data(text));
+        assert_eq!(data, ["\"/registry/events/\" 1.2", "\"load/one/\" 5.0", ""]);
+    }
+}

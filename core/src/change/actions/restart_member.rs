@@ -1,0 +1,310 @@
+//! Restarts a member's process, and sees it go down and come back.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::*;
+use crate::change::actions::checks::MemberHasAlarm;
+use crate::change::actions::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
+use crate::change::actions::downgrade::{DowngradeStage, derive_progress};
+use crate::change::engine::describe_wait;
+use crate::change::guard::{MAX_OTHERS_LAG, check_others_available, check_version_skew};
+use crate::change::hosts::{NoHostDriver, RestartTask, check_data_present, check_host_identity};
+use crate::host::defragment_flag;
+
+/// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of responses in a row that a busy member may miss while it runs.
+const LATE_RESPONSES: u32 = 2;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartMember {
+    pub id: MemberId,
+    pub name: String,
+    /// Set to defragment its database at the start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defragment: bool,
+}
+
+#[async_trait(?Send)]
+impl Action for RestartMember {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits {
+            leaves_no_trace: true,
+            stops_process: true,
+            starts_process: true,
+            needs_log_entries: true,
+            downtime: MemberDowntime::Temporary,
+            quorum_risk: ("restarting it", None),
+            ..ActionTraits::LOCKED
+        }
+    }
+
+    fn target_member(&self) -> Option<MemberId> {
+        Some(self.id)
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+        let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
+        // This comes first, because the other checks would judge the old settings.
+        if !allow.contains(&RefusalCode::UnitChanged) {
+            host.check_unit_loaded(ctx).await?;
+        }
+        host.check_profile_dirs(ctx).await?;
+        if let Some(flag) = self.find_defragment_flag(view) {
+            host.check_defragmenting_start(ctx, flag).await?;
+            check_room_to_defragment(ctx, view, self.id, allow).await?;
+        }
+        host.rehearse_work(ctx, if self.defragment { HostWork::RestartWithSetting } else { HostWork::Restart }).await
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        // This restart finishes one that was interrupted, so it brings the member back.
+        if view.inputs.taken_down == Some(self.id) {
+            view.mark_serving(self.id);
+        }
+    }
+
+    fn simulate(&self, view: &mut ClusterView) {
+        if !view.get(self.id).is_some_and(MemberView::is_serving) {
+            view.mark_serving(self.id);
+        } else if view.healthy_voters() > 1 {
+            view.replace_leader(self.id);
+        }
+        view.hosts_mut()
+            .filter(|host| host.name == self.name)
+            .for_each(|host| host.process = HostProcessState::Running);
+        if self.defragment {
+            DefragmentMember::new(self.id).simulate(view);
+        }
+    }
+
+    /// If the member serves, the stopped host may belong to another one.
+    fn only_starts(&self, view: &ClusterView) -> bool {
+        view.get(self.id).is_some_and(|m| match view.process_state(&self.name) {
+            Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
+            // Without a driver, a closed port has to do. While nobody serves, a restart by mistake costs nothing.
+            None => !view.confirmed && view.healthy_voters() == 0 && view.judge_member(m) == MemberVerdict::Down,
+        })
+    }
+
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        if !self.only_starts(view) {
+            check_others_available(view, self.id, refusals);
+            check_version_skew(view, refusals);
+            if view.get(self.id).is_some_and(MemberView::is_serving) {
+                check_downgrade_ready(view, refusals);
+            }
+        }
+        check_host_identity(view, self.id, &self.name, refusals);
+        check_data_present(view, view.get(self.id), &self.name, refusals);
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let start = Instant::now();
+        let detail = self.restart(step).await?;
+        if !self.defragment {
+            return Ok(StepEffect::with_detail(detail));
+        }
+        let status = "it does not serve yet; the other members do";
+        wait_until_defragmented(step, self.id, "the member has defragmented its database", status).await?;
+        let mut effect = measure_freed_space(step, self.id, start.elapsed()).await;
+        if let Some(Value::Record(result)) = &mut effect.result {
+            // The time includes the restart, so it says nothing about the speed of the disk.
+            result.remove("stalled");
+        }
+        Ok(effect)
+    }
+
+    /// The member must follow the leader for the whole time to settle. If too few members run for a quorum, it only has to run.
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        let (settle, mut serving_since) = (step.closures.settle, None);
+        let judge = |view: &ClusterView| {
+            if let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt)
+                && !step.allows(RefusalCode::CorruptAlarm)
+            {
+                // The alarm does not clear by itself, and no other member may go down while data differ.
+                return Err(MemberHasAlarm { member: view.member_label(alarm.member_id), alarm: alarm.kind }.into());
+            }
+            let (member, too_few) = (view.get(self.id), view.has_too_few_running());
+            let follows =
+                |m: &MemberView| m.is_serving() && view.member_lag(m).is_some_and(|lag| lag <= MAX_OTHERS_LAG);
+            let serves = member.is_some_and(|m| follows(m) || (too_few && view.judge_member(m) != MemberVerdict::Down));
+            serving_since = serves.then(|| serving_since.unwrap_or_else(Instant::now));
+            let left = serving_since.map(|since: Instant| settle.saturating_sub(since.elapsed()));
+            if left == Some(Duration::ZERO) && (view.confirmed || too_few) {
+                return Ok(WaitStatus::Ready(()));
+            }
+            let left = left.map(|span| format!(" and must stay so for {} s", span.as_secs() + 1));
+            Ok(WaitStatus::NotYet(describe_wait(view, member, &left.unwrap_or_default())))
+        };
+        step.wait_until_confirmed(step.timeout + settle, &[], judge).await
+    }
+
+    fn check_outcome(&self, step: &RunningStep<'_>) -> Result<()> {
+        if let Some(expected) = step.closures.version
+            && let Some(member) = step.last_view.borrow().get(self.id)
+            && let Some(found) = member.etcd_version()
+            && expected.version != if expected.exact { found } else { found.first_of_minor() }
+        {
+            return Err(VersionUnexpected { member: member.member.display_name(), found, expected }.into());
+        }
+        Ok(())
+    }
+}
+
+impl RestartMember {
+    pub fn new(id: MemberId, name: impl Into<String>) -> Self {
+        RestartMember { id, name: name.into(), defragment: false }
+    }
+
+    fn find_defragment_flag(&self, view: &ClusterView) -> Option<&'static str> {
+        view.get(self.id)?.etcd_version().and_then(defragment_flag).filter(|_| self.defragment)
+    }
+
+    /// Restarts the member, and checks that it goes down meanwhile.
+    async fn restart(&self, step: &RunningStep<'_>) -> Result<&'static str> {
+        let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
+        let downtime = DowntimeWatcher::start(step.cluster, member)?;
+        let is_allowed = step.allows(RefusalCode::NotRestarted);
+        let (host, timeout) = match step.closures.restart {
+            Some(closure) => {
+                let task = RestartTask {
+                    name: member.member.display_name(),
+                    member_id: self.id,
+                    role: step.view.member_role(member),
+                    client_urls: member.member.client_urls.clone(),
+                    peer_urls: member.member.peer_urls.clone(),
+                    version: member.known_status().map(|status| escape_word(&status.version)),
+                };
+                // The closure may only request a restart, so the restart can continue after it returns. If the closure fails, the change
+                // stops, because the member may be in any state.
+                step.ctx.call_closure(closure, &task)?;
+                // A member that goes down later could be down together with the next one.
+                (None, if is_allowed { step.closures.settle.max(DOWN_TIMEOUT) } else { step.timeout })
+            }
+            // The driver has already seen the process exit.
+            None => (Some(self.restart_by_driver(step).await?), DOWN_TIMEOUT),
+        };
+        let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
+            let went_down = downtime.went_down.load(Ordering::Relaxed);
+            Ok(if went_down { WaitStatus::Ready(()) } else { WaitStatus::NotYet("it still responds".to_owned()) })
+        });
+        match waited.await {
+            Ok(()) => Ok("the member went down"),
+            Err(error) if error.code() != WaitTimedOut::CODE => Err(error),
+            Err(_) if is_allowed => Ok("the member was not seen going down"),
+            Err(source) => Err(RestartNotSeen { member: member.member.display_name(), host, source }.into()),
+        }
+    }
+
+    /// Ctrl-C must not leave the member stopped, so the restart is always finished. Returns the description of the driver.
+    async fn restart_by_driver(&self, step: &RunningStep<'_>) -> Result<String> {
+        let (host, uncancelled) = (require_driver(step.ctx, &self.name)?, step.ctx.without_cancellation());
+        let mut work = std::pin::pin!(async {
+            match self.find_defragment_flag(step.view) {
+                Some(flag) => host.restart_defragmented(&uncancelled, flag, step.timeout).await?,
+                None => host.restart(&uncancelled, step.timeout).await?,
+            }
+            Ok(host.describe_driver())
+        });
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = step.ctx.cancel_token().cancelled() => {}
+        }
+        let message = format!("interrupted; the restart of {} is finished first", escape_word(&self.name));
+        step.ctx.send_event(&OperationEvent::Warning { message });
+        work.await
+    }
+}
+
+/// Watches whether a member goes down.
+struct DowntimeWatcher {
+    went_down: Arc<AtomicBool>,
+    /// Dropping it ends the watch.
+    _task: tokio::task::JoinSet<()>,
+}
+
+impl DowntimeWatcher {
+    fn start(cluster: &Cluster, member: &MemberView) -> Result<Self> {
+        let (went_down, mut task) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+        if let Some(endpoint) = &member.endpoint {
+            let (node, flag) = (cluster.node(endpoint)?, Arc::clone(&went_down));
+            task.spawn(async move {
+                let mut late = 0;
+                loop {
+                    match node.member_status(Instant::now() + Duration::from_secs(1)).await {
+                        Err(error) if error.code() == "timeout" && late < LATE_RESPONSES => late += 1,
+                        Err(error) if error.send_state() != Some(SendState::Answered) => break,
+                        _ => late = 0,
+                    }
+                    sleep(Duration::from_millis(20)).await;
+                }
+                flag.store(true, Ordering::Relaxed);
+            });
+        }
+        Ok(DowntimeWatcher { went_down, _task: task })
+    }
+}
+
+/// Checks that the data is ready for the older version, because a restart during a downgrade may start it.
+fn check_downgrade_ready(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    let progress = derive_progress(view);
+    if progress.stage == DowngradeStage::Preparing {
+        refusals.push(refusal(
+            RefusalCode::VersionSkew,
+            progress.reason,
+            "wait until `downgrade status` shows that it is ready",
+        ));
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} finished, but {member} was not seen going down", self.restarted_by())]
+#[info(code = RefusalCode::NotRestarted.word(), member)]
+#[help(if host.is_some(), "it restarted another process; correct `hosts` in the profile. `health` shows the state of the members")]
+#[help(
+    "check that the closure restarts the member in its record. If the restart begins later, as with a reboot, pass a longer \
+     `--wait`. To continue although members were not restarted, pass `--allow not_restarted`"
+)]
+pub(crate) struct RestartNotSeen {
+    pub(crate) member: String,
+    /// The driver of its host; none if a closure restarted it.
+    pub(crate) host: Option<String>,
+    pub(crate) source: Error,
+}
+
+impl RestartNotSeen {
+    fn restarted_by(&self) -> String {
+        self.host.as_ref().map_or_else(|| "the closure".to_owned(), |host| format!("the restart by {host}"))
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} runs etcd {found} after its restart, not {expected}")]
+#[info(code = "unexpected_version", member)]
+#[help("make the unit, manifest or script of {member} start etcd {expected}")]
+pub(crate) struct VersionUnexpected {
+    pub(crate) member: String,
+    pub(crate) found: crate::version::Version,
+    pub(crate) expected: crate::version::VersionSpec,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ActionSamples for RestartMember {
+        fn list_samples(view: &ClusterView) -> Vec<Self> {
+            view.members.iter().map(|m| RestartMember::new(m.member.id, "")).collect()
+        }
+
+        fn assert_harmless(&self, view: &ClusterView) {
+            assert!(view.predict_without(self.id).has_quorum(), "{self:?} costs the quorum");
+        }
+    }
+}

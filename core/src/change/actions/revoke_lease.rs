@@ -1,0 +1,129 @@
+//! Revokes a lease, which deletes its keys.
+
+use super::*;
+use crate::change::engine::lock::LOCK_KEY;
+use crate::change::keys::NAMED_KEYS;
+use crate::change::observe_keys::find_kubernetes_use;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeLease {
+    pub id: LeaseId,
+}
+
+#[async_trait(?Send)]
+impl Action for RevokeLease {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits::AGREED
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        self.id.to_string()
+    }
+
+    async fn observe_inputs(&self, cluster: &Arc<Cluster>, view: &mut ClusterView) -> Result<()> {
+        view.inputs.lease = Some(observe_lease(cluster, self.id).await?);
+        Ok(())
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None })).then(|| "it does not exist".to_owned())
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        view.inputs.lease = Some(LeaseView { id: self.id, keys: None });
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        match step.send(async |writer, deadline| writer.revoke_lease(self.id, deadline).await).await {
+            Err(error) if error.code() == "lease_not_found" => Ok(StepEffect::already("it had expired")),
+            revoked => revoked.map(|()| StepEffect::default()),
+        }
+    }
+}
+
+/// Reads a lease and the names of its keys.
+pub(crate) async fn observe_lease(cluster: &Arc<Cluster>, id: LeaseId) -> Result<LeaseView> {
+    let deadline = cluster.call_deadline();
+    let keys = cluster.read_any(deadline, |node: Arc<Node>| async move { node.lease_keys(id, deadline).await }).await?;
+    Ok(LeaseView { id, keys })
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseView {
+    pub id: LeaseId,
+    /// The keys that are attached to it; none if the lease does not exist.
+    pub keys: Option<Vec<Vec<u8>>>,
+}
+
+impl LeaseView {
+    /// Describes what a revocation deletes: the number of keys, and the first ones.
+    pub(crate) fn describe_loss(&self) -> String {
+        let keys = self.keys.as_deref().unwrap_or_default();
+        if keys.is_empty() {
+            return "no keys are attached to it".to_owned();
+        }
+        let named = keys.iter().take(NAMED_KEYS).map(|key| escape_word(&String::from_utf8_lossy(key)));
+        let more = if keys.len() > NAMED_KEYS { ", …" } else { "" };
+        let count = if keys.len() == 1 { "1 key is".to_owned() } else { format!("{} keys are", keys.len()) };
+        format!("{count} deleted with it: {}{more}", named.collect::<Vec<_>>().join(", "))
+    }
+
+    /// Refuses to revoke a lease that a program certainly still needs.
+    pub(crate) fn refuse_if_needed(&self) -> Option<StepRefusal> {
+        let keys = self.keys.as_deref().unwrap_or_default();
+        let (message, remedy) = if keys.iter().any(|key| key == LOCK_KEY.as_bytes()) {
+            let message = "a change in progress holds its lock with it; a second change could then start";
+            (
+                message.to_owned(),
+                "`change list` shows the change; the lock ends with it, or 30 s after its program died",
+            )
+        } else {
+            let count = keys.iter().filter(|key| find_kubernetes_use(key).is_some()).count();
+            if count == 0 {
+                return None;
+            }
+            let message = format!("a Kubernetes API server uses it: {count} of its keys are those of Kubernetes");
+            (message, "delete the objects with kubectl; the API server renews or drops its leases by itself")
+        };
+        Some(StepRefusal { code: RefusalCode::LeaseInUse, message, remedy: remedy.to_owned() })
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("there is no lease {0}; it may have expired")]
+#[info(code = "lease_not_found", argument = "lease", sent = SendState::Never)]
+#[help("`lease list` shows the leases and their IDs")]
+pub(crate) struct LeaseNotFound(pub(crate) LeaseId);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ActionSamples for RevokeLease {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![RevokeLease { id: LeaseId(7) }]
+        }
+    }
+
+    fn lease(keys: &[&str]) -> LeaseView {
+        LeaseView { id: LeaseId(7), keys: Some(keys.iter().map(|key| key.as_bytes().to_vec()).collect()) }
+    }
+
+    #[test]
+    fn plan_names_the_first_keys() {
+        assert_eq!(lease(&[]).describe_loss(), "no keys are attached to it");
+        assert_eq!(lease(&["/a"]).describe_loss(), "1 key is deleted with it: /a");
+        let many = lease(&["a", "b\n", "c", "d", "e", "f"]).describe_loss();
+        assert_eq!(many, "6 keys are deleted with it: a, b\\n, c, d, e, …");
+    }
+
+    #[test]
+    fn needed_leases_are_refused() {
+        let code = |keys: &[&str]| lease(keys).refuse_if_needed().map(|refusal| refusal.code);
+        assert_eq!(code(&["/app/lock"]), None);
+        assert_eq!(code(&["/app/lock", "etcdsh/change"]), Some(RefusalCode::LeaseInUse));
+        for key in ["/registry/masterleases/10.0.0.1", "/kubernetes.io/events/a/b"] {
+            assert_eq!(code(&[key]), Some(RefusalCode::LeaseInUse), "{key}");
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! The executor of approved plans: journal, lock, the steps in order, and the report. It knows actions only by [`Action`].
+//!
+//! [`Action`]: super::actions::Action
+
+pub mod journal;
+pub(crate) mod lock;
+pub(super) mod start_without_quorum;
+mod step;
+
+use std::cell::{Cell, RefCell};
+
+use tracing::Instrument;
+
+use super::*;
+use crate::change::actions::MoveLeader;
+use crate::change::engine::journal::{RunRecord, list_runs};
+use crate::change::engine::lock::{ChangeLock, write_while};
+use crate::change::guard::ApprovedPlan;
+use crate::change::report::{ChangeStopped, StepReport};
+use step::StepResult;
+pub(crate) use step::{OutcomeUnknown, WritePermit, describe_health, describe_wait, judge_serving, judge_shown};
+pub use step::{RunningStep, StepEffect};
+
+/// The time for which a server may refuse a change because connections have not settled. Its own limit is five seconds.
+pub(super) const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
+/// The time limit of the last observation after Ctrl-C.
+const FINAL_OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The lowest expected copy speed, in bytes a second.
+const MIN_COPY_SPEED: i64 = 5_000_000;
+
+/// The state of a run, which all its steps share.
+pub struct Executor<'r> {
+    pub(super) ctx: &'r CallContext<'r>,
+    pub(super) cluster: &'r Arc<Cluster>,
+    pub(super) approved: &'r ApprovedPlan,
+    /// The time limit of a step.
+    pub(super) timeout: Duration,
+    pub(super) closures: HostClosures,
+    /// The ID that the server assigned to an added member.
+    pub(super) added: Cell<Option<MemberId>>,
+    /// The cluster as it was when the last step was confirmed.
+    pub(super) last_view: RefCell<ClusterView>,
+    /// Set once this run or the interrupted one has applied a step. The cluster then needs time to settle.
+    has_applied_step: Cell<bool>,
+}
+
+/// Executes a plan.
+///
+/// # Errors
+/// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything was changed; or
+/// another change holds the lock.
+pub(crate) async fn execute_plan(
+    ctx: &CallContext<'_>,
+    approved: ApprovedPlan,
+    before: &ClusterView,
+    timeout: Duration,
+    closures: HostClosures,
+) -> Result<ChangeReport> {
+    let plan = approved.plan();
+    let mut journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
+    let resumes = ctx.resume_state().map(|state| state.run.as_str());
+    journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
+    let mut report = ChangeReport::new(plan, before, Some(journal.path()));
+    let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
+    let lock =
+        lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
+    let run = Executor {
+        ctx,
+        cluster: ctx.require_cluster()?,
+        approved: &approved,
+        timeout,
+        closures,
+        added: Cell::new(None),
+        last_view: RefCell::new(before.clone()),
+        has_applied_step: Cell::new(ctx.resume_state().is_some()),
+    };
+    let done = async {
+        if lock.is_some() {
+            run.check_members_unchanged().await?;
+            check_not_resumed(ctx, journal.run_id())?;
+        }
+        run.run_steps(before, &mut journal, &mut report).await
+    };
+    let done = done.await;
+    if let Some(lock) = lock {
+        lock.release().await;
+    }
+    // Every step is in the journal already, so a missing last line loses nothing.
+    let _ = journal.write_entry(JournalEntry::End { ok: done.is_ok(), code: done.as_ref().err().map(Error::code) });
+    let after = run.observe_finally().await;
+    (report.ok, report.after, report.member_id) = (done.is_ok(), QuorumReport::from_view(&after), run.added.get());
+    plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
+    if let Err(error) = done {
+        return Err(run.explain_stop(report, &after, error));
+    }
+    report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
+    let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
+    let took = report.steps.iter().map(|step| step.took.to_duration()).sum();
+    Ok(report.with_result(took, result))
+}
+
+/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock.
+async fn acquire_lock(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &ChangePlan,
+    run: &str,
+    timeout: Duration,
+) -> Result<Option<ChangeLock>> {
+    if !plan.actions().any(|action| action.traits().needs_lock && view.find_reason_to_skip(action).is_none()) {
+        return Ok(None);
+    }
+    if let Some(message) = find_lock_obstacle(view) {
+        ctx.send_event(&OperationEvent::Warning { message });
+        return Ok(None);
+    }
+    ChangeLock::acquire(ctx, view, plan, run, timeout).await.map(Some).map_err(Error::mark_not_sent)
+}
+
+/// Returns why the lock cannot be written, if the cluster accepts no writes.
+fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
+    let has = match view.alarms.first() {
+        // A member that rejects writes for lack of space raises its own alarm.
+        Some(alarm) => format!("a {} alarm", alarm.kind.word().to_uppercase()),
+        None if !view.accepts_writes() => "no quorum".to_owned(),
+        None => return None,
+    };
+    Some(format!("other changes are not locked out: the cluster has {has}, so the lock cannot be written"))
+}
+
+/// Checks that no other run resumed the same change while this one waited for the lock.
+fn check_not_resumed(ctx: &CallContext<'_>, id: &str) -> Result<()> {
+    let Some(state) = ctx.resume_state() else { return Ok(()) };
+    let all = list_runs(&ctx.caller_dirs().state);
+    // A run without steps is still waiting for the lock too.
+    let is_other_resume =
+        |run: &&RunRecord| run.id != id && run.resumes.as_ref() == Some(&state.run) && !run.steps.is_empty();
+    match all.iter().find(is_other_resume) {
+        Some(other) => {
+            Err(Error::from(AlreadyResumed { run: state.run.clone(), by: other.id.clone() }).mark_not_sent())
+        }
+        None => Ok(()),
+    }
+}
+
+impl<'r> Executor<'r> {
+    pub(super) fn plan(&self) -> &'r ChangePlan {
+        self.approved.plan()
+    }
+
+    pub(super) fn allows(&self, code: RefusalCode) -> bool {
+        self.approved.allowed_codes().contains(&code)
+    }
+
+    /// Returns the time limit for a step that copies or reads a whole database. It grows with the size of the database.
+    pub(super) fn copy_timeout(&self) -> Duration {
+        let largest = self.last_view.borrow().statuses().map(|status| status.db_size).max();
+        self.timeout + Duration::from_secs(u64::try_from(largest.unwrap_or(0) / MIN_COPY_SPEED).unwrap_or(0))
+    }
+
+    /// Returns the time limit for connections to settle, and for the effect of a lost response to show.
+    pub(super) fn settle_timeout(&self) -> Duration {
+        self.timeout.min(CONNECTION_SETTLE_TIME)
+    }
+
+    pub(super) async fn observe_members(&self) -> Result<ClusterView> {
+        self.ctx.run_cancellable(observe_cluster(self.cluster, ObserveDepth::Reads)).await
+    }
+
+    /// Like [`Self::observe_members`], but fails if missing permissions hide their health.
+    pub(super) async fn observe(&self) -> Result<ClusterView> {
+        self.observe_members().await?.require_access()
+    }
+
+    /// Checks that the membership did not change while this run waited for the lock.
+    async fn check_members_unchanged(&self) -> Result<()> {
+        let view = self.observe_members().await.map_err(Error::mark_not_sent)?;
+        let now: BTreeSet<_> = view.members.iter().map(|m| m.member.id).collect();
+        let is_same = now == self.plan().members.iter().copied().collect() || self.allows(RefusalCode::StalePlan);
+        if is_same { Ok(()) } else { Err(PlanRefused::stale_plan(self.plan().operation).into()) }
+    }
+
+    /// Runs the steps in order, and stops at the first error.
+    async fn run_steps(&self, before: &ClusterView, journal: &mut RunJournal, report: &mut ChangeReport) -> Result<()> {
+        let plan = self.plan();
+        for action in plan.actions() {
+            action.prepare(self).await.map_err(Error::mark_not_sent)?;
+        }
+        for (step, number) in plan.steps.iter().zip(1..) {
+            self.ctx.send_event(&OperationEvent::Step { number, of: plan.steps.len(), step: step.describe(before) });
+            for step in self.find_leader_transfer(&step.action).await.iter().chain([step]) {
+                if let Err(error) = self.run_and_record_step(step, number, before, journal, report).await {
+                    let rest = plan.steps.iter().skip(number);
+                    report
+                        .steps
+                        .extend(rest.map(|step| StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO)));
+                    return Err(error);
+                }
+            }
+        }
+        for action in plan.actions() {
+            action.clean_up(self).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the leader after planning.
+    async fn find_leader_transfer(&self, action: &ChangeAction) -> Option<PlanStep> {
+        if action.traits().downtime == MemberDowntime::None || self.find_earlier_completion(action).is_some() {
+            return None;
+        }
+        let (id, view) = (action.target_member()?, self.observe_members().await.ok()?);
+        let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
+        let next = view.choose_transferee().filter(|_| leads && view.find_reason_to_skip(action).is_none())?;
+        let action = MoveLeader { to: next.member.id, from: Some(id) }.into();
+        Some(PlanStep { action, reason: "the current leader is about to go down".to_owned() })
+    }
+
+    /// Returns that an earlier run did the action, if the cluster cannot show it.
+    fn find_earlier_completion(&self, action: &ChangeAction) -> Option<String> {
+        self.ctx.resume_state()?.find_completion(action)
+    }
+
+    async fn run_and_record_step(
+        &self,
+        step: &PlanStep,
+        number: usize,
+        before: &ClusterView,
+        journal: &mut RunJournal,
+        report: &mut ChangeReport,
+    ) -> Result<()> {
+        let (start, word, last_endpoint, added) =
+            (Instant::now(), step.action.word(), RefCell::new(None), self.added.get());
+        let span = tracing::info_span!("step", number, step = word);
+        let work = Box::pin(self.run_step(step, number, journal, &last_endpoint)).instrument(span.clone());
+        let ended =
+            if step.action.traits().needs_log_entries { write_while(self.ctx, before, work).await } else { work.await };
+        let StepResult { outcome, effect: StepEffect { detail, result, .. }, error } =
+            ended.unwrap_or_else(StepResult::from_error);
+        let entry = JournalEntry::Outcome { number, step, outcome: outcome.word(), detail: &detail, result: &result };
+        let written = journal.write_entry(entry);
+        self.ctx.send_event(&OperationEvent::Outcome {
+            number,
+            step: word.to_owned(),
+            outcome,
+            detail: detail.clone(),
+        });
+        let row = StepReport { detail, result, ..StepReport::new(step, before, outcome, start.elapsed()) };
+        let new_id = self.added.get().filter(|_| added.is_none());
+        let member = new_id.map_or_else(|| row.target.clone(), |id| format!("{} ({id})", row.target));
+        let endpoint = last_endpoint.take().map(tracing::field::display);
+        tracing::info!(parent: &span, member, endpoint, took = ?start.elapsed(), outcome = outcome.word(), "step");
+        report.steps.push(row);
+        error.or(written.err()).map_or(Ok(()), Err)
+    }
+
+    /// Observes the cluster once more for the report. A failure is no error, and after Ctrl-C this wait is short.
+    async fn observe_finally(&self) -> ClusterView {
+        let given_up = async {
+            self.ctx.cancel_token().cancelled().await;
+            sleep(FINAL_OBSERVE_TIMEOUT).await;
+        };
+        let observed = tokio::select! {
+            observed = observe_cluster(self.cluster, ObserveDepth::Reads) => observed.ok(),
+            () = given_up => None,
+        };
+        observed.unwrap_or_else(|| self.last_view.borrow().clone())
+    }
+
+    fn explain_stop(&self, report: ChangeReport, after: &ClusterView, mut error: Error) -> Error {
+        if let Some(advice) =
+            self.plan().actions().find_map(|action| action.advise_after_stop(self, after, error.code()))
+        {
+            error = error.with_help(&advice);
+        }
+        // An error thrown by a closure keeps its original value.
+        let native = error.take_native();
+        Error::from(ChangeStopped {
+            operation: report.operation.clone(),
+            done: report.count_done().min(report.plan.len()),
+            of: report.plan.len(),
+            by_closure: self.closures.has_closure(),
+            profile: self.cluster.profile().name.clone(),
+            report: to_value(&report.with_summary()).ok(),
+            source: error,
+        })
+        .with_native(native)
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the plan is for cluster {planned}, but the endpoints now lead to cluster {found}")]
+#[info(code = "cluster_mismatch")]
+#[help("check the endpoints; the other cluster was not changed")]
+pub(crate) struct ClusterChanged {
+    pub(crate) planned: ClusterId,
+    pub(crate) found: ClusterId,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {run} was already resumed by run {by}")]
+#[info(code = "already_resumed")]
+#[help("`change show {by}` shows its steps; if it did not finish, run `change resume {by}`")]
+pub(crate) struct AlreadyResumed {
+    pub(crate) run: String,
+    pub(crate) by: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no healthy voter is available")]
+#[info(code = "no_quorum", sent = SendState::Never)]
+#[help("restart voters first; `health` shows which are down")]
+pub(crate) struct NoHealthyVoter;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::exhaustive::{TestMemberState, build_member, build_view};
+    use crate::id::MemberId;
+    use crate::rpc::{Alarm, AlarmKind};
+
+    #[test]
+    fn missing_lock_is_explained() {
+        let view = |state, alarms| {
+            let leader = build_member(1, TestMemberState::Healthy, false, Some(1), 0);
+            ClusterView { alarms, ..build_view(vec![leader, build_member(2, state, false, Some(1), 0)]) }
+        };
+        let full = vec![Alarm { member_id: MemberId(1), kind: AlarmKind::NoSpace }];
+        assert_eq!(find_lock_obstacle(&view(TestMemberState::Healthy, vec![])), None);
+        assert!(find_lock_obstacle(&view(TestMemberState::Healthy, full)).unwrap().contains("NOSPACE"));
+        assert!(find_lock_obstacle(&view(TestMemberState::Down, vec![])).unwrap().contains("quorum"));
+    }
+}

@@ -1,0 +1,516 @@
+//! Guards: refusals of dangerous steps, even if the server would accept them. A refusal has a message with numbers and a remedy. Only its
+//! own code overrides it.
+
+use super::*;
+use crate::change::actions::add_member::{depends_on_settings, suggest_fewer_learners};
+use crate::change::judge::finding::add_conditions;
+
+/// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine tenths of the leader's
+/// log, so on an old cluster it could lack millions of entries.
+pub const MAX_LAG: i64 = 100;
+
+/// The largest allowed lag of the other members, in log entries, when a member is taken down. Members are not asked at the same instant, so
+/// under many writes they always appear to lag.
+pub(crate) const MAX_OTHERS_LAG: i64 = 1_000;
+
+crate::choice! {
+    /// The codes of refusals. `allow` takes these words only.
+    pub enum RefusalCode {
+        /// No quorum can confirm the change.
+        NoQuorum = "no_quorum",
+        /// Too few voters would be healthy for a quorum after the step.
+        QuorumAtRisk = "quorum_at_risk",
+        /// The only voter would be removed.
+        LastVoter = "last_voter",
+        /// etcd's own rules reject the step.
+        ServerWouldRefuse = "server_would_refuse",
+        /// The change depends on a member with corrupt data.
+        CorruptAlarm = "corrupt_alarm",
+        /// The learner has not caught up.
+        LearnerLagging = "learner_lagging",
+        /// The member is not fit to lead.
+        BadTransferee = "bad_transferee",
+        /// Two members would have the same peer URL.
+        PeerUrlInUse = "peer_url_in_use",
+        /// Two members would have the same name.
+        NameInUse = "name_in_use",
+        /// The peer URL has another scheme than those of all other members.
+        PeerSchemeDiffers = "peer_scheme_differs",
+        /// Only the member's own machine can reach the peer URL, but other members run elsewhere.
+        PeerUrlLocal = "peer_url_local",
+        /// Nobody answers at the peer URL of a member that runs.
+        PeerUrlUnreachable = "peer_url_unreachable",
+        /// The certificate of a peer port is not valid now.
+        PeerCertExpired = "peer_cert_expired",
+        /// The certificate of a peer port is for another name.
+        CertNameMismatch = "cert_name_mismatch",
+        /// The member runs with --force-new-cluster.
+        ForceNewCluster = "force_new_cluster",
+        /// The change needs members that this machine does not reach.
+        MemberNotReached = "member_not_reached",
+        /// A bug in this etcd version turns the learner into a voter.
+        UpdatePromotesLearner = "update_promotes_learner",
+        /// The membership changed since the plan was made.
+        StalePlan = "stale_plan",
+        /// The member to replace is not in the cluster, and no member seems to be missing.
+        NotAMember = "not_a_member",
+        /// A voter would replace a learner, but no voter seems to be missing.
+        NotAVoter = "not_a_voter",
+        /// The change deletes data that only a snapshot could restore, and there is none.
+        NoSnapshot = "no_snapshot",
+        /// The member to replace is healthy.
+        MemberHealthy = "member_healthy",
+        /// A member would be taken down while another one does not serve.
+        OthersUnhealthy = "others_unhealthy",
+        /// A member would be taken down while another one has not caught up.
+        OthersLagging = "others_lagging",
+        /// Members differ by more than one minor version, or a downgrade is in progress.
+        VersionSkew = "version_skew",
+        /// A bug in this etcd version can corrupt data.
+        KnownCorruption = "known_corruption",
+        /// The data belongs to a member of this cluster, or to another cluster.
+        DataInUse = "data_in_use",
+        /// The member has started before, but its data dir has no data.
+        DataMissing = "data_missing",
+        /// Nothing says how the member is stopped and started. It cannot be overridden.
+        NoHost = "no_host",
+        /// The member must serve for this action.
+        NotServing = "not_serving",
+        /// The member was to be restarted, but was not seen going down.
+        NotRestarted = "not_restarted",
+        /// The process must be stopped first.
+        ProcessRuns = "process_runs",
+        /// The state of the process is unknown.
+        ProcessUnknown = "process_unknown",
+        /// A member's disk has no room for the new data.
+        DiskFull = "disk_full",
+        /// A unit was edited, and systemd has not read it since.
+        UnitChanged = "unit_changed",
+        /// The member's machine does not answer. This code and the other ones of hosts cannot be overridden.
+        HostUnreachable = "host_unreachable",
+        /// A command fails on the member's machine.
+        HostFailed = "host_failed",
+        /// The unit or manifest is missing or masked.
+        HostNotFound = "host_not_found",
+        /// etcd would ignore its start settings.
+        HostStartConfiguration = "host_start_configuration",
+        /// The data dir is another one than in the profile, or cannot be renamed.
+        HostDataDir = "host_data_dir",
+        /// The kubelet would run a copy of the manifest.
+        HostCopy = "host_copy",
+        /// Another unit would start the member again.
+        HostTriggered = "host_triggered",
+        /// The database is too close to its quota.
+        SpaceNotFree = "space_not_free",
+        /// The key is an object of Kubernetes.
+        KubernetesKey = "kubernetes_key",
+        /// API servers of Kubernetes would lose their access.
+        KubernetesAccess = "kubernetes_access",
+        /// More keys would be deleted than were announced.
+        UnexpectedCount = "unexpected_count",
+        /// A running program needs the lease.
+        LeaseInUse = "lease_in_use",
+        /// The user of this connection would be deleted, or lose the role root.
+        OwnAccess = "own_access",
+        /// The user root would be deleted, or lose the role root, and authentication could not be enabled any more.
+        LastRoot = "last_root",
+        /// Nobody is known to be able to log in as root after authentication is enabled.
+        LoginUnverified = "login_unverified",
+    }
+}
+
+impl RefusalCode {
+    /// Returns whether too few voters answer, so that other refusals would only follow from this one.
+    fn hides_others(self) -> bool {
+        matches!(self, RefusalCode::NoQuorum | RefusalCode::MemberNotReached)
+    }
+
+    /// Returns whether a refusal with this code can pass within seconds after a step, while connections settle, a leader is elected or a
+    /// member returns.
+    pub(crate) fn is_temporary(self) -> bool {
+        matches!(
+            self,
+            RefusalCode::NoQuorum
+                | RefusalCode::MemberNotReached
+                | RefusalCode::QuorumAtRisk
+                | RefusalCode::ServerWouldRefuse
+                | RefusalCode::LearnerLagging
+                | RefusalCode::BadTransferee
+                | RefusalCode::OthersUnhealthy
+                | RefusalCode::OthersLagging
+                | RefusalCode::ProcessRuns
+        )
+    }
+}
+
+crate::record! {
+    /// A refusal of a step.
+    pub struct StepRefusal {
+        /// The code, for `--allow`.
+        code: RefusalCode,
+        /// The reason, with numbers.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        message: String,
+        /// The advice for the user.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        remedy: String,
+    }
+}
+
+pub(crate) fn refusal(code: RefusalCode, message: impl Into<String>, remedy: impl Into<String>) -> StepRefusal {
+    StepRefusal { code, message: message.into(), remedy: remedy.into() }
+}
+
+/// A plan that may be executed. Only [`approve_plan`] creates it.
+#[derive(Debug)]
+pub struct ApprovedPlan {
+    plan: ChangePlan,
+    allow: Vec<RefusalCode>,
+}
+
+impl ApprovedPlan {
+    pub fn plan(&self) -> &ChangePlan {
+        &self.plan
+    }
+
+    /// Returns the codes that the user allowed.
+    pub fn allowed_codes(&self) -> &[RefusalCode] {
+        &self.allow
+    }
+
+    /// Checks a step again, against the current cluster.
+    ///
+    /// # Errors
+    /// The refusals that were not allowed.
+    pub(crate) fn check_step_again(&self, step: &PlanStep, view: &ClusterView) -> Result<(), PlanRefused> {
+        let left = remove_allowed(check_step(&step.action, view, self.plan.steps.len() == 1), &self.allow);
+        if left.is_empty() { Ok(()) } else { Err(PlanRefused { operation: self.plan.operation, refusals: left }) }
+    }
+}
+
+/// Checks a plan: each step against the predicted cluster before it.
+///
+/// # Errors
+/// The refusals that were not allowed.
+pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> Result<ApprovedPlan, PlanRefused> {
+    let mut refusals = remove_allowed(plan.refusals.clone(), allow);
+    let mut predicted = view.clone();
+    for step in &plan.steps {
+        // Later steps are not reached without a quorum, and their refusals would only follow from this one.
+        if refusals.iter().any(|refusal| refusal.code.hides_others()) {
+            break;
+        }
+        refusals.extend(remove_allowed(check_step(&step.action, &predicted, plan.steps.len() == 1), allow));
+        predicted = predicted.predict_after(&step.action);
+    }
+    for refusal in &mut refusals {
+        // The plan itself would end the quorum, so the advice is about the cluster before it.
+        if refusal.code == RefusalCode::NoQuorum && view.has_quorum() {
+            refusal.remedy = suggest_tolerance(view, None);
+        }
+        refusal.remedy = add_conditions(view, &refusal.remedy);
+    }
+    let refusals = remove_duplicates(refusals, |a, b| a.code == b.code && a.message == b.message);
+    if refusals.is_empty() {
+        Ok(ApprovedPlan { plan, allow: allow.to_vec() })
+    } else {
+        Err(PlanRefused { operation: plan.operation, refusals })
+    }
+}
+
+/// Checks a plan like [`approve_plan`], but accepts members that have not caught up yet: the steps wait for that.
+///
+/// # Errors
+/// All refusals that were not allowed, if some of them remain after the members have caught up.
+pub fn approve_after_catch_up(
+    plan: ChangePlan,
+    view: &ClusterView,
+    allow: &[RefusalCode],
+) -> Result<ApprovedPlan, PlanRefused> {
+    approve_plan(plan.clone(), view, allow)
+        .or_else(|refused| approve_plan(plan, &view.predict_caught_up(), allow).map_err(|_| refused))
+}
+
+/// Removes duplicates, and keeps the order.
+fn remove_duplicates<T>(all: impl IntoIterator<Item = T>, same: impl Fn(&T, &T) -> bool) -> Vec<T> {
+    let mut kept = Vec::new();
+    for one in all {
+        if !kept.iter().any(|known| same(known, &one)) {
+            kept.push(one);
+        }
+    }
+    kept
+}
+
+/// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is allowed.
+fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
+    refusals.retain(|refusal| !allow.contains(&refusal.code));
+    // Whoever goes on without a quorum also accepts one that is out of reach.
+    refusals.retain(|refusal| !(refusal.code.hides_others() && allow.contains(&RefusalCode::NoQuorum)));
+    if refusals.iter().any(|refusal| refusal.code.hides_others()) {
+        refusals
+            .retain(|refusal| !matches!(refusal.code, RefusalCode::ServerWouldRefuse | RefusalCode::OthersUnhealthy));
+    }
+    refusals
+}
+
+/// Checks an action against the current cluster, and against its predicted effect.
+pub fn check_action(action: &ChangeAction, view: &ClusterView) -> Vec<StepRefusal> {
+    check_step(action, view, false)
+}
+
+/// Checks an action as a step of a plan. If it is the only step, a rejection by the server changes nothing, so some of them are left to the
+/// server.
+fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<StepRefusal> {
+    let mut refusals = Vec::new();
+    if view.find_reason_to_skip(action).is_some() {
+        action.refuse_when_done(view, &mut refusals);
+        return refusals;
+    }
+    // Starting a member never costs a quorum, and may restore one.
+    let starts = action.only_starts(view);
+    if !starts && !view.accepts_writes() {
+        refusals.push(refuse_without_quorum(view));
+    } else if !starts && !view.has_quorum() && action.affects_members(view) {
+        refusals.push(refuse_not_reached(view));
+    }
+    // The member was removed after the plan was made, so it cannot come back.
+    if action.traits().downtime == MemberDowntime::Temporary
+        && let Some(id) = action.target_member().filter(|id| view.get(*id).is_none())
+    {
+        let message = format!("{id} is no longer a member");
+        refusals.push(refusal(RefusalCode::StalePlan, message, "run it again to plan for the current members"));
+        return refusals;
+    }
+    action.refuse(view, &mut refusals);
+    if !starts && view.has_quorum() && refusals.iter().all(|r| r.code != RefusalCode::LastVoter) {
+        check_quorum_kept(action, view, &mut refusals);
+    }
+    // Our own refusals explain more than the server's response, so they come first.
+    if let Err(answer) = action.check_accepted(view)
+        && !(is_alone && depends_on_settings(&answer, view))
+    {
+        refusals.push(refuse_as_server(action, view, &answer));
+    }
+    refusals
+}
+
+/// Checks that enough voters stay healthy for a quorum during and after the action.
+fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    let ActionTraits { downtime, stops_process, quorum_risk: (doing, remedy), .. } = action.traits();
+    // A member counts as down although it returns. In a cluster of one, requests wait for it as long as its process runs.
+    let is_down = downtime == MemberDowntime::Temporary && (stops_process || view.voters().count() > 1);
+    let next = match action.target_member() {
+        Some(id) if is_down => view.predict_without(id),
+        _ => view.predict_after(action),
+    };
+    let (healthy, voters, quorum) = (next.healthy_voters(), next.voters().count(), next.quorum_size());
+    // An action that does not affect the voters cannot cost the quorum.
+    if healthy < quorum && next != *view {
+        let message = format!("{doing} would leave {healthy} of {voters} voters healthy; quorum needs {quorum}");
+        let remedy = remedy.map_or_else(|| suggest_tolerance(view, action.target_member()), str::to_owned);
+        refusals.push(refusal(RefusalCode::QuorumAtRisk, message, remedy));
+    }
+}
+
+/// Builds the refusal for members that may be well, but do not answer this machine.
+pub(crate) fn refuse_not_reached(view: &ClusterView) -> StepRefusal {
+    let names = view.join_names(|m| m.evidence != PeerEvidence::None);
+    let message = format!("the cluster has a quorum, but this machine does not reach {names}");
+    refusal(RefusalCode::MemberNotReached, message, REACH_ALL)
+}
+
+/// Builds the refusal for the predicted answer of a server.
+pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: &str) -> StepRefusal {
+    let remedy = match answer {
+        text if text.contains("unhealthy cluster") => suggest_healthy_voters(view, action.target_member()),
+        text if text.contains("not supported for learner") => "promote it first, or omit it".to_owned(),
+        text if text.contains("too many learner") => format!(
+            "{}; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`",
+            suggest_fewer_learners(view)
+        ),
+        _ => "check `health` and `member list`".to_owned(),
+    };
+    refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject it: {answer}"), remedy)
+}
+
+/// Builds the refusal for a missing quorum. Healthy members may still have failed to confirm the member list in time.
+fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
+    let (healthy, voters, quorum) = (view.healthy_voters(), view.voters().count(), view.quorum_size());
+    if healthy >= quorum {
+        let message =
+            format!("{healthy} of {voters} voters are healthy, but no quorum confirmed the member list in time");
+        return refusal(RefusalCode::NoQuorum, message, "run it again; if it is refused again, check `quorum`");
+    }
+    let message = format!("{healthy} of {voters} voters are healthy; a change needs a quorum of {quorum}");
+    let connected = view.voters().filter(|m| m.known_status().is_some()).count();
+    if let Some(new) = view.voters().find(|m| !m.member.has_started()).filter(|_| connected + 1 >= quorum) {
+        let (id, urls) = (new.member.id, new.member.peer_urls.join(","));
+        let remedy = format!(
+            "start member {id}, which was added but never started: `member add NAME --peer-urls {urls}` returns its start settings"
+        );
+        return refusal(RefusalCode::NoQuorum, message, remedy);
+    }
+    let (up, down): (Vec<_>, Vec<_>) =
+        view.voters().filter(|m| m.member.has_started()).partition(|m| m.known_status().is_some());
+    let newest = up.into_iter().max_by_key(|m| m.known_status().map(|status| status.raft_applied_index));
+    let Some(newest) = newest.filter(|_| !down.is_empty()).map(|m| m.member.display_name()) else {
+        return refusal(RefusalCode::NoQuorum, message, "make voters healthy first; `health` shows the cause");
+    };
+    // A process that runs would be stopped, which needs the user's consent.
+    let runs = |m: &&&MemberView| {
+        view.process_state(&m.member.name)
+            .map_or(view.judge_member(m) != MemberVerdict::Down, |process| process == HostProcessState::Running)
+    };
+    let (running, stopped): (Vec<&&MemberView>, Vec<&&MemberView>) =
+        down.iter().filter(|m| view.host_data(&m.member.name) != Some(&DataOwner::None)).partition(runs);
+    let (first, consent) = if stopped.is_empty() { (running, " --allow no_quorum") } else { (stopped, "") };
+    let members = first.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
+    let restart = format!(
+        "`rolling-restart --members {members}{consent}` starts them with their existing data, by the profile's hosts or by your own command"
+    );
+    let restart = if first.is_empty() { "bring back their data dirs".to_owned() } else { restart };
+    let down = down.into_iter().map(|m| m.member.display_name()).collect::<Vec<_>>();
+    let remedy = if healthy > 0 {
+        // A linearizable read needs a quorum, so a healthy voter proves that the cluster is not lost.
+        format!(
+            "if {} can be reached through other endpoints, pass these with `--endpoints`; otherwise {restart}",
+            down.join(", ")
+        )
+    } else {
+        format!(
+            "restart voters first: {restart}; if they are lost, save the remaining data with `snapshot save FILE --member {newest}`, \
+             and recreate the cluster with `snapshot restore plan FILE --hosts`"
+        )
+    };
+    refusal(RefusalCode::NoQuorum, message, remedy)
+}
+
+/// Suggests how the cluster comes to bear the loss of a voter.
+fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
+    if view.healthy_voters() < view.voters().count() {
+        return suggest_healthy_voters(view, except);
+    }
+    "the cluster tolerates no failure; add a voter first, with `member add` and `member promote`".to_owned()
+}
+
+/// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
+/// error has it once.
+pub(super) fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
+    let sick: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
+    // A restart does not help against a certificate or a network.
+    let stopped = sick.iter().filter(|m| view.judge_member(m) == MemberVerdict::Down);
+    let (empty, stopped): (Vec<&MemberView>, Vec<_>) =
+        stopped.partition(|m| view.host_data(&m.member.name) == Some(&DataOwner::None));
+    let names = stopped.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
+    if !names.is_empty() {
+        format!(
+            "make the other voters healthy first: `health` shows the cause, `rolling-restart --members {names}` restarts them, and \
+             `member remove` removes lost ones"
+        )
+    } else if let Some(empty) = empty.first() {
+        format!("replace the voter without data first, with `member replace {}`", empty.member.command_name())
+    } else if sick.iter().any(|m| view.is_not_reached(m)) {
+        REACH_ALL.to_owned()
+    } else if sick.iter().any(|m| m.member.has_started()) {
+        "make the other voters healthy first; `doctor` shows the cause".to_owned()
+    } else {
+        "start the other voters first, or remove them with `member remove`; `health` shows them".to_owned()
+    }
+}
+
+// The checks that several actions share.
+
+/// Checks that the other members can serve while this one is down.
+pub(super) fn check_others_available(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
+    check_no_corrupt_alarm(view, refusals);
+    // A member that does not serve itself can be restarted while others do not either.
+    let sick = view.join_names(|m| m.member.id != id && !m.member.is_learner && !m.is_serving());
+    if !sick.is_empty() && view.get(id).is_none_or(MemberView::is_serving) {
+        let message = format!("another voter does not serve: {sick}");
+        refusals.push(refusal(RefusalCode::OthersUnhealthy, message, suggest_healthy_voters(view, Some(id))));
+    }
+    let mut lags = view.members.iter().filter(|m| m.member.id != id).filter_map(|m| Some((m, view.member_lag(m)?)));
+    if let Some((behind, lag)) = lags.find(|(_, lag)| *lag > MAX_OTHERS_LAG) {
+        let label = behind.member.display_name();
+        let message =
+            format!("{label} is {lag} log entries behind; at most {MAX_OTHERS_LAG} are safe while a member is down");
+        let remedy = "wait until it has caught up; `status` shows its lag";
+        refusals.push(refusal(RefusalCode::OthersLagging, message, remedy));
+    }
+}
+
+/// Refuses to take a member down while members have different data, because the correct data is not known yet.
+fn check_no_corrupt_alarm(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt) else { return };
+    let known = view.get(alarm.member_id);
+    let label = known.map_or_else(|| "an unknown member".to_owned(), |m| m.member.display_name_with_id());
+    let message = format!("{label} has a CORRUPT alarm, so members have different data");
+    let remedy = match known {
+        Some(member) => format!("check `hash`, then run `member replace {}` first", member.member.command_name()),
+        None => "`hash` shows which member differs; replace it first".to_owned(),
+    };
+    refusals.push(refusal(RefusalCode::CorruptAlarm, message, remedy));
+}
+
+pub(super) fn check_version_skew(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    let minors = || view.members.iter().filter_map(MemberView::etcd_version).map(|v| (v.major, v.minor));
+    if let (Some(oldest), Some(newest)) = (minors().min(), minors().max())
+        && (oldest.0 != newest.0 || newest.1 - oldest.1 > 1)
+    {
+        let message = format!("members run etcd {}.{} and {}.{}", oldest.0, oldest.1, newest.0, newest.1);
+        let remedy = "etcd supports two adjacent minor versions in a cluster; upgrade the oldest member first";
+        refusals.push(refusal(RefusalCode::VersionSkew, message, remedy));
+    }
+}
+
+/// Refuses changes during a version change, except those that it needs.
+pub(super) fn check_no_version_change(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    check_version_skew(view, refusals);
+    if let Some(version) = view.downgrade_target() {
+        let message = format!("a downgrade to {} is in progress", crate::units::escape_word(version));
+        refusals.push(refusal(RefusalCode::VersionSkew, message, "finish it, or cancel it with `downgrade cancel`"));
+    }
+}
+
+/// Checks that the quorum does not depend on a member with corrupt data after this voter is gone.
+pub(super) fn check_quorum_not_corrupt(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
+    let corrupt = view.voters().find(|m| m.member.id != id && view.has_alarm(m.member.id, AlarmKind::Corrupt));
+    if let Some(corrupt) = corrupt {
+        let label = view.member_label(corrupt.member.id);
+        let message = format!("{label} has a CORRUPT alarm, and the quorum would depend on it");
+        refusals.push(refusal(RefusalCode::CorruptAlarm, message, format!("replace {label} first")));
+    }
+}
+
+#[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
+#[error("{operation} is refused: {}", self.reasons())]
+#[info(
+    code = refusals.first().map_or("refused", |refusal| refusal.code.word()),
+    report = crate::value::to_value(refusals).ok()
+)]
+#[help(self.suggest_remedies())]
+pub struct PlanRefused {
+    pub operation: &'static str,
+    pub refusals: Vec<StepRefusal>,
+}
+
+impl PlanRefused {
+    /// Refuses a plan that was made for another membership.
+    pub(crate) fn stale_plan(operation: &'static str) -> Self {
+        let message = "the membership changed since the plan was made";
+        let remedy = "run it again to plan for the current members";
+        PlanRefused { operation, refusals: vec![refusal(RefusalCode::StalePlan, message, remedy)] }
+    }
+
+    /// Returns all messages in one line.
+    pub fn reasons(&self) -> String {
+        self.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
+    }
+
+    fn suggest_remedies(&self) -> Option<String> {
+        let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
+        let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
+        Some(format!("{}. To override, pass `--allow {}`", remedies.join("; "), codes.join(",")))
+    }
+}

@@ -1,0 +1,276 @@
+//! The members' hosts as a change uses them: by their drivers or by the caller's closures, and with the checks that all actions on a host
+//! share.
+
+use super::*;
+use crate::change::engine::StepEffect;
+use crate::change::view::{HostObservation, MemberRole};
+use crate::host::HostView;
+use crate::units::ClosureId;
+
+/// Closures that act on hosts instead of the profile's drivers.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HostClosures {
+    /// A closure that stops and starts members and archives their data.
+    pub host: Option<ClosureId>,
+    /// A closure that restarts a member.
+    pub restart: Option<ClosureId>,
+    /// The time for which a restarted member must serve before the next one is restarted.
+    pub settle: Duration,
+    /// The version that a restarted member must run.
+    pub version: Option<crate::version::VersionSpec>,
+}
+
+impl HostClosures {
+    /// Returns whether a closure is set.
+    pub fn has_closure(&self) -> bool {
+        self.host.is_some() || self.restart.is_some()
+    }
+}
+
+crate::record! {
+    /// The member that a closure restarts.
+    pub struct RestartTask {
+        /// The member's name.
+        name: String,
+        /// The member's ID, in hex.
+        member_id: MemberId,
+        /// Its role: leader or follower.
+        role: MemberRole,
+        /// Its client URLs.
+        client_urls: Vec<String>,
+        /// Its peer URLs.
+        peer_urls: Vec<String>,
+        /// Its etcd version.
+        version: Option<String>,
+    }
+}
+
+crate::record! {
+    /// A task for a closure on a member's host.
+    pub struct HostTask {
+        /// The task: stop, set_data_aside or start.
+        task: String,
+        /// The member's name.
+        name: String,
+        /// The member's ID, in hex, if it has one.
+        member_id: Option<MemberId>,
+        /// For start: the start settings of the member, as environment variables.
+        start: Option<Value>,
+    }
+}
+
+/// Passes a task to the caller's closure.
+pub(super) fn call_host_closure(
+    ctx: &CallContext<'_>,
+    closure: ClosureId,
+    task: &str,
+    name: &str,
+    member_id: Option<MemberId>,
+    start: Option<Value>,
+) -> Result<StepEffect> {
+    let answer =
+        ctx.call_closure(closure, &HostTask { task: task.to_owned(), name: name.to_owned(), member_id, start })?;
+    Ok(StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() })
+}
+
+pub(super) fn find_driver(ctx: &CallContext<'_>, name: &str) -> Result<Option<MemberDriver>> {
+    MemberDriver::find_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs(), name)
+}
+
+pub(super) fn require_driver(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {
+    find_driver(ctx, name)?.ok_or_else(|| NoHostDriver { member: name.to_owned() }.into())
+}
+
+/// Observes the hosts of all named members and of these further ones.
+pub(crate) async fn observe_member_hosts(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    closures: HostClosures,
+    names: &[String],
+) -> Result<HostAccess> {
+    if closures.has_closure() {
+        return Ok(HostAccess::Closure);
+    }
+    let members = view.members.iter().map(|m| &m.member.name).filter(|name| !name.is_empty());
+    let mut all: Vec<String> = members.chain(names).cloned().collect();
+    all.sort();
+    all.dedup();
+    // ssh would wait for a machine without power. It is asked if its member is named, or needed for a quorum.
+    let is_named = |m: &MemberView| {
+        names
+            .iter()
+            .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
+    };
+    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_machine_silent(m) && !is_named(m));
+    let silent: Vec<&str> = silent.map(|m| m.member.name.as_str()).collect();
+    ctx.run_cancellable(observe_hosts_except(ctx, &all, &silent)).await
+}
+
+/// Observes the hosts of these members, if the profile configures them.
+///
+/// # Errors
+/// The host settings in the profile are invalid. A host that does not respond is no error, but a result.
+pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<HostAccess> {
+    observe_hosts_except(ctx, names, &[]).await
+}
+
+/// Does the same, but leaves the state of the `silent` ones unknown.
+async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], silent: &[&str]) -> Result<HostAccess> {
+    let profile = ctx.require_cluster()?.profile();
+    let mut observations = Vec::new();
+    for name in names {
+        if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
+            observations.push(observe_host(ctx, name.clone(), host, silent.contains(&name.as_str())));
+        }
+    }
+    Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
+}
+
+async fn observe_host(ctx: &CallContext<'_>, name: String, host: MemberDriver, is_silent: bool) -> HostObservation {
+    let view = match is_silent {
+        true => Err("its machine does not answer".to_owned()),
+        false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
+    };
+    let view = view.unwrap_or_else(|why| HostView {
+        name,
+        process: HostProcessState::Unknown,
+        data: DataOwner::Unknown(why),
+        configured_name: None,
+    });
+    HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }
+}
+
+/// Checks that the profile names the right hosts, and that the steps can be done there. Refusals are added to the plan.
+///
+/// # Errors
+/// A step would fail on a machine, whatever the user allows.
+pub(crate) async fn check_hosts_ready(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &mut ChangePlan,
+    allow: &[RefusalCode],
+) -> Result<()> {
+    if view.hosting == HostAccess::Closure {
+        return Ok(());
+    }
+    // A compaction changes how much a defragmentation copies, so the steps after it check for themselves.
+    let actions = plan.actions().take_while(|action| !action.traits().frees_space);
+    // Each check runs to its end, and so removes its scratch files.
+    for checked in join_all(actions.map(|action| action.check_host(ctx, view, allow))).await {
+        let Err(error) = checked else { continue };
+        let refusal =
+            to_refusal(&error).filter(|found| [RefusalCode::DiskFull, RefusalCode::UnitChanged].contains(&found.code));
+        plan.refusals.push(refusal.ok_or_else(|| error.mark_not_sent())?);
+    }
+    Ok(())
+}
+
+/// Returns the error of a host as a refusal.
+pub(crate) fn to_refusal(error: &Error) -> Option<StepRefusal> {
+    let code = RefusalCode::ALL.iter().copied().find(|code| code.word() == error.code())?;
+    Some(StepRefusal { code, message: error.to_single_line(), remedy: error.help().unwrap_or_default() })
+}
+
+/// Fails if the process of a member has exited, with the end of its log.
+pub(super) async fn check_still_running(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<()> {
+    if !host.inspect_member(ctx).await.is_ok_and(|view| view.process == HostProcessState::Stopped) {
+        return Ok(());
+    }
+    let log = host.last_log(ctx).await.unwrap_or_default();
+    Err(MemberExited { member: host.member_name().to_owned(), host: host.describe_driver(), log }.into())
+}
+
+/// Checks that the process on a host is the expected member. The data dir identifies it; without data, the name of the process does.
+pub(super) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, refusals: &mut Vec<StepRefusal>) {
+    let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };
+    if let Some(foreign) = find_foreign_data(view, host) {
+        refusals.push(foreign);
+        return;
+    }
+    let message = match (&host.data, &host.configured_name) {
+        (DataOwner::Member { member, .. }, _) => {
+            let Some(found) = view.get(*member) else { return };
+            // The expected id may be unknown, and is then zero. No real id is zero.
+            let other = *member != id && id != MemberId(0);
+            if !other && (found.member.name == name || !found.member.has_started()) {
+                return;
+            }
+            format!(
+                "the host of {name} runs {}, not {}",
+                view.member_label(*member),
+                if other { id.to_string() } else { name.to_owned() }
+            )
+        }
+        _ if host.process != HostProcessState::Running => return,
+        (_, Some(called)) if called == name => return,
+        (_, Some(called)) => {
+            format!("the process on the host of {name} is named {}", crate::units::escape_word(called))
+        }
+        (data, None) => {
+            let why = match data {
+                DataOwner::Unknown(why) => why,
+                _ => "the data dir in the profile has no data",
+            };
+            format!("cannot identify the process on the host of {name}: {why}")
+        }
+    };
+    // The code differs from that of a stale plan: a user who allows a stale plan does not mean to stop another member.
+    let remedy = "correct the host and directories in the profile; if the member was replaced meanwhile, run it again";
+    refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
+}
+
+/// Returns a refusal if the host has data of another cluster.
+pub(super) fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<StepRefusal> {
+    let DataOwner::Member { cluster, .. } = &host.data else { return None };
+    let message = format!("the data dir of {} belongs to another cluster, {cluster}", host.name);
+    let remedy = "check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of \
+                  its own: a replacement with `--allow data_in_use` keeps its data under another name";
+    (*cluster != view.cluster_id).then(|| refusal(RefusalCode::DataInUse, message, remedy))
+}
+
+/// Checks that a started member still has its data. Without it the member cannot rejoin (etcd issues 10254, 20269 and 21178): its log is
+/// empty, but the leader continues after the last entry that the member acknowledged.
+pub(super) fn check_data_present(
+    view: &ClusterView,
+    member: Option<&MemberView>,
+    name: &str,
+    refusals: &mut Vec<StepRefusal>,
+) {
+    let Some(member) = member.filter(|m| m.member.has_started() && !m.is_serving()) else { return };
+    if view.host_data(name) == Some(&DataOwner::None) {
+        let label = member.member.display_name();
+        let message = format!("{label} has started before, but its data dir has no data, so it cannot rejoin");
+        let remedy = format!(
+            "run `member replace {}`; if its data is elsewhere, correct `data_dir` in the profile",
+            member.member.command_name()
+        );
+        refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no host driver is configured for {member}")]
+#[info(code = "no_host", sent = SendState::Never)]
+#[help(
+    "add it under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts it. \
+     The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`"
+)]
+pub(crate) struct NoHostDriver {
+    pub(crate) member: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} exited instead of serving ({host}){}", self.last_log_line())]
+#[info(code = "member_ended", member)]
+#[help("fix the cause shown in its log")]
+pub(crate) struct MemberExited {
+    pub(crate) member: String,
+    pub(crate) host: String,
+    pub(crate) log: Vec<String>,
+}
+
+impl MemberExited {
+    fn last_log_line(&self) -> String {
+        self.log.last().map_or_else(String::new, |line| format!(": {line}"))
+    }
+}
