@@ -1,19 +1,18 @@
-//! Reads the settings of a running member, and copies the WAL that it would start with. Nothing is changed on the member's machine.
+//! What `health`, `doctor` and `cluster upgrade-check` read on a member's machine: its settings, its disks and memory, its WAL, and why it
+//! does not serve. Nothing is changed there.
 
 use std::io::Write;
 use std::path::Path;
 
-use super::environment::config_file_to_env;
-use super::files::{MemberDirs, list_dir};
-use super::runner::HostMachine;
-use super::{HostDriver, HostError, MemberDriver, flags};
-use crate::caller_dirs::CallerDirs;
+use super::machine::{HostMachine, io_error, split_path};
+use super::{HostError, MemberDriver, SHOWN_LOG_LINES, StartSetting};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::wal::parse_name;
 use crate::releases::settings::SettingOrigin;
-use crate::units::ByteSize;
+use crate::sandbox::{end_of_log, find_last_error};
+use crate::units::{ByteSize, escape_text, quote_argument};
 
 /// The number of bytes of a file that one command reads.
 const PIECE: usize = 1024 * 1024;
@@ -21,97 +20,137 @@ const PIECE: usize = 1024 * 1024;
 const TRAILING_ZERO_PIECES: usize = 2;
 /// The most WAL files that are copied. Each has 64 MB.
 const MOST_SEGMENTS: usize = 4;
+/// The most characters of a log line that are quoted.
+const MAX_QUOTE: usize = 400;
 
-/// A setting of a running member.
+/// Free space and memory of a machine.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct MachineFacts {
+    /// The disks of the data dir and the WAL dir.
+    pub(crate) disks: Vec<DiskFacts>,
+    pub(crate) memory: Option<i64>,
+    /// The part of the memory that programs can still get.
+    pub(crate) available_memory: Option<i64>,
+    /// The part of the member's process that is in swap.
+    pub(crate) in_swap: Option<i64>,
+    /// The folders that replacements and restores have archived, with their sizes.
+    pub(crate) old_data: Vec<(String, i64)>,
+    /// True if its unit was edited, and systemd has not read it since.
+    pub(crate) is_unit_changed: bool,
+}
+
+/// The disk of a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StartSetting {
-    /// The name of its flag.
-    pub(crate) name: String,
-    /// The value.
-    pub(crate) value: String,
-    /// The source: a flag, an environment variable or the config file.
-    pub(crate) origin: SettingOrigin,
+pub(crate) struct DiskFacts {
+    pub(crate) mount: String,
+    pub(crate) size: i64,
+    /// The free part that etcd can use.
+    pub(crate) available: i64,
 }
 
 impl MemberDriver {
     /// Returns the settings that the member was started with.
     pub(crate) async fn start_settings(&self, ctx: &CallContext<'_>) -> Result<Vec<StartSetting>> {
-        let machine = self.member_machine(ctx.caller_dirs());
-        let pid = match &self.driver {
-            HostDriver::Sandbox(driver) => driver.process_id()?,
-            // A unit's main process may be a script or a container client.
-            _ => self.resolve_dirs(ctx).await?.find_process(ctx, &machine).await?.map(|found| found.pid),
+        let name = self.member_name();
+        let what = match self.find_process(ctx).await?.map(|process| process.settings) {
+            None => format!("the process of {name}"),
+            Some(settings) => match &settings.config_file {
+                Some(file) if settings.all.iter().all(|setting| setting.origin != SettingOrigin::File) => {
+                    format!("a line such as `name: {name}` in {file}")
+                }
+                None if settings.hides_variables => format!("a readable environment of the process of {name}"),
+                _ => return Ok(settings.all),
+            },
         };
-        let missing = |what: String| HostError::NotFound { what, place: machine.machine_name() };
-        let pid = pid.ok_or_else(|| missing(format!("the process of {}", self.member)))?;
-        let mut settings = parse_command_line(&read_file(ctx, &machine, &format!("/proc/{pid}/cmdline")).await?);
-        let environment = parse_environment(&read_file(ctx, &machine, &format!("/proc/{pid}/environ")).await?);
-        let file = settings.iter().chain(&environment).find(|setting| setting.name == flags::CONFIG_FILE);
-        let Some(file) = file.map(|setting| setting.value.clone()) else {
-            settings.extend(environment);
-            return Ok(settings);
+        Err(HostError::NotFound { what, place: self.machine_name() }.into())
+    }
+
+    /// Reads the free space and memory of the member's machine.
+    pub(crate) async fn read_machine_facts(&self, ctx: &CallContext<'_>) -> Result<MachineFacts> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let wal = dirs.wal_dir();
+        let disks = ["df", "-kP", "--", dirs.data.as_str(), wal.as_str()];
+        let disks = machine.run_query(ctx, &disks).await?.stdout_text();
+        let memory = machine.run_query(ctx, &["cat", "--", "/proc/meminfo"]).await?.stdout_text();
+        let status = match self.process_id(ctx).await? {
+            Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
+            None => String::new(),
         };
-        // With a config file, etcd ignores its environment. The file may be inside a container.
-        let there = if file.starts_with('/') { "root" } else { "cwd" };
-        let text = match read_file(ctx, &machine, &format!("/proc/{pid}/{there}/{file}")).await {
-            Err(_) if there == "root" => read_file(ctx, &machine, &file).await?,
-            text => text?,
-        };
-        let set = parse_config_file(&String::from_utf8_lossy(&text));
-        if set.is_empty() {
-            return Err(missing(format!("a line such as `name: {}` in {file}", self.member)).into());
+        // The old data of a sandbox go with it.
+        let mut old_data = Vec::new();
+        for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten().filter(|_| !self.is_sandbox()) {
+            let (folder, name) = split_path(path);
+            let pattern = format!("{name}.aside-*");
+            let words =
+                ["find", "-H", folder, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
+            let parse = |line: &str| {
+                let (size, path) = line.split_once('\t')?;
+                Some((path.to_owned(), size.parse::<i64>().ok()?.checked_mul(1024)?))
+            };
+            old_data.extend(machine.run_query(ctx, &words).await?.stdout_text().lines().filter_map(parse));
         }
-        settings.extend(set);
-        Ok(settings)
+        old_data.sort();
+        Ok(MachineFacts {
+            disks: parse_disks(&disks),
+            memory: find_kilobytes(&memory, "MemTotal:"),
+            available_memory: find_kilobytes(&memory, "MemAvailable:"),
+            in_swap: find_kilobytes(&status, "VmSwap:"),
+            old_data,
+            is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == "unit_changed"),
+        })
+    }
+
+    /// Explains why the member does not serve. The last error of one that answers may be long over, so it is left out.
+    pub(crate) async fn explain_outage(&self, ctx: &CallContext<'_>, answers: bool) -> Result<Option<String>> {
+        let log = self.read_log(ctx).await?;
+        let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES), self.member_name());
+        if known.is_some() || answers {
+            return Ok(known);
+        }
+        if let Some(error) = find_last_error(&log) {
+            let quote: String = error.chars().take(MAX_QUOTE).collect();
+            return Ok(Some(format!("the last error in its log: {}", escape_text(&quote.replace('`', "'")))));
+        }
+        let reason = self.explain_exit(ctx, end_of_log(&log, 1).pop()).await?;
+        Ok(reason.map(|reason| escape_text(&reason).to_string()))
     }
 
     /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and the WAL from there
     /// on to `wal`.
     pub(crate) async fn copy_wal(&self, ctx: &CallContext<'_>, into: &Path) -> Result<()> {
-        let (machine, dirs) = (self.member_machine(ctx.caller_dirs()), self.resolve_dirs(ctx).await?);
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let wal = dirs.wal_dir();
-        let list = async |folder: &str, end: &str| -> Result<Vec<((u64, u64), String)>> {
-            let names = list_dir(ctx, &machine, folder).await??.unwrap_or_default();
-            let mut found: Vec<_> =
-                names.into_iter().filter_map(|name| Some((parse_name(&name, end)?, name))).collect();
-            found.sort();
-            Ok(found)
-        };
         let snap = format!("{}/member/snap", dirs.data);
-        let newest = list(&snap, ".snap").await?.pop();
+        let newest = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
         let index = newest.as_ref().map_or(0, |((_, index), _)| *index);
-        let segments = list(&wal, ".wal").await?;
+        let segments = list_segments_after(ctx, machine, &wal, index).await?;
         if segments.is_empty() {
             return Err(HostError::NotFound { what: format!("the WAL in {wal}"), place: machine.machine_name() }.into());
         }
-        let first = segments.iter().rposition(|((_, first), _)| *first <= index.saturating_add(1)).unwrap_or(0);
-        let segments = segments.get(first..).unwrap_or_default();
         if segments.len() > MOST_SEGMENTS {
             let (place, files) = (machine.machine_name(), segments.len());
             return Err(HostError::WalTooLarge { wal, place, files, most: MOST_SEGMENTS }.into());
         }
         let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
-        let log = segments.iter().map(|(_, name)| (format!("{wal}/{name}"), into.join("wal"), name));
+        let log = segments.iter().map(|name| (format!("{wal}/{name}"), into.join("wal"), name));
         for (from, folder, name) in snap.chain(log) {
-            std::fs::create_dir_all(&folder).map_err(io_error("mkdir"))?;
-            self.copy_file(ctx, &machine, &from, &folder.join(name)).await?;
+            std::fs::create_dir_all(&folder).map_err(io_error(&["mkdir"]))?;
+            self.copy_file(ctx, &from, &folder.join(name)).await?;
         }
         Ok(())
     }
 
     /// Copies a file up to its trailing zeros.
-    async fn copy_file(&self, ctx: &CallContext<'_>, machine: &HostMachine, from: &str, to: &Path) -> Result<()> {
-        let mut file = std::fs::File::create_new(to).map_err(io_error("write"))?;
+    async fn copy_file(&self, ctx: &CallContext<'_>, from: &str, to: &Path) -> Result<()> {
+        let mut file = std::fs::File::create_new(to).map_err(io_error(&["write"]))?;
         let (input, size) = (format!("if={from}"), format!("bs={PIECE}"));
         let (mut zeros, mut done) = (0, 0);
         for piece in 0_usize.. {
             let skip = format!("skip={piece}");
-            let words = ["dd", &input, &size, &skip, "count=1"];
-            let answer = machine.run_query(ctx, &words).await?;
-            let bytes = machine.require_success(&words, answer)?.stdout;
-            file.write_all(&bytes).map_err(io_error("write"))?;
+            let bytes = self.site().machine.read_bytes(ctx, &["dd", &input, &size, &skip, "count=1"]).await?;
+            file.write_all(&bytes).map_err(io_error(&["write"]))?;
             done += bytes.len() as u64;
-            let what = format!("copying the WAL of {}", self.member);
+            let what = format!("copying the WAL of {}", self.member_name());
             ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: None });
             zeros = if bytes.iter().all(|byte| *byte == 0) { zeros + 1 } else { 0 };
             if bytes.len() < PIECE || zeros == TRAILING_ZERO_PIECES {
@@ -120,89 +159,148 @@ impl MemberDriver {
         }
         Ok(())
     }
-
-    pub(super) fn member_machine(&self, places: &CallerDirs) -> HostMachine {
-        match &self.driver {
-            HostDriver::Sandbox(_) => HostMachine::new(places, None),
-            HostDriver::Systemd(driver) => driver.machine.clone(),
-            HostDriver::StaticPod(driver) => driver.machine.clone(),
-        }
-    }
-
-    pub(super) async fn resolve_dirs(&self, ctx: &CallContext<'_>) -> Result<MemberDirs> {
-        Ok(match &self.driver {
-            HostDriver::Sandbox(driver) => MemberDirs { data: driver.data_dir(), wal: None, inside: None },
-            HostDriver::Systemd(driver) => driver.dirs.clone(),
-            HostDriver::StaticPod(driver) => driver.resolve_dirs(ctx).await?.clone(),
-        })
-    }
 }
 
-fn io_error(program: &str) -> impl FnOnce(std::io::Error) -> HostError {
-    let program = program.to_owned();
-    move |source| HostError::Io { program, source }
+/// Lists the files of etcd with this suffix in their order, each with the two numbers in its name.
+async fn list_numbered_files(
+    ctx: &CallContext<'_>,
+    machine: &HostMachine,
+    folder: &str,
+    suffix: &str,
+) -> Result<Vec<((u64, u64), String)>> {
+    let names = machine.list_dir(ctx, folder).await??.unwrap_or_default();
+    let mut files: Vec<_> = names.into_iter().filter_map(|name| Some((parse_name(&name, suffix)?, name))).collect();
+    files.sort();
+    Ok(files)
 }
 
-async fn read_file(ctx: &CallContext<'_>, machine: &HostMachine, path: &str) -> Result<Vec<u8>> {
-    let words = ["cat", "--", path];
-    let done = machine.run_query(ctx, &words).await?;
-    Ok(machine.require_success(&words, done)?.stdout)
+/// Lists the WAL files that have the entries after a raft index.
+pub(super) async fn list_segments_after(
+    ctx: &CallContext<'_>,
+    machine: &HostMachine,
+    folder: &str,
+    index: u64,
+) -> Result<Vec<String>> {
+    let segments = list_numbered_files(ctx, machine, folder, ".wal").await?;
+    let first = segments.iter().rposition(|((_, first), _)| *first <= index.saturating_add(1)).unwrap_or(0);
+    Ok(segments.into_iter().skip(first).map(|(_, name)| name).collect())
 }
 
-/// Parses the flags of `/proc/PID/cmdline`, whose words end with a zero byte.
-pub(crate) fn parse_command_line(line: &[u8]) -> Vec<StartSetting> {
-    let text = String::from_utf8_lossy(line);
-    let words: Vec<&str> = text.split('\0').collect();
-    let flag = |(at, word): (usize, &&str)| {
-        let plain = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
-        let apart = || words.get(at + 1).copied().filter(|next| !next.starts_with('-')).unwrap_or_default();
-        let (name, value) = plain.split_once('=').unwrap_or_else(|| (plain, apart()));
-        Some(StartSetting { name: name.to_owned(), value: value.to_owned(), origin: SettingOrigin::Flag })
+/// Parses the output of `df -kP`. Several folders on one disk give one entry.
+fn parse_disks(text: &str) -> Vec<DiskFacts> {
+    let parse = |line: &str| {
+        let mut words = line.split_whitespace().skip(1);
+        let kilobytes = |word: Option<&str>| word?.parse::<i64>().ok()?.checked_mul(1024);
+        let (size, _, available) = (kilobytes(words.next())?, words.next(), kilobytes(words.next())?);
+        let mount = words.skip(1).collect::<Vec<_>>().join(" ");
+        Some(DiskFacts { mount, size, available })
     };
-    words.iter().enumerate().filter_map(flag).collect()
+    let mut disks: Vec<DiskFacts> = text.lines().skip(1).filter_map(parse).collect();
+    disks.dedup();
+    disks
 }
 
-/// Parses etcd's variables in `/proc/PID/environ`, whose entries end with a zero byte.
-fn parse_environment(environment: &[u8]) -> Vec<StartSetting> {
-    let text = String::from_utf8_lossy(environment);
-    text.split('\0').filter_map(|entry| parse_variable(entry, SettingOrigin::Variable)).collect()
+/// Finds a size such as `MemTotal:  24576000 kB`.
+fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<i64>().ok()?.checked_mul(1024)
 }
 
-/// Parses the settings in a config file. Nested settings, such as certificates, are left out.
-fn parse_config_file(text: &str) -> Vec<StartSetting> {
-    let set = config_file_to_env(text);
-    set.lines().filter_map(|line| parse_variable(line, SettingOrigin::File)).collect()
+/// Explains why the member does not serve and what to do, if the log shows one of these reasons.
+fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
+    if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
+        return Some(format!(
+            "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \
+             trust",
+            escape_text(quote)
+        ));
+    }
+    let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
+    // The log and the name are not ours and may hold control characters.
+    let (quote, member) = (escape_text(quote), quote_argument(member));
+    Some(format!("{meaning} ({quote}); replace it with `member replace {member}`"))
 }
 
-fn parse_variable(entry: &str, origin: SettingOrigin) -> Option<StartSetting> {
-    let (name, value) = entry.split_once('=')?;
-    let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
-    let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
-    Some(StartSetting { name, value: value.to_owned(), origin })
+/// Tells whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a member from serving.
+fn is_rejected_certificate(line: &str) -> bool {
+    let is_about = |words: &[&str]| words.iter().any(|word| line.contains(word));
+    is_about(&["peer", "prober", "rejected connection: "])
+        && is_about(&["x509: ", "tls: "])
+        && !line.contains("client endpoint")
+}
+
+fn find_cause(line: &str) -> Option<(&str, &'static str)> {
+    if let Some(quote) = find_between(line, "tocommit(", ")]") {
+        // The leader asks the member to commit entries that it confirmed earlier, and its log lacks them now.
+        let emptied = quote.contains("lastIndex(0)");
+        let meaning = if emptied { "its data dir was lost after it joined" } else { "its data dir is an old copy" };
+        return Some((quote, meaning));
+    }
+    let lost_snapshot = "failed to find database snapshot file";
+    if line.contains(lost_snapshot) {
+        return Some((lost_snapshot, "its database is older than its raft snapshot, as after a power cut"));
+    }
+    let bootstrapped = "has already been bootstrapped";
+    let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;
+    let quote = quote.rfind("member ").and_then(|at| quote.get(at..)).unwrap_or(bootstrapped);
+    Some((quote, "its data dir was lost, and it was started with --initial-cluster-state=new"))
+}
+
+/// Returns the part of a line from the start of one mark to the end of the next.
+fn find_between<'l>(line: &'l str, from: &str, to: &str) -> Option<&'l str> {
+    let rest = line.find(from).and_then(|at| line.get(at..))?;
+    rest.find(to).and_then(|at| rest.get(..at + to.len()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shown(settings: &[StartSetting]) -> Vec<String> {
-        settings.iter().map(|setting| format!("{:?} {}={}", setting.origin, setting.name, setting.value)).collect()
+    #[test]
+    fn disks_and_memory_are_parsed() {
+        let disks = "Filesystem 1024-blocks Used Available Capacity Mounted on\n\
+                     /dev/sda1 1000 600 400 60% /var/lib/my data\n/dev/sda1 1000 600 400 60% /var/lib/my data\n";
+        let disk = DiskFacts { mount: "/var/lib/my data".to_owned(), size: 1_024_000, available: 409_600 };
+        assert_eq!(parse_disks(disks), [disk]);
+        assert_eq!(find_kilobytes("MemTotal:       16 kB\nMemFree: 1 kB\n", "MemTotal:"), Some(16_384));
     }
 
     #[test]
-    fn settings_are_parsed_from_flags_environment_and_file() {
-        let line = parse_command_line(b"/usr/bin/etcd\0--name=a\0-enable-v2\0--logger\0zap\0--debug\0--data-dir\0/d\0");
-        assert_eq!(
-            shown(&line),
-            ["Flag name=a", "Flag enable-v2=", "Flag logger=zap", "Flag debug=", "Flag data-dir=/d"]
-        );
-        let environment = parse_environment(b"PATH=/bin\0ETCD_ENABLE_V2=true\0ETCDCTL_API=3\0");
-        assert_eq!(shown(&environment), ["Variable enable-v2=true"]);
-        let file =
-            "# ours\nname: 'a'\nfeature-gates: \"A=true,B=true\" # both\nclient-transport-security:\n  cert-file: /c\n";
-        assert_eq!(
-            shown(&parse_config_file(file)),
-            ["File name=a", "File feature-gates=A=true,B=true", "File client-transport-security="]
-        );
+    fn rejected_peer_certificate_is_reported() {
+        let reason = |line: &str| find_exit_reason(&[line.to_owned(), "after".to_owned()], "infra2");
+        for line in [
+            "rejected connection on peer endpoint: remote error: tls: bad certificate",
+            "rejected connection: remote error: tls: bad certificate",
+            "prober detected unhealthy status: tls: failed to verify certificate: x509: certificate is valid for 10.0.0.1, not 10.0.0.2",
+        ] {
+            assert!(reason(line).unwrap().contains(line), "{line}");
+        }
+        assert_eq!(reason("rejected connection on client endpoint: remote error: tls: bad certificate"), None);
+    }
+
+    #[test]
+    fn lost_and_old_data_are_recognized() {
+        let logs = [
+            "tocommit(155) is out of range [lastIndex(31)]. Was the raft log corrupted, truncated, or lost?",
+            "panic: tocommit(74) is out of range [lastIndex(0)]. Was the raft log corrupted, truncated, or lost?",
+            "discovery failed: member 8e9e05c52164694d has already been bootstrapped",
+            "serving client traffic insecurely",
+        ];
+        let reasons: Vec<_> =
+            logs.iter().map(|line| find_exit_reason(&["before".to_owned(), (*line).to_owned()], "infra2")).collect();
+        insta::assert_debug_snapshot!(reasons, @r#"
+        [
+            Some(
+                "its data dir is an old copy (tocommit(155) is out of range [lastIndex(31)]); replace it with `member replace infra2`",
+            ),
+            Some(
+                "its data dir was lost after it joined (tocommit(74) is out of range [lastIndex(0)]); replace it with `member replace infra2`",
+            ),
+            Some(
+                "its data dir was lost, and it was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped); replace it with `member replace infra2`",
+            ),
+            None,
+        ]
+        "#);
     }
 }

@@ -1,61 +1,222 @@
 //! Host drivers: they stop and start a member's process, and archive its data dir. etcd has no API for that, so the profile
 //! configures a driver for each member under `hosts`.
 //!
-//! A driver does not decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver
-//! ever deletes data.
+//! A driver is one file with an `impl` of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver does not
+//! decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver ever deletes data.
 
-mod data_owner;
-mod defragmenting_start;
-mod env_file;
-mod environment;
+mod data_dirs;
 mod error;
-mod exit_reason;
-mod files;
-mod flags;
 mod inspect;
-mod machine_facts;
-mod manifest;
-mod rehearsal;
-mod runner;
+mod machine;
 mod sandbox;
-mod staged_data;
+mod settings;
 mod static_pod;
 mod stored_state;
 mod systemd;
 
+use std::fmt::Debug;
+use std::ops::Deref;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-pub(crate) use data_owner::read_wal_owner;
-pub(crate) use defragmenting_start::defragment_flag;
+use async_trait::async_trait;
+pub use data_dirs::StagedData;
+pub(crate) use data_dirs::read_wal_owner;
 pub use error::HostError;
-pub(crate) use inspect::{StartSetting, parse_command_line};
-pub(crate) use machine_facts::{DiskFacts, MachineFacts};
-pub(crate) use rehearsal::HostWork;
-pub use staged_data::StagedData;
+pub(crate) use inspect::{DiskFacts, MachineFacts};
+pub(crate) use settings::{StartSetting, defragment_flag, parse_command_line};
 pub use stored_state::StoredState;
 
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::id::{ClusterId, MemberId};
 use crate::member::StartConfiguration;
 use crate::profile::{HostsConfig, ProcessManager, Profile};
 use crate::sandbox::{Sandbox, end_of_log};
-use files::MemberDirs;
-use runner::HostMachine;
+use crate::wait::{WaitStatus, poll_until};
+use data_dirs::MemberDirs;
+use machine::{EtcdProcess, HostMachine};
+use settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
 
 /// The number of log lines that an error shows.
 const SHOWN_LOG_LINES: usize = 20;
-/// The number of log lines that are read: a long stack trace may follow the line that names the cause.
-const READ_LOG_LINES: &str = "400";
+/// The time for which a started process must keep running.
+const STABLE_TIME: Duration = Duration::from_secs(1);
+
+/// The way in which one member's process is run. A driver needs the first five methods. The others have defaults that work on any Linux
+/// machine: they find the process by its data dir.
+#[async_trait(?Send)]
+pub trait HostDriver: Debug + Send + Sync {
+    fn site(&self) -> &MemberSite;
+
+    async fn process_state(&self, ctx: &CallContext<'_>) -> Result<HostProcessState>;
+
+    /// Stops the process and waits until it has ended. Does nothing if it does not run.
+    async fn stop(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()>;
+
+    /// Starts the process, and returns when it runs; it may not serve yet. A process that runs already is an error only with a start
+    /// configuration, which it would ignore.
+    async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
+
+    /// Restarts the process with this flag of [`defragment_flag`].
+    async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
+
+    /// Restarts the process with the same settings, or starts it if it does not run.
+    async fn restart(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        self.start(ctx, None, timeout).await
+    }
+
+    /// Archives the data dir and WAL dir under new names, and returns these, or none if there was no data. New data get the old names in
+    /// the same command, so that the member is never left without data.
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+        self.check_stopped(ctx).await?;
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+
+    /// Copies a data dir from this machine next to the member's own, which may be in use meanwhile. No partial copy is left.
+    async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
+        self.resolve_dirs(ctx).await?.stage_data(ctx, source).await
+    }
+
+    // What the host knows.
+
+    /// Tells whether the host has this member. Only a sandbox can get a new one.
+    fn is_known(&self) -> bool {
+        true
+    }
+
+    /// Tells whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried there.
+    fn is_sandbox(&self) -> bool {
+        false
+    }
+
+    /// Returns the member's peer URLs, if they are configured. They are needed once it is no longer in the member list.
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        self.site().peer_urls.clone()
+    }
+
+    /// Returns the member's folders as far as they are known without asking the machine.
+    fn known_dirs(&self) -> &MemberDirs {
+        &self.site().dirs
+    }
+
+    /// Returns the member's folders as paths on its machine.
+    async fn resolve_dirs(&self, _: &CallContext<'_>) -> Result<&MemberDirs> {
+        Ok(self.known_dirs())
+    }
+
+    async fn find_process(&self, ctx: &CallContext<'_>) -> Result<Option<EtcdProcess>> {
+        self.resolve_dirs(ctx).await?.find_process(ctx).await
+    }
+
+    /// Returns the process ID of the member, or none if it does not run.
+    async fn process_id(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(self.find_process(ctx).await?.map(|process| process.pid))
+    }
+
+    /// Tells whether the process runs or may start. A process that the driver cannot stop is an error.
+    async fn is_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        Ok(self.process_state(ctx).await? != HostProcessState::Stopped)
+    }
+
+    async fn read_owner(&self, ctx: &CallContext<'_>) -> Result<DataOwner> {
+        self.resolve_dirs(ctx).await?.read_owner(ctx).await
+    }
+
+    /// Returns the settings that etcd would start with, as far as they are known. Folders are paths on the machine.
+    async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
+    }
+
+    /// Returns the member's etcd version, if the host can tell without starting the member.
+    async fn etcd_version(&self, _: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the end of the member's log.
+    async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        let Some(file) = &self.site().log else { return Ok(Vec::new()) };
+        self.site().machine.read_last_lines(ctx, file).await
+    }
+
+    /// Says how the process has ended, for a log without an error: a program that was killed, or could not be started, logs none.
+    async fn explain_exit(&self, _: &CallContext<'_>, _last_line: Option<String>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server lets the pod run on for now.
+    async fn find_parked_manifest(&self, _: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    // Checks before anything is stopped.
+
+    /// Checks that the process manager has loaded the member's files as they are now.
+    async fn check_unit_loaded(&self, _: &CallContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that the profile has the same data dir and WAL dir as the process. The process and its data are found by them.
+    async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
+    }
+
+    /// Checks that etcd would use a start configuration, which need not be known yet.
+    async fn check_start_config(&self, _: &CallContext<'_>, _with: Option<&StartConfiguration>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that nothing would start the process again after a stop.
+    async fn check_stays_stopped(&self, _: &CallContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that the process is stopped, before its data are touched.
+    async fn check_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
+        if self.is_running(ctx).await? { Err(self.site().running_error(DATA_KEPT)) } else { Ok(()) }
+    }
+
+    /// Returns why one more flag would not reach etcd; none if it does, or if etcd has it already.
+    async fn find_setting_problem(&self, _: &CallContext<'_>, _flag: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Tries the driver's own commands for some work, with the same user, prefix and options. Commands on files run in a scratch folder.
+    async fn rehearse_commands(&self, _: &CallContext<'_>, _work: HostWork) -> Result<()> {
+        Ok(())
+    }
+
+    // An etcd without data founds a cluster. These guards are for a process that a reboot would start.
+
+    /// Makes sure that a start without data can only join a cluster.
+    async fn set_join_guard(&self, _: &CallContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes that guard, once the member has joined.
+    async fn remove_join_guard(&self, _: &CallContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Makes sure that the member does not start between its old data and the restored ones.
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes that guard, once the restored data are in place.
+    async fn remove_restore_guard(&self, _: &CallContext<'_>) -> Result<()> {
+        Ok(())
+    }
+}
 
 /// The state of a member's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostProcessState {
     /// It runs, or may start by itself at any time. It need not respond.
     Running,
-    /// It does not run.
     Stopped,
     /// The host could not tell.
     Unknown,
@@ -67,12 +228,7 @@ pub enum DataOwner {
     /// The data dir is empty: the member would start as a new one.
     None,
     /// A member. Its ID may already be removed from the cluster.
-    Member {
-        /// The member ID.
-        member: MemberId,
-        /// The cluster ID.
-        cluster: ClusterId,
-    },
+    Member { member: MemberId, cluster: ClusterId },
     /// The owner could not be read, for this reason.
     Unknown(String),
 }
@@ -82,28 +238,35 @@ pub enum DataOwner {
 pub struct HostView {
     /// The member's name in the profile.
     pub name: String,
-    /// The state of its process.
     pub process: HostProcessState,
-    /// The owner of its data.
     pub data: DataOwner,
     /// The name that etcd is configured with, if the data has no known owner.
     pub configured_name: Option<String>,
 }
 
-/// The host driver of one member.
-#[derive(Debug, Clone)]
-pub struct MemberDriver {
-    member: String,
-    /// The peer URLs in the profile.
-    peer_urls: Option<Vec<String>>,
-    driver: HostDriver,
+/// The work of a change on one machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostWork {
+    Stop,
+    Restart,
+    /// A restart with one more setting.
+    RestartWithSetting,
+    /// The data are archived, and a new member starts.
+    Replace,
+    /// The data are exchanged.
+    Restore,
 }
 
+/// The host driver of one member, whichever the profile names.
 #[derive(Debug, Clone)]
-enum HostDriver {
-    Sandbox(sandbox::SandboxDriver),
-    Systemd(systemd::SystemdDriver),
-    StaticPod(static_pod::StaticPodDriver),
+pub struct MemberDriver(Arc<dyn HostDriver>);
+
+impl Deref for MemberDriver {
+    type Target = dyn HostDriver;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
 }
 
 impl MemberDriver {
@@ -112,32 +275,34 @@ impl MemberDriver {
     /// # Errors
     /// The profile names a sandbox that does not exist.
     pub fn find_in_profile(profile: &Profile, places: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
-        let member = member.to_owned();
         let host = match &profile.hosts {
-            None => return Ok(None),
+            None => None,
             Some(HostsConfig::Sandbox { name }) => {
-                let driver = HostDriver::Sandbox(sandbox::SandboxDriver::new(places, name, &member)?);
-                return Ok(Some(MemberDriver { member, peer_urls: None, driver }));
+                return Ok(Some(MemberDriver(Arc::new(sandbox::SandboxDriver::new(places, name, member)?))));
             }
-            Some(HostsConfig::Members(members)) => members.get(&member),
+            Some(HostsConfig::Members(members)) => members.get(member),
         };
         let Some(host) = host.cloned() else { return Ok(None) };
         let mut machine = HostMachine::new(places, host.host.as_deref());
         machine.sudo = host.sudo;
-        let (log, dirs) = (host.log, MemberDirs { data: host.data_dir, wal: host.wal_dir, inside: None });
-        let driver = match host.runs {
+        let site = |runner: String| MemberSite {
+            member: member.to_owned(),
+            about: format!("{runner} on {}", machine.machine_name()),
+            dirs: MemberDirs { machine: machine.clone(), data: host.data_dir, wal: host.wal_dir, inside: None },
+            machine,
+            log: host.log,
+            peer_urls: host.peer_urls,
+        };
+        Ok(Some(MemberDriver(match host.runs {
             ProcessManager::Unit { unit, env_file, drop_ins } => {
-                let member = member.clone();
-                HostDriver::Systemd(systemd::SystemdDriver { member, machine, unit, env_file, drop_ins, log, dirs })
+                let site = site(format!("the systemd unit {unit}"));
+                Arc::new(systemd::SystemdDriver { site, unit, env_file, drop_ins })
             }
             ProcessManager::Manifest { path: manifest, file_check } => {
-                let member = member.clone();
-                HostDriver::StaticPod(static_pod::StaticPodDriver::new(
-                    member, machine, manifest, file_check, log, dirs,
-                ))
+                let site = site(format!("the static pod {manifest}"));
+                Arc::new(static_pod::StaticPodDriver { site, manifest, file_check, dirs: Default::default() })
             }
-        };
-        Ok(Some(MemberDriver { member, peer_urls: host.peer_urls, driver }))
+        })))
     }
 
     /// Returns the drivers of all members in the profile, or in its sandbox.
@@ -152,280 +317,182 @@ impl MemberDriver {
         names.iter().filter_map(|name| MemberDriver::find_in_profile(profile, places, name).transpose()).collect()
     }
 
-    /// Returns the member's name.
     pub fn member_name(&self) -> &str {
-        &self.member
-    }
-
-    /// Tells whether the host has this member. A sandbox can get a new one; other drivers have exactly those in the profile.
-    pub fn is_known(&self) -> bool {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.peer_urls().is_some(),
-            _ => true,
-        }
-    }
-
-    /// Returns the member's peer URLs, if the sandbox or the profile has them. They are needed once the member is no longer in
-    /// the member list.
-    pub fn peer_urls(&self) -> Option<Vec<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.peer_urls(),
-            _ => self.peer_urls.clone(),
-        }
+        &self.site().member
     }
 
     /// Describes the driver in words, such as `the systemd unit etcd.service on 10.0.0.1`.
     pub fn describe_driver(&self) -> String {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.describe_driver(),
-            HostDriver::Systemd(driver) => driver.describe_driver(),
-            HostDriver::StaticPod(driver) => driver.describe_driver(),
-        }
+        self.site().about.clone()
     }
 
-    /// Returns the name of the machine for messages.
     pub(crate) fn machine_name(&self) -> String {
-        match &self.driver {
-            HostDriver::Sandbox(_) => HostMachine::HERE.to_owned(),
-            HostDriver::Systemd(driver) => driver.machine.machine_name(),
-            HostDriver::StaticPod(driver) => driver.machine.machine_name(),
-        }
-    }
-
-    /// Reads the state of the member's process and the owner of its data.
-    ///
-    /// # Errors
-    /// The host cannot be queried.
-    pub async fn inspect_member(&self, ctx: &CallContext<'_>) -> Result<HostView> {
-        let (process, data) = match &self.driver {
-            HostDriver::Sandbox(driver) => driver.inspect_member()?,
-            HostDriver::Systemd(driver) => driver.inspect_member(ctx).await?,
-            HostDriver::StaticPod(driver) => driver.inspect_member(ctx).await?,
-        };
-        let called = if matches!(data, DataOwner::Member { .. }) { None } else { self.configured_name(ctx).await? };
-        Ok(HostView { name: self.member.clone(), process, data, configured_name: called })
-    }
-
-    /// Returns the `--name` that the member's process has, or will start with, if the host tells.
-    pub(crate) async fn configured_name(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(_) => Ok(Some(self.member.clone())),
-            HostDriver::Systemd(driver) => driver.configured_name(ctx).await,
-            HostDriver::StaticPod(driver) => driver.configured_name(ctx).await,
-        }
-    }
-
-    /// Returns the process ID of the member, or none if it does not run.
-    ///
-    /// # Errors
-    /// The host cannot be queried.
-    pub async fn process_id(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.process_id(),
-            HostDriver::Systemd(driver) => driver.process_id(ctx).await,
-            HostDriver::StaticPod(driver) => driver.process_id(ctx).await,
-        }
-    }
-
-    /// Returns the member's etcd version, if the host can tell without starting the member.
-    ///
-    /// # Errors
-    /// The host cannot be queried.
-    pub async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.etcd_version(),
-            HostDriver::Systemd(driver) => driver.etcd_version(ctx).await,
-            HostDriver::StaticPod(driver) => driver.etcd_version(ctx).await,
-        }
-    }
-
-    /// Checks, before anything is stopped, that the member can be replaced on its host: etcd would use a new start
-    /// configuration, and the old data can be renamed. The configuration need not be known yet.
-    ///
-    /// # Errors
-    /// Settings on the host override the start configuration; the data cannot be renamed; or the host cannot be queried.
-    pub async fn check_preflight(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
-        match &self.driver {
-            HostDriver::Sandbox(_) => Ok(()),
-            HostDriver::Systemd(driver) => driver.check_preflight(ctx, with).await,
-            HostDriver::StaticPod(driver) => driver.check_preflight(ctx).await,
-        }
-    }
-
-    /// Checks that the profile has the same data dir and WAL dir as the process. The process and its data are found by them.
-    ///
-    /// # Errors
-    /// They differ, or the host cannot be queried.
-    pub async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
-        match &self.driver {
-            HostDriver::Sandbox(_) => Ok(()),
-            HostDriver::Systemd(driver) => driver.check_profile_dirs(ctx).await,
-            HostDriver::StaticPod(driver) => driver.check_profile_dirs(ctx).await,
-        }
-    }
-
-    /// Stops the member's process and waits until it has ended. Does nothing if it does not run.
-    ///
-    /// # Errors
-    /// The host cannot be queried, or the process still runs when the bound passes.
-    pub async fn stop(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.stop(ctx, bound).await,
-            HostDriver::Systemd(driver) => driver.stop(ctx, bound).await,
-            HostDriver::StaticPod(driver) => driver.stop(ctx, bound).await,
-        }
-    }
-
-    /// Writes the start configuration, if there is one, and starts the member's process. Returns when the process runs; it may
-    /// not serve yet. Without a configuration, does nothing if the process already runs.
-    ///
-    /// # Errors
-    /// The host cannot be queried; the process exited right after its start; or it already runs, and would ignore the
-    /// configuration.
-    pub async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, bound: Duration) -> Result<()> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.start(ctx, with, bound).await,
-            HostDriver::Systemd(driver) => driver.start(ctx, with, bound).await,
-            HostDriver::StaticPod(driver) => driver.start(ctx, with, bound).await,
-        }
-    }
-
-    /// Restarts the member's process with the same settings, or starts it if it does not run.
-    ///
-    /// # Errors
-    /// Those of [`Self::stop`] and [`Self::start`].
-    pub async fn restart(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
-        if let HostDriver::Systemd(driver) = &self.driver {
-            return driver.restart(ctx, bound).await;
-        }
-        self.stop(ctx, bound).await?;
-        self.start(ctx, None, bound).await
-    }
-
-    /// Returns the driver of a unit. Only a unit starts by itself after it was stopped: a parked manifest stays parked.
-    fn as_unit(&self) -> Option<&systemd::SystemdDriver> {
-        if let HostDriver::Systemd(driver) = &self.driver { Some(driver) } else { None }
-    }
-
-    /// Makes sure that a start without data can only join a cluster, also after a reboot.
-    pub(crate) async fn set_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let Some(unit) = self.as_unit() else { return Ok(()) };
-        unit.set_join_guard(ctx).await
-    }
-
-    /// Removes that guard, once the member has joined.
-    pub(crate) async fn remove_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let Some(unit) = self.as_unit() else { return Ok(()) };
-        unit.remove_join_guard(ctx).await
-    }
-
-    /// Makes sure that the member does not start between its old data and the restored ones, also after a reboot.
-    pub(crate) async fn set_restore_guard(&self) -> Result<()> {
-        let Some(unit) = self.as_unit() else { return Ok(()) };
-        unit.set_restore_guard().await
-    }
-
-    /// Removes that guard, once the restored data are in place.
-    pub(crate) async fn remove_restore_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let Some(unit) = self.as_unit() else { return Ok(()) };
-        unit.remove_restore_guard(ctx).await
-    }
-
-    /// Checks that systemd has loaded the unit as its files have it.
-    pub(crate) async fn check_unit_loaded(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let Some(unit) = self.as_unit() else { return Ok(()) };
-        let is_changed = unit.read_unit_state(ctx).await?.get("NeedDaemonReload") == "yes";
-        if is_changed { Err(HostError::UnitChanged { by: self.describe_driver() }.into()) } else { Ok(()) }
-    }
-
-    /// Checks that the member's disks have room for this many more bytes of a database and of a WAL.
-    pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
-        let machine = self.member_machine(ctx.caller_dirs());
-        match self.resolve_dirs(ctx).await?.check_free_space(ctx, &machine, size, wal_size).await {
-            // A sandbox also runs where `stat` has other options, as on macOS.
-            Err(error) if error.code() != "disk_full" && matches!(self.driver, HostDriver::Sandbox(_)) => Ok(()),
-            checked => checked,
-        }
-    }
-
-    /// Archives the member's data dir and WAL dir under new names, and returns these, or none if there was no data. Nothing is
-    /// deleted. New data gets the old names in the same command, so that the member is never left without data.
-    ///
-    /// # Errors
-    /// The process runs, or may run; or the host cannot be queried.
-    pub async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.archive_data(ctx).await,
-            HostDriver::Systemd(driver) => driver.archive_data(ctx, new).await,
-            HostDriver::StaticPod(driver) => driver.archive_data(ctx, new).await,
-        }
-    }
-
-    /// Checks that the member's data can be replaced by a database of this size.
-    ///
-    /// # Errors
-    /// There is no data dir to take the owner from, not enough space, or a process that the driver cannot stop; or the host cannot be
-    /// queried.
-    pub async fn check_can_receive_data(&self, ctx: &CallContext<'_>, size: u64) -> Result<()> {
-        match &self.driver {
-            HostDriver::Sandbox(_) => Ok(()),
-            HostDriver::Systemd(driver) => {
-                driver.is_unit_running(ctx).await?;
-                driver.check_no_active_trigger(ctx).await?;
-                driver.dirs.check_can_receive_data(ctx, &driver.machine, size).await
-            }
-            HostDriver::StaticPod(driver) => {
-                driver.resolve_dirs(ctx).await?.check_can_receive_data(ctx, &driver.machine, size).await
-            }
-        }
-    }
-
-    /// Copies a data dir from this machine next to the member's own, which may be in use meanwhile. The WAL is copied next to the
-    /// member's WAL dir. The copies get the owner of the data dir.
-    ///
-    /// # Errors
-    /// There is not enough space, or the host cannot be queried. No partial copy is left then.
-    pub async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.stage_data(ctx, source).await,
-            HostDriver::Systemd(driver) => driver.dirs.stage_data(ctx, &driver.machine, source).await,
-            HostDriver::StaticPod(driver) => {
-                driver.resolve_dirs(ctx).await?.stage_data(ctx, &driver.machine, source).await
-            }
-        }
+        self.site().machine.machine_name()
     }
 
     /// Returns the member's data dir on its machine.
     pub fn data_dir(&self) -> String {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.data_dir(),
-            HostDriver::Systemd(driver) => driver.dirs.data.clone(),
-            HostDriver::StaticPod(driver) => driver.known_dirs().data.clone(),
-        }
+        self.known_dirs().data.clone()
     }
 
     /// Returns the member's WAL dir on its machine, if it is outside the data dir.
-    pub fn wal_dir(&self) -> Option<String> {
-        match &self.driver {
-            HostDriver::Sandbox(_) => None,
-            HostDriver::Systemd(driver) => driver.dirs.wal.clone(),
-            HostDriver::StaticPod(driver) => driver.known_dirs().wal.clone(),
-        }
+    pub(crate) fn wal_dir(&self) -> Option<String> {
+        self.known_dirs().wal.clone()
+    }
+
+    /// Reads the state of the member's process and the owner of its data.
+    pub async fn inspect_member(&self, ctx: &CallContext<'_>) -> Result<HostView> {
+        let (process, data) = (self.process_state(ctx).await?, self.read_owner(ctx).await?);
+        let has_owner = matches!(data, DataOwner::Member { .. });
+        let configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
+        Ok(HostView { name: self.member_name().to_owned(), process, data, configured_name })
+    }
+
+    /// Returns the `--name` that the member's process has, or will start with, if the host tells.
+    pub(crate) async fn configured_name(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(self.read_settings(ctx).await?.plain_value("name").map(str::to_owned))
     }
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.
-    ///
-    /// # Errors
-    /// The host cannot be queried.
     pub async fn last_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
         Ok(end_of_log(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
     }
 
-    async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
-        match &self.driver {
-            HostDriver::Sandbox(driver) => driver.read_log(),
-            HostDriver::Systemd(driver) => driver.read_log(ctx).await,
-            HostDriver::StaticPod(driver) => driver.read_log(ctx).await,
+    /// Checks that the member can be replaced on its host: etcd would use a new start configuration, and the old data can be renamed.
+    pub async fn check_preflight(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
+        self.check_start_config(ctx, with).await?;
+        self.check_can_archive(ctx).await
+    }
+
+    /// Checks that the member's data can be replaced by a database of this size.
+    pub(crate) async fn check_can_receive_data(&self, ctx: &CallContext<'_>, size: u64) -> Result<()> {
+        if self.is_sandbox() {
+            return Ok(());
+        }
+        self.is_running(ctx).await?;
+        self.check_can_archive(ctx).await?;
+        self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size).await
+    }
+
+    async fn check_can_archive(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.check_stays_stopped(ctx).await?;
+        if self.is_sandbox() { Ok(()) } else { self.resolve_dirs(ctx).await?.check_movable(ctx).await }
+    }
+
+    /// Checks that the member's disks have room for this many more bytes of a database and of a WAL.
+    pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
+        match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
+            // A sandbox also runs where `stat` has other options, as on macOS.
+            Err(error) if error.code() != "disk_full" && self.is_sandbox() => Ok(()),
+            checked => checked,
         }
     }
+
+    /// Checks that the member can be started with this flag of [`defragment_flag`].
+    pub(crate) async fn check_defragmenting_start(&self, ctx: &CallContext<'_>, flag: &str) -> Result<()> {
+        self.find_setting_problem(ctx, flag).await?.map_or(Ok(()), |why| Err(self.site().setting_error(why, flag)))
+    }
+
+    /// Tries the commands for some work, before anything is stopped.
+    pub(crate) async fn rehearse_work(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+        self.rehearse_commands(ctx, work).await?;
+        if matches!(work, HostWork::Replace | HostWork::Restore) && !self.is_sandbox() {
+            self.resolve_dirs(ctx).await?.rehearse_archive(ctx, work).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What every driver knows of its member.
+#[derive(Debug)]
+pub struct MemberSite {
+    member: String,
+    /// The driver in words.
+    about: String,
+    machine: HostMachine,
+    /// The folders as the profile has them.
+    dirs: MemberDirs,
+    /// The log file, if it is not where the driver expects it.
+    log: Option<String>,
+    peer_urls: Option<Vec<String>>,
+}
+
+/// What follows from a process that runs when it should not.
+const DATA_KEPT: &str = "so its data dir was not changed";
+const START_IGNORED: &str = "so it would ignore its start settings";
+
+impl MemberSite {
+    /// Checks that etcd uses these folders, and that it has no `--force-new-cluster`.
+    fn check_settings(&self, dirs: &MemberDirs, settings: &EtcdSettings) -> Result<()> {
+        let (member, by) = (self.member.clone(), self.about.clone());
+        if settings.forces_new_cluster() {
+            return Err(HostError::ForceNewCluster { member, by }.into());
+        }
+        for (setting, flag, profile) in
+            [("data_dir", "data-dir", dirs.data.clone()), ("wal_dir", "wal-dir", dirs.wal_dir())]
+        {
+            if let Some(dir) = settings.find_dir(flag).filter(|dir| *dir != profile) {
+                return Err(HostError::DirMismatch { member, by, setting, dir: dir.to_owned(), profile }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn running_error(&self, consequence: &'static str) -> Error {
+        HostError::ProcessRunning { member: self.member.clone(), by: self.about.clone(), consequence }.into()
+    }
+
+    /// Returns the error for an etcd that runs although its process manager says that it is stopped.
+    fn stray_process_error(&self, pid: &str, manager: &str) -> Error {
+        let by = format!("process {pid} on {}, not started by {manager}", self.machine.machine_name());
+        HostError::ProcessRunning { member: self.member.clone(), by, consequence: DATA_KEPT }.into()
+    }
+
+    fn ignored_error(&self, why: String, help: &str) -> Error {
+        let (member, by) = (self.member.clone(), self.about.clone());
+        HostError::StartConfigIgnored { member, by, why, help: help.to_owned() }.into()
+    }
+
+    fn setting_error(&self, why: String, flag: &str) -> Error {
+        let help = format!(
+            "set --{flag}={DEFRAGMENT_THRESHOLD} there yourself, then run `rolling-restart`; or run `defrag` without `--restart`"
+        );
+        self.ignored_error(why, &help)
+    }
+}
+
+/// How far a start has come.
+enum StartProgress {
+    /// There is no process yet, for this reason.
+    Waiting(String),
+    /// The process with this ID runs.
+    Running(String),
+    Exited,
+}
+
+/// Waits until the same process has kept running for a second. If it exits, the error has the end of its log.
+async fn wait_until_stable(
+    driver: &dyn HostDriver,
+    ctx: &CallContext<'_>,
+    timeout: Duration,
+    mut read_progress: impl AsyncFnMut() -> Result<StartProgress>,
+) -> Result<()> {
+    let MemberSite { member, about, .. } = driver.site();
+    let mut first: Option<(String, Instant)> = None;
+    let check = async || {
+        Ok(match read_progress().await? {
+            StartProgress::Running(pid) => match first.get_or_insert_with(|| (pid.clone(), Instant::now())) {
+                (known, _) if *known != pid => WaitStatus::Ready(false),
+                (_, since) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(true),
+                _ => WaitStatus::NotYet("it is running".to_owned()),
+            },
+            StartProgress::Waiting(status) if first.is_none() => WaitStatus::NotYet(status),
+            _ => WaitStatus::Ready(false),
+        })
+    };
+    if poll_until(ctx, &format!("{about} stays running"), timeout.max(STABLE_TIME), check).await? {
+        return Ok(());
+    }
+    let lines = end_of_log(&driver.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
+    Err(HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into())
 }

@@ -3,107 +3,128 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::runner::HostMachine;
-use super::staged_data::StagedData;
-use super::{DataOwner, HostProcessState, StartConfiguration, data_owner};
+use async_trait::async_trait;
+
+use super::data_dirs::{MemberDirs, StagedData, read_local_owner};
+use super::machine::{EtcdProcess, HostMachine};
+use super::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
+use super::{DataOwner, HostDriver, HostProcessState, MemberSite, StartConfiguration};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
 
-/// The host driver of a sandbox member. The member need not exist yet: one with a new name can join.
-#[derive(Debug, Clone)]
+/// The member need not exist yet: one with a new name can join.
+#[derive(Debug)]
 pub(super) struct SandboxDriver {
+    site: MemberSite,
     sandbox: Sandbox,
-    member: String,
 }
 
 impl SandboxDriver {
-    pub(super) fn new(places: &CallerDirs, sandbox: &str, member: &str) -> Result<Self> {
-        Ok(SandboxDriver { sandbox: Sandbox::open(places, sandbox)?, member: member.to_owned() })
+    pub(super) fn new(places: &CallerDirs, name: &str, member: &str) -> Result<Self> {
+        let (sandbox, machine) = (Sandbox::open(places, name)?, HostMachine::new(places, None));
+        let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
+        let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None };
+        let about = format!("the sandbox {}", sandbox.name());
+        let site = MemberSite { member: member.to_owned(), about, machine, dirs, log: None, peer_urls: None };
+        Ok(SandboxDriver { site, sandbox })
     }
 
-    pub(super) fn describe_driver(&self) -> String {
-        format!("the sandbox {}", self.sandbox.name())
-    }
-
-    pub(super) fn peer_urls(&self) -> Option<Vec<String>> {
-        Some(vec![self.find_member().ok()??.peer_url().to_owned()])
-    }
-
-    pub(super) fn inspect_member(&self) -> Result<(HostProcessState, DataOwner)> {
-        let Some(member) = self.find_member()? else { return Ok((HostProcessState::Stopped, DataOwner::None)) };
-        let process = match member.to_row()?.state {
-            // A paused process still has its files and ports open.
-            ProcessState::Running | ProcessState::Paused => HostProcessState::Running,
-            ProcessState::Exited | ProcessState::Stopped => HostProcessState::Stopped,
-        };
-        Ok((process, data_owner::read_owner(&member.data_dir(), None)))
-    }
-
-    pub(super) fn etcd_version(&self) -> Result<Option<String>> {
-        Ok(self.member_row()?.map(|row| row.version))
-    }
-
-    pub(super) fn process_id(&self) -> Result<Option<String>> {
-        Ok(self.member_row()?.and_then(|row| row.pid).map(|pid| pid.to_string()))
+    fn find_member(&self) -> Result<Option<MemberHandle>> {
+        let mut members = self.sandbox.members()?.into_iter();
+        Ok(members.find(|member| member.name() == self.site.member))
     }
 
     fn member_row(&self) -> Result<Option<MemberRow>> {
         self.find_member()?.map(|member| member.to_row()).transpose()
     }
 
-    pub(super) async fn stop(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
+    /// Returns the sandbox, with waits that Ctrl-C cancels.
+    fn cancellable_sandbox(&self, ctx: &CallContext<'_>) -> Sandbox {
+        self.sandbox.clone().with_cancellation(ctx.cancel_token())
+    }
+}
+
+#[async_trait(?Send)]
+impl HostDriver for SandboxDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, _: &CallContext<'_>) -> Result<HostProcessState> {
+        Ok(match self.member_row()?.map(|row| row.state) {
+            // A paused process still has its files and ports open.
+            Some(ProcessState::Running | ProcessState::Paused) => HostProcessState::Running,
+            Some(ProcessState::Exited | ProcessState::Stopped) | None => HostProcessState::Stopped,
+        })
+    }
+
+    async fn stop(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()> {
         match self.find_member()? {
-            Some(_) => self.cancellable_sandbox(ctx).stop_member(&self.member, bound).await,
+            Some(_) => self.cancellable_sandbox(ctx).stop_member(&self.site.member, timeout).await,
             None => Ok(()),
         }
     }
 
-    pub(super) async fn start(
-        &self,
-        ctx: &CallContext<'_>,
-        with: Option<&StartConfiguration>,
-        bound: Duration,
-    ) -> Result<()> {
-        self.cancellable_sandbox(ctx).start_member(&self.member, with, bound).await
+    async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        self.cancellable_sandbox(ctx).start_member(&self.site.member, with, timeout).await
     }
 
-    /// Starts the member with one more flag, for this start only.
-    pub(super) async fn start_with_flag(&self, ctx: &CallContext<'_>, flag: &str, bound: Duration) -> Result<()> {
-        self.cancellable_sandbox(ctx).start_member_with_flag(&self.member, flag, bound).await
-    }
-
-    pub(super) async fn archive_data(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+    async fn archive_data(&self, ctx: &CallContext<'_>, _: Option<&StagedData>) -> Result<Option<String>> {
         if self.find_member()?.is_none() {
             return Ok(None);
         }
-        let aside = self.cancellable_sandbox(ctx).member(&self.member)?.archive_data().await?;
-        Ok(aside.map(|path| path.to_string_lossy().into_owned()))
+        let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
+        Ok(archive.map(|path| path.to_string_lossy().into_owned()))
     }
 
     /// Copies the whole data dir: a sandbox archives it as a whole, not only its `member` folder.
-    pub(super) async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
-        let machine = HostMachine::new(ctx.caller_dirs(), None);
-        StagedData::copy_all(ctx, &machine, &source.to_string_lossy(), &[(source.to_owned(), ".", &self.data_dir())])
-            .await
+    async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
+        let MemberDirs { machine, data, .. } = &self.site.dirs;
+        StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await
     }
 
-    pub(super) fn data_dir(&self) -> String {
-        self.sandbox.data_dir_of(&self.member).to_string_lossy().into_owned()
+    async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        let flag = format!("--{flag}={DEFRAGMENT_THRESHOLD}");
+        self.cancellable_sandbox(ctx).start_member_with_flag(&self.site.member, &flag, timeout).await
     }
 
-    pub(super) fn read_log(&self) -> Result<Vec<String>> {
+    fn is_known(&self) -> bool {
+        self.peer_urls().is_some()
+    }
+
+    fn is_sandbox(&self) -> bool {
+        true
+    }
+
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        Some(vec![self.find_member().ok()??.peer_url().to_owned()])
+    }
+
+    async fn find_process(&self, ctx: &CallContext<'_>) -> Result<Option<EtcdProcess>> {
+        let listed = self.process_id(ctx).await?.map(|pid| (pid, Duration::ZERO));
+        Ok(self.site.machine.read_processes(ctx, listed.into_iter().collect()).await?.pop())
+    }
+
+    async fn process_id(&self, _: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(self.member_row()?.and_then(|row| row.pid).map(|pid| pid.to_string()))
+    }
+
+    async fn read_owner(&self, _: &CallContext<'_>) -> Result<DataOwner> {
+        Ok(self.find_member()?.map_or(DataOwner::None, |member| read_local_owner(&member.data_dir(), None)))
+    }
+
+    async fn read_settings(&self, _: &CallContext<'_>) -> Result<EtcdSettings> {
+        Ok(EtcdSettings::new(&["--name", &self.site.member], &[]))
+    }
+
+    async fn etcd_version(&self, _: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(self.member_row()?.map(|row| row.version))
+    }
+
+    async fn read_log(&self, _: &CallContext<'_>) -> Result<Vec<String>> {
         Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
-    }
-
-    fn find_member(&self) -> Result<Option<MemberHandle>> {
-        let mut members = self.sandbox.members()?.into_iter();
-        Ok(members.find(|member| member.name() == self.member))
-    }
-
-    /// Returns the sandbox, with waits that Ctrl-C cancels.
-    fn cancellable_sandbox(&self, ctx: &CallContext<'_>) -> Sandbox {
-        self.sandbox.clone().with_cancellation(ctx.cancel_token())
     }
 }

@@ -4,68 +4,61 @@
 //! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
 //! itself, and restarts the kubelet.
 
-mod mounts;
-mod paths;
-
-use std::sync::{Arc, OnceLock};
+use std::borrow::Borrow;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use super::environment::{find_config_file_problem, set_in_config_file};
+use async_trait::async_trait;
+use serde::Deserialize;
+
+use super::data_dirs::MemberDirs;
 use super::error::with_state_left;
-use super::files::{
-    EtcdProcess, MemberDirs, TIMESTAMP_FORMAT, list_dir, list_processes, read_config_file, read_text, replace_file,
-    sync_paths,
+use super::machine::{EtcdProcess, current_timestamp};
+use super::settings::{
+    CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, flag_for_variable, join_only_variable,
+    set_in_config_file,
 };
-use super::runner::HostMachine;
 use super::{
-    DataOwner, HostError, HostProcessState, READ_LOG_LINES, SHOWN_LOG_LINES, StagedData, StartConfiguration, flags,
-    manifest,
+    HostDriver, HostError, HostProcessState, HostWork, MemberSite, START_IGNORED, StagedData, StartConfiguration,
+    StartProgress, wait_until_stable,
 };
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
-use crate::sandbox::end_of_log;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
-use mounts::EtcdMounts;
-use paths::config_file_path;
 
-/// The time for which a started process must keep running.
-const STABLE_TIME: Duration = Duration::from_secs(1);
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
 /// The time that etcd gets to end after SIGTERM, as from a kubelet.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The command that restarts the kubelet. Its pods keep running.
-pub(super) const RESTART_KUBELET: [&str; 6] =
-    ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
+const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
 /// The folder next to the manifests folder for manifests of stopped members.
 const PARKED: &str = "etcdsh-parked";
 /// The folder where kubelets keep pod logs.
 const POD_LOGS: &str = "/var/log/pods";
+/// The flag below which new flags are written. Every etcd that keeps its data has it.
+const ANCHOR: &str = "data-dir";
+/// The failure threshold of the startup probe: a day, at one probe every 10 s.
+const FAILURE_THRESHOLD: u32 = 8640;
 
-/// The host driver of one static pod.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct StaticPodDriver {
-    member: String,
-    pub(super) machine: HostMachine,
+    pub(super) site: MemberSite,
     pub(super) manifest: String,
     /// The longest time until the kubelet notices a moved manifest (`fileCheckFrequency`).
-    file_check: Duration,
-    /// The log file, if it is not in the kubelet's folder.
-    log: Option<String>,
-    /// The data dir and WAL dir in the profile.
-    profile_dirs: MemberDirs,
+    pub(super) file_check: Duration,
     /// The data dir and WAL dir on the machine, once the manifest was read.
-    dirs: Arc<OnceLock<MemberDirs>>,
+    pub(super) dirs: OnceLock<MemberDirs>,
 }
 
-/// The state of the pod.
 struct PodState {
     /// The manifest is in the kubelet's folder.
     placed: bool,
     /// A manifest is in the folder for stopped members.
     parked: bool,
-    /// etcd's process.
     process: Option<EtcdProcess>,
 }
 
@@ -76,95 +69,22 @@ impl PodState {
     }
 }
 
-impl StaticPodDriver {
-    pub(super) fn new(
-        member: String,
-        machine: HostMachine,
-        manifest: String,
-        file_check: Duration,
-        log: Option<String>,
-        profile_dirs: MemberDirs,
-    ) -> Self {
-        StaticPodDriver { member, machine, manifest, file_check, log, profile_dirs, dirs: Arc::default() }
+#[async_trait(?Send)]
+impl HostDriver for StaticPodDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
     }
 
-    pub(super) fn describe_driver(&self) -> String {
-        format!("the static pod {} on {}", self.manifest, self.machine.machine_name())
+    async fn process_state(&self, ctx: &CallContext<'_>) -> Result<HostProcessState> {
+        Ok(self.read_pod_state(ctx).await?.process_state())
     }
 
-    pub(super) async fn inspect_member(&self, ctx: &CallContext<'_>) -> Result<(HostProcessState, DataOwner)> {
-        let process = self.read_pod_state(ctx).await?.process_state();
-        Ok((process, self.resolve_dirs(ctx).await?.read_owner(ctx, &self.machine).await?))
-    }
-
-    /// Reads the version from the tag of the image.
-    pub(super) async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        Ok(manifest::image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
-    }
-
-    pub(super) async fn process_id(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        Ok(self.read_pod_state(ctx).await?.process.map(|found| found.pid))
-    }
-
-    pub(super) async fn configured_name(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        Ok(self.read_etcd_config(ctx, &self.read_manifest(ctx).await?).await.name)
-    }
-
-    pub(super) async fn check_preflight(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let text = self.read_manifest(ctx).await?;
-        self.check_start_config(ctx, &text).await?;
-        self.check_movable(ctx, &text).await?;
-        self.check_no_duplicate_manifest(ctx).await?;
-        self.resolve_dirs(ctx).await?.check_movable(ctx, &self.machine).await
-    }
-
-    pub(super) async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
-        self.check_no_duplicate_manifest(ctx).await?;
-        let text = self.read_manifest(ctx).await?;
-        self.check_mounts(ctx, &text).await?;
-        let config = self.read_etcd_config(ctx, &text).await;
-        if config.data_dir.is_none() {
-            let what = format!("a line with --data-dir in the manifest {}", self.manifest);
-            let missing = HostError::NotFound { what, place: self.machine.machine_name() };
-            return Err(
-                crate::Error::from(missing).with_help("add the flag: the member's process is found by its data dir")
-            );
-        }
-        Ok(self.resolve_dirs(ctx).await?.check_config(&self.member, &self.describe_driver(), config)?)
-    }
-
-    /// Checks that there is no copy of the manifest in its folder. A kubelet reads every file there and would run the copy as soon as the
-    /// manifest is moved. With an empty data dir and `--initial-cluster-state=new`, that would start a new cluster.
-    async fn check_no_duplicate_manifest(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let (folder, own) = split_path(&self.manifest);
-        let there = list_dir(ctx, &self.machine, folder).await??.unwrap_or_default();
-        let own_dir = &self.resolve_dirs(ctx).await?.data;
-        for name in there.iter().filter(|name| *name != own && !name.starts_with('.')) {
-            let path = format!("{folder}/{name}");
-            // Something unreadable, such as a folder, is not a manifest.
-            let text = self.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
-            if self.read_etcd_config(ctx, &text).await.data_dir.is_some_and(|dir| dir.trim_end_matches('/') == own_dir)
-            {
-                let (member, by) = (self.member.clone(), self.describe_driver());
-                return Err(HostError::DuplicateManifest { member, by, path }.into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the manifest, in the kubelet's folder or in the one for stopped members.
-    pub(super) async fn read_manifest(&self, ctx: &CallContext<'_>) -> Result<String> {
-        let (is_placed, _) = self.find_manifests(ctx).await?;
-        let path = if is_placed { self.manifest.clone() } else { self.parked_path() };
-        read_text(ctx, &self.machine, &path).await
-    }
-
-    pub(super) async fn stop(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
+    async fn stop(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()> {
         let pod = self.read_pod_state(ctx).await?;
         let parked = self.parked_path();
         if pod.placed {
             let (folder, _) = split_path(&parked);
-            self.machine.run_action(&["mkdir", "-p", "--", folder]).await?;
+            self.site.machine.run_action(&["mkdir", "-p", "--", folder]).await?;
             if pod.parked {
                 // The manifest was recreated since the last stop. The older one is kept.
                 self.move_manifest(ctx, &parked, &format!("{parked}.older-{}", current_timestamp())).await?;
@@ -175,11 +95,11 @@ impl StaticPodDriver {
         // by itself, and the kubelet could start it again until it has noticed.
         let steady = pod.process.is_some_and(|process| process.age > self.file_check);
         let noticed = if pod.placed && !steady { self.file_check } else { Duration::ZERO };
-        let (dirs, mut away_since) = (self.resolve_dirs(ctx).await?, None);
+        let mut away_since = None;
         let (moved, overdue) = (Instant::now(), self.file_check + KUBELET_DELAY);
         let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
-        let ended = async || {
-            Ok(match dirs.find_process(ctx, &self.machine).await? {
+        let check_stopped = async || {
+            Ok(match self.find_process(ctx).await? {
                 Some(EtcdProcess { pid, .. }) => {
                     away_since = None;
                     if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
@@ -192,7 +112,7 @@ impl StaticPodDriver {
             })
         };
         let left = || format!("the manifest was moved to {parked}, so the kubelet stops the pod");
-        match poll_until(ctx, &format!("{} has stopped", self.describe_driver()), bound + overdue + noticed, ended)
+        match poll_until(ctx, &format!("{} has stopped", self.site.about), timeout + overdue + noticed, check_stopped)
             .await
         {
             Err(source) if source.code() == WaitTimedOut::CODE => {
@@ -200,7 +120,7 @@ impl StaticPodDriver {
                 self.move_manifest(ctx, &parked, &self.manifest).await?;
                 let left = format!(
                     "a stop of {} was requested, but the kubelet did not react and the manifest was moved back",
-                    self.describe_driver()
+                    self.site.about
                 );
                 Err(crate::Error::from(HostError::StillPending { left, source })
                     .with_help("check that the kubelet is running there"))
@@ -209,17 +129,321 @@ impl StaticPodDriver {
         }
     }
 
+    async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        let (pod, parked) = (self.read_pod_state(ctx).await?, self.parked_path());
+        if let Some(with) = with {
+            if pod.process_state() != HostProcessState::Stopped {
+                return Err(self.site.running_error(START_IGNORED));
+            }
+            self.write_variables(ctx, &with.to_variables()).await?;
+        }
+        if !pod.placed {
+            self.move_manifest(ctx, &parked, &self.manifest).await?;
+        }
+        let left = || "the manifest is in place, so the kubelet starts the pod".to_owned();
+        self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
+            WaitTimedOut::CODE => {
+                error.with_help("restart the kubelet there: one that reaches no API server starts no changed manifest")
+            }
+            _ => error,
+        })
+    }
+
+    /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
+    async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        let add_flag = |old: &str| {
+            let missing =
+                (!parse_settings(old).is_on(flag)).then(|| (flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
+            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
+            set_flags(&extend_startup_probe(old), missing.into_iter().collect())
+        };
+        self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
+        self.start(ctx, None, timeout).await
+    }
+
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+        self.check_stopped(ctx).await?;
+        if new.is_none() {
+            // Somebody may put the manifest back while the data dir is empty.
+            self.write_variables(ctx, &join_only_variable()).await?;
+        }
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+
+    fn known_dirs(&self) -> &MemberDirs {
+        self.dirs.get().unwrap_or(&self.site.dirs)
+    }
+
+    /// The profile may have the host path or the container path of each folder.
+    async fn resolve_dirs(&self, ctx: &CallContext<'_>) -> Result<&MemberDirs> {
+        if let Some(dirs) = self.dirs.get() {
+            return Ok(dirs);
+        }
+        let (inside, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
+        let locate = |profile: &String, flag: &str| {
+            let is_inside = inside.find_dir(flag) == Some(profile);
+            is_inside.then(|| mounts.host_path(profile)).flatten().unwrap_or_else(|| profile.clone())
+        };
+        let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
+        let data = locate(data, "data-dir");
+        // A volume may be mounted at the default WAL dir.
+        let by_default = || {
+            let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
+            mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
+        };
+        let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
+        let inside = inside.find_dir("data-dir").map(str::to_owned);
+        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside }))
+    }
+
+    async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.read_host_settings(ctx, &self.read_manifest(ctx).await?).await)
+    }
+
+    /// Reads the version from the tag of the image.
+    async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
+    }
+
+    async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        let Some(file) = self.find_log_file(ctx).await? else { return Ok(Vec::new()) };
+        let lines = self.site.machine.read_last_lines(ctx, &file).await?;
+        Ok(lines.iter().map(|line| strip_log_prefix(line).to_owned()).collect())
+    }
+
+    async fn find_parked_manifest(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        let (is_placed, _) = self.find_manifests(ctx).await?;
+        Ok((!is_placed).then(|| self.parked_path()))
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.check_stays_stopped(ctx).await?;
+        let text = self.read_manifest(ctx).await?;
+        self.check_mounts(ctx, &text).await?;
+        let settings = self.read_host_settings(ctx, &text).await;
+        if settings.find_dir("data-dir").is_none() {
+            let what = format!("a line with --data-dir in the manifest {}", self.manifest);
+            let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
+            return Err(
+                crate::Error::from(missing).with_help("add the flag: the member's process is found by its data dir")
+            );
+        }
+        self.site.check_settings(self.resolve_dirs(ctx).await?, &settings)
+    }
+
+    /// Also checks that the pod can start after its data folders were archived.
+    async fn check_start_config(&self, ctx: &CallContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
+        let text = self.read_manifest(ctx).await?;
+        self.check_editable(ctx, &text).await?;
+        let (dirs, mounts) = (self.resolve_dirs(ctx).await?, EtcdMounts::parse_manifest(&text).unwrap_or_default());
+        let moved = [Some(dirs.member_dir()), dirs.wal.clone()];
+        let Some(folder) = moved.into_iter().flatten().find(|folder| mounts.is_required(folder)) else { return Ok(()) };
+        let why = format!("its manifest has `type: Directory` for {folder}, which is archived before the start");
+        Err(self.site.ignored_error(why, "change it to `type: DirectoryOrCreate`"))
+    }
+
+    /// Checks that there is no copy of the manifest in its folder. A kubelet reads every file there and would run the copy as soon as the
+    /// manifest is moved. With an empty data dir and `--initial-cluster-state=new`, that would start a new cluster.
+    async fn check_stays_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let (folder, own) = split_path(&self.manifest);
+        let names = self.site.machine.list_dir(ctx, folder).await??.unwrap_or_default();
+        let own_dir = &self.resolve_dirs(ctx).await?.data;
+        for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
+            let path = format!("{folder}/{name}");
+            // Something unreadable, such as a folder, is not a manifest.
+            let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
+            if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
+                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                return Err(HostError::DuplicateManifest { member, by, path }.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallContext<'_>, flag: &str) -> Result<Option<String>> {
+        let flags = parse_settings(&self.read_manifest(ctx).await?);
+        if flags.is_on(flag) {
+            return Ok(None);
+        }
+        if flags.get(CONFIG_FILE).is_some() {
+            return Ok(Some("etcd reads its config file, and ignores flags then".to_owned()));
+        }
+        let has_place = flags.plain_value(ANCHOR).is_some();
+        Ok((!has_place).then(|| format!("its manifest has no line `- --{ANCHOR}=…`, which marks etcd's command")))
+    }
+
+    async fn rehearse_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let park = async |from: &str| {
+            let rename = async |to: &str| {
+                machine.run_action(&["mv", "-n", "-T", "--", from, &format!("{to}/a")]).await?;
+                Ok(())
+            };
+            machine.run_in_scratch(ctx, split_path(&parked).0, rename).await
+        };
+        // A kubelet ignores names that begin with a dot.
+        machine.run_in_scratch(ctx, split_path(&self.manifest).0, park).await?;
+        if matches!(work, HostWork::Replace | HostWork::RestartWithSetting) {
+            for file in [Some(parked), self.read_settings(ctx).await?.config_file].iter().flatten() {
+                machine.rehearse_edit(ctx, file).await?;
+            }
+        }
+        // Only a kubelet without an API server needs these two, and nothing shows whether this is one.
+        let signalled = match self.process_id(ctx).await? {
+            Some(pid) => machine.run_action(&["kill", "-s", "0", &pid]).await.map(drop).map_err(Into::into),
+            None => Ok(()),
+        };
+        if let Err(error) = signalled.and(machine.check_sudo_rule(ctx, &RESTART_KUBELET).await) {
+            let message = format!("if the kubelet reaches no API server, the change will stop: {error}");
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+}
+
+impl StaticPodDriver {
+    async fn read_pod_state(&self, ctx: &CallContext<'_>) -> Result<PodState> {
+        let (placed, parked) = self.find_manifests(ctx).await?;
+        Ok(PodState { placed, parked, process: self.find_process(ctx).await? })
+    }
+
+    /// Tells whether the manifest is in the kubelet's folder, and whether one is in the folder for stopped members.
+    async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
+        let exists = async |path: &str| -> Result<bool> {
+            let (folder, name) = split_path(path);
+            Ok(self
+                .site
+                .machine
+                .list_dir(ctx, folder)
+                .await??
+                .is_some_and(|names| names.iter().any(|known| known == name)))
+        };
+        let (placed, parked) = (exists(&self.manifest).await?, exists(&self.parked_path()).await?);
+        if !placed && !parked {
+            let what = format!("the manifest {}", self.manifest);
+            let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
+            return Err(crate::Error::from(missing).with_help(
+                "if you moved the manifest by hand, move it back, or into the folder etcdsh-parked next to its own",
+            ));
+        }
+        Ok((placed, parked))
+    }
+
+    fn parked_path(&self) -> String {
+        let (folder, name) = split_path(&self.manifest);
+        format!("{}/{PARKED}/{name}", split_path(folder).0)
+    }
+
+    /// Reads the manifest, in the kubelet's folder or in the one for stopped members.
+    async fn read_manifest(&self, ctx: &CallContext<'_>) -> Result<String> {
+        let (is_placed, _) = self.find_manifests(ctx).await?;
+        let path = if is_placed { self.manifest.clone() } else { self.parked_path() };
+        self.site.machine.read_text(ctx, &path).await
+    }
+
+    /// Moves a manifest and checks that it was moved.
+    async fn move_manifest(&self, ctx: &CallContext<'_>, from: &str, to: &str) -> Result<()> {
+        let done = self.site.machine.run_action(&["mv", "-n", "-T", "--", from, to]).await?;
+        if self.site.machine.list_dir(ctx, from).await??.is_some() {
+            let (path, place) = (from.to_owned(), self.site.machine.machine_name());
+            return Err(HostError::MoveFailed { path, place, said: done.stderr }.into());
+        }
+        // A power cut must not bring the manifest back to an empty data dir.
+        Ok(self.site.machine.sync_paths(&[split_path(from).0, split_path(to).0]).await?)
+    }
+
+    /// Reads etcd's settings with the paths in the container, and the container's mounts.
+    async fn read_container(&self, ctx: &CallContext<'_>, text: &str) -> (EtcdSettings, EtcdMounts) {
+        // `check_mounts` refuses an invalid manifest before anything is changed.
+        let (mut settings, mounts) = (parse_settings(text), EtcdMounts::parse_manifest(text).unwrap_or_default());
+        let config_file =
+            settings.get(CONFIG_FILE).map(|file| mounts.host_path(file).unwrap_or_else(|| file.to_owned()));
+        settings.read_config_file(ctx, &self.site.machine, config_file).await;
+        (settings, mounts)
+    }
+
+    /// Reads etcd's settings with the paths on the machine.
+    async fn read_host_settings(&self, ctx: &CallContext<'_>, text: &str) -> EtcdSettings {
+        let (settings, mounts) = self.read_container(ctx, text).await;
+        settings.map_dirs(|dir| mounts.host_path(dir).or_else(|| Some(dir.to_owned())))
+    }
+
+    /// Checks that the manifest is valid, and that the member's data is on the host and not only in the container.
+    async fn check_mounts(&self, ctx: &CallContext<'_>, text: &str) -> Result<()> {
+        if let Err(why) = EtcdMounts::parse_manifest(text) {
+            return Err(self.site.ignored_error(format!("its manifest is invalid: {why}"), "correct the manifest"));
+        }
+        let (inside, mounts) = self.read_container(ctx, text).await;
+        for (setting, dir) in
+            [("data_dir", inside.find_dir("data-dir").map(str::to_owned)), ("wal_dir", container_wal_dir(&inside))]
+        {
+            if let Some(dir) = dir.filter(|dir| mounts.host_path(dir).is_none()) {
+                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                return Err(HostError::DataInContainer { member, by, setting, dir }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a start configuration can be written into the manifest, or into its config file, and returns the path of that file.
+    async fn check_editable(&self, ctx: &CallContext<'_>, text: &str) -> Result<Option<String>> {
+        self.check_mounts(ctx, text).await?;
+        let (site, settings) = (&self.site, self.read_host_settings(ctx, text).await);
+        let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
+        if !link.is_empty() && !link.starts_with('/') {
+            let why =
+                format!("its manifest is a relative link to {}, which breaks in the folder {PARKED}", link.trim_end());
+            return Err(site.ignored_error(why, "use an absolute path in the link"));
+        }
+        if let Some((why, help)) = settings.find_start_problem(&site.member) {
+            return Err(site.ignored_error(why, help));
+        }
+        if let Some(why) = find_manifest_problem(text).filter(|_| settings.config_file.is_none()) {
+            return Err(site.ignored_error(why, "write etcd's flags into the manifest as kubeadm does, one per line"));
+        }
+        site.check_settings(self.resolve_dirs(ctx).await?, &settings)?;
+        Ok(settings.config_file)
+    }
+
+    /// Writes variables of a start configuration into the parked manifest, or into its config file.
+    async fn write_variables(&self, ctx: &CallContext<'_>, variables: &[(&str, String)]) -> Result<()> {
+        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let text = machine.read_text(ctx, &parked).await?;
+        let mut new = extend_startup_probe(&text);
+        if let Some(file) = self.check_editable(ctx, &text).await? {
+            machine.edit_file(ctx, &file, |old| set_in_config_file(old, variables)).await?;
+        } else {
+            new = set_start_flags(&new, variables);
+        }
+        // A kubelet does not read this folder, so the backup may stay next to the manifest.
+        Ok(machine.replace_file(&parked, Some(&text), &new).await?)
+    }
+
+    async fn wait_until_stable(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()> {
+        let (overdue, mut placed) = (self.file_check + KUBELET_DELAY, Some(Instant::now()));
+        let read_progress = async || {
+            if let Some(process) = self.find_process(ctx).await? {
+                placed = None;
+                return Ok(StartProgress::Running(process.pid));
+            }
+            if placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
+                self.restart_kubelet(ctx).await?;
+            }
+            Ok(StartProgress::Waiting("the kubelet has not started it yet".to_owned()))
+        };
+        wait_until_stable(self, ctx, timeout + overdue, read_progress).await
+    }
+
     /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone: nobody would start it again.
     async fn end_process(&self, ctx: &CallContext<'_>, pid: &str, signal: &str) -> Result<()> {
         if self.is_kubelet_running(ctx).await? {
-            let outcome = match self.machine.run_action(&["kill", "-s", signal, pid]).await {
+            let outcome = match self.site.machine.run_action(&["kill", "-s", signal, pid]).await {
                 Ok(_) => format!("etcd got SIG{signal}"),
                 Err(error) => error.to_string(),
             };
-            let message = format!(
-                "the kubelet has not stopped {}, as when it reaches no API server; {outcome}",
-                self.describe_driver()
-            );
+            let message =
+                format!("the kubelet has not stopped {}, as when it reaches no API server; {outcome}", self.site.about);
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -230,203 +454,43 @@ impl StaticPodDriver {
         if self.is_kubelet_running(ctx).await? {
             // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
             let is_unit =
-                self.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
-            let is_restarted = is_unit && self.machine.run_action(&RESTART_KUBELET).await.is_ok();
+                self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
+            let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
             let outcome = if is_restarted { "it was restarted" } else { "restart the kubelet there" };
-            let message = format!(
-                "the kubelet has not started {}, as when it reaches no API server; {outcome}",
-                self.describe_driver()
-            );
+            let message =
+                format!("the kubelet has not started {}, as when it reaches no API server; {outcome}", self.site.about);
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
     }
 
-    pub(super) async fn is_kubelet_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
-        Ok(!list_processes(ctx, &self.machine, "kubelet,kubelite,hyperkube").await?.is_empty())
-    }
-
-    /// Returns the path of etcd's config file, if it has one.
-    pub(super) async fn locate_config_file(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        let text = self.read_manifest(ctx).await?;
-        Ok(config_file_path(&text, &EtcdMounts::parse_manifest(&text).unwrap_or_default()))
-    }
-
-    /// Writes variables of a start configuration into the parked manifest, or into its config file.
-    async fn write_variables(&self, ctx: &CallContext<'_>, variables: &[(&str, String)]) -> Result<()> {
-        let parked = self.parked_path();
-        let text = read_text(ctx, &self.machine, &parked).await?;
-        self.check_start_config(ctx, &text).await?;
-        let mut new = manifest::extend_startup_probe(&text);
-        if let Some(file) = self.locate_config_file(ctx).await? {
-            let old = read_text(ctx, &self.machine, &file).await?;
-            replace_file(&self.machine, &file, Some(&old), &set_in_config_file(&old, variables)).await?;
-        } else {
-            new = manifest::set_start_flags(&new, variables);
-        }
-        // A kubelet does not read this folder, so the backup may stay next to the manifest.
-        Ok(replace_file(&self.machine, &parked, Some(&text), &new).await?)
-    }
-
-    pub(super) async fn start(
-        &self,
-        ctx: &CallContext<'_>,
-        with: Option<&StartConfiguration>,
-        bound: Duration,
-    ) -> Result<()> {
-        let (pod, parked) = (self.read_pod_state(ctx).await?, self.parked_path());
-        if let Some(with) = with {
-            if pod.process_state() != HostProcessState::Stopped {
-                return Err(self.running_error("so it would ignore its start settings").into());
-            }
-            self.write_variables(ctx, &with.to_variables()).await?;
-        }
-        if !pod.placed {
-            self.move_manifest(ctx, &parked, &self.manifest).await?;
-        }
-        let left = || "the manifest is in place, so the kubelet starts the pod".to_owned();
-        self.wait_until_stable(ctx, bound).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
-            WaitTimedOut::CODE => {
-                error.with_help("restart the kubelet there: one that reaches no API server starts no changed manifest")
-            }
-            _ => error,
-        })
-    }
-
-    /// Waits until the same process has kept running for a second, or fails if it exits.
-    async fn wait_until_stable(&self, ctx: &CallContext<'_>, bound: Duration) -> Result<()> {
-        let mut first: Option<(String, Instant)> = None;
-        let (what, dirs) = (format!("{} stays running", self.describe_driver()), self.resolve_dirs(ctx).await?);
-        let overdue = self.file_check + KUBELET_DELAY;
-        let mut placed = Some(Instant::now());
-        let ended = poll_until(ctx, &what, bound + overdue, async || {
-            let found = dirs.find_process(ctx, &self.machine).await?;
-            if found.is_none() && first.is_none() && placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
-                self.restart_kubelet(ctx).await?;
-            }
-            Ok(match (found.map(|found| found.pid), &first) {
-                (pid, Some((known, _))) if pid.as_ref() != Some(known) => WaitStatus::Ready(true),
-                (_, Some((_, since))) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(false),
-                (Some(pid), None) => {
-                    first = Some((pid, Instant::now()));
-                    WaitStatus::NotYet("it is running".to_owned())
-                }
-                (_, Some(_)) => WaitStatus::NotYet("it is running".to_owned()),
-                (None, None) => WaitStatus::NotYet("the kubelet has not started it yet".to_owned()),
-            })
-        });
-        if !ended.await? {
-            return Ok(());
-        }
-        let lines = end_of_log(&self.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
-        Err(HostError::ExitedAfterStart { member: self.member.clone(), by: self.describe_driver(), lines }.into())
-    }
-
-    pub(super) async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
-        if self.read_pod_state(ctx).await?.process_state() != HostProcessState::Stopped {
-            return Err(self.running_error("so its data dir was not changed").into());
-        }
-        if new.is_none() {
-            // Somebody may put the manifest back while the data dir is empty.
-            self.write_variables(ctx, &flags::join_only_variable()).await?;
-        }
-        self.resolve_dirs(ctx).await?.archive_data(ctx, &self.machine, new).await
-    }
-
-    pub(super) async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
-        let Some(file) = self.find_log_file(ctx).await? else { return Ok(Vec::new()) };
-        let text = self.machine.read_output(ctx, &["tail", "-n", READ_LOG_LINES, "--", &file]).await?;
-        Ok(text.lines().map(|line| strip_log_prefix(line).to_owned()).collect())
+    async fn is_kubelet_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        Ok(!self.site.machine.list_processes(ctx, "kubelet,kubelite,hyperkube").await?.is_empty())
     }
 
     /// Finds the newest log of a container named etcd in a pod whose name begins with `etcd-`.
     async fn find_log_file(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        if let Some(file) = &self.log {
+        if let Some(file) = &self.site.log {
             return Ok(Some(file.clone()));
         }
         let words = ["find", POD_LOGS, "-path", "*_etcd-*/etcd/*.log", "-printf", "%T@ %p\n"];
-        let found = self.machine.run_query(ctx, &words).await?.stdout_text();
+        let found = self.site.machine.run_query(ctx, &words).await?.stdout_text();
         let found = found.lines().filter_map(|line| line.split_once(' '));
         let newest = found.max_by(|(a, _), (b, _)| parse_number(a).total_cmp(&parse_number(b)));
         Ok(newest.map(|(_, path)| path.to_owned()))
     }
+}
 
-    async fn read_pod_state(&self, ctx: &CallContext<'_>) -> Result<PodState> {
-        let (placed, parked) = self.find_manifests(ctx).await?;
-        Ok(PodState { placed, parked, process: self.resolve_dirs(ctx).await?.find_process(ctx, &self.machine).await? })
-    }
-
-    /// Tells whether the manifest is in the kubelet's folder, and whether one is in the folder for stopped members.
-    pub(super) async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
-        let there = async |path: &str| -> Result<bool> {
-            let (folder, name) = split_path(path);
-            Ok(list_dir(ctx, &self.machine, folder)
-                .await??
-                .is_some_and(|names| names.iter().any(|known| known == name)))
-        };
-        let (placed, parked) = (there(&self.manifest).await?, there(&self.parked_path()).await?);
-        if !placed && !parked {
-            let what = format!("the manifest {}", self.manifest);
-            let missing = HostError::NotFound { what, place: self.machine.machine_name() };
-            return Err(crate::Error::from(missing).with_help(
-                "if you moved the manifest by hand, move it back, or into the folder etcdsh-parked next to its own",
-            ));
-        }
-        Ok((placed, parked))
-    }
-
-    fn running_error(&self, consequence: &'static str) -> HostError {
-        HostError::ProcessRunning { member: self.member.clone(), by: self.describe_driver(), consequence }
-    }
-
-    /// Checks that a start configuration can be written into the manifest, or into its config file.
-    async fn check_start_config(&self, ctx: &CallContext<'_>, text: &str) -> Result<()> {
-        self.check_mounts(ctx, text).await?;
-        let config = self.read_etcd_config(ctx, text).await;
-        let unfit = match config_file_path(text, &EtcdMounts::parse_manifest(text).unwrap_or_default()) {
-            Some(file) => {
-                find_config_file_problem(&file, &read_config_file(ctx, &self.machine, &file).await, &self.member)
-            }
-            None => manifest::find_manifest_problem(text)
-                .map(|why| (why, "write etcd's flags into the manifest as kubeadm does, one per line")),
-        };
-        let link = self.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
-        let is_relative = !link.is_empty() && !link.starts_with('/');
-        let link_problem = is_relative.then(|| {
-            let why =
-                format!("its manifest is a relative link to {}, which breaks in the folder {PARKED}", link.trim_end());
-            (why, "use an absolute path in the link")
-        });
-        if let Some((why, help)) = link_problem.or(unfit) {
-            let (member, by) = (self.member.clone(), self.describe_driver());
-            return Err(HostError::StartConfigIgnored { member, by, why, help: help.to_owned() }.into());
-        }
-        Ok(self.resolve_dirs(ctx).await?.check_config(&self.member, &self.describe_driver(), config)?)
-    }
-
-    /// Moves a manifest and checks that it was moved.
-    async fn move_manifest(&self, ctx: &CallContext<'_>, from: &str, to: &str) -> Result<()> {
-        let done = self.machine.run_action(&["mv", "-n", "-T", "--", from, to]).await?;
-        if list_dir(ctx, &self.machine, from).await??.is_some() {
-            let (path, place) = (from.to_owned(), self.machine.machine_name());
-            return Err(HostError::MoveFailed { path, place, said: done.stderr }.into());
-        }
-        // A power cut must not bring the manifest back to an empty data dir.
-        Ok(sync_paths(&self.machine, &[split_path(from).0, split_path(to).0]).await?)
-    }
-
-    pub(super) fn parked_path(&self) -> String {
-        let (folder, name) = split_path(&self.manifest);
-        format!("{}/{PARKED}/{name}", split_path(folder).0)
-    }
+/// Returns the WAL dir in the container, if the manifest has a data dir or WAL dir.
+fn container_wal_dir(inside: &EtcdSettings) -> Option<String> {
+    inside
+        .find_dir("wal-dir")
+        .map(str::to_owned)
+        .or_else(|| Some(format!("{}/member/wal", inside.find_dir("data-dir")?)))
 }
 
 fn split_path(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
-}
-
-fn current_timestamp() -> String {
-    chrono::Utc::now().format(TIMESTAMP_FORMAT).to_string()
 }
 
 fn parse_number(text: &str) -> f64 {
@@ -444,16 +508,280 @@ fn strip_log_prefix(line: &str) -> &str {
     rest().unwrap_or(line)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use rstest::rstest;
+// The manifest is edited as text, so that everything else stays as it is, including comments and order.
 
-    #[rstest]
-    #[case("2026-01-02T03:04:05.678Z stderr F {\"msg\":\"a b\"}", "{\"msg\":\"a b\"}")]
-    #[case("{\"msg\":\"a b\"}", "{\"msg\":\"a b\"}")]
-    #[case("panic: tocommit(9) is out of range", "panic: tocommit(9) is out of range")]
-    fn runtime_prefix_is_removed_from_log_lines(#[case] line: &str, #[case] expected: &str) {
-        assert_eq!(strip_log_prefix(line), expected);
+/// A flag in a manifest: `- --name=value`, with optional quotes and an optional comment.
+struct ManifestFlag<'l> {
+    before: &'l str,
+    quote: &'static str,
+    flag: &'l str,
+    /// None if there is no `=value`.
+    value: Option<&'l str>,
+    after: &'l str,
+}
+
+/// Splits a list item into the text before its value, the quote, the value, and the rest of the line.
+fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
+    let dash = line.find("- ")?;
+    let (before, rest) = line.split_at_checked(dash + 2)?;
+    if !before.trim_start().starts_with("- ") {
+        return None;
+    }
+    let start = rest.len() - rest.trim_start().len();
+    let (before, rest) = line.split_at_checked(before.len() + start)?;
+    for quote in ["\"", "'"] {
+        if let Some((text, after)) = rest.strip_prefix(quote).and_then(|rest| rest.split_once(quote)) {
+            return Some((before, quote, text, after));
+        }
+    }
+    // A comment begins after a space or tab.
+    let end = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
+    let end = rest.split_at_checked(end)?.0.trim_end().len();
+    let (text, after) = rest.split_at_checked(end)?;
+    Some((before, "", text, after))
+}
+
+fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
+    let (before, quote, word, after) = parse_list_item(line)?;
+    let plain = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+    Some(match plain.split_once('=') {
+        Some((flag, value)) => ManifestFlag { before, quote, flag, value: Some(value), after },
+        None => ManifestFlag { before, quote, flag: plain, value: None, after },
+    })
+}
+
+/// Returns the line range of etcd's container. Other containers in the pod may have flags with the same names.
+fn find_etcd_container(manifest: &str) -> Range<usize> {
+    let lines: Vec<&str> = manifest.lines().collect();
+    let all = 0..lines.len();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let begins = |line: &str| line.trim_start().starts_with("- ");
+    let says_nothing = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+    let Some(head) = lines.iter().position(|line| line.trim() == "containers:") else { return all };
+    let behind = || lines.iter().enumerate().skip(head + 1).filter(|(_, line)| !says_nothing(line));
+    let Some(dash) = behind().next().filter(|(_, line)| begins(line)).map(|(_, line)| indent(line)) else { return all };
+    let over = |line: &str| indent(line) < dash || indent(line) == dash && !begins(line);
+    let end = behind().find(|(_, line)| over(line)).map_or(lines.len(), |(at, _)| at);
+    let starts = behind().filter(|(at, line)| *at < end && indent(line) == dash).map(|(at, _)| at);
+    let starts: Vec<usize> = starts.collect();
+    let ends = starts.iter().skip(1).copied().chain([end]);
+    let runs_etcd = |range: &Range<usize>| {
+        let words = |line: &str| -> bool {
+            let listed = parse_list_item(line).map(|(_, _, word, _)| word);
+            let inline = line.split_once("command:").map(|(_, rest)| rest.trim_matches([' ', '[', ']']));
+            let first =
+                inline.and_then(|words| words.split(',').next()).map(|word| word.trim_matches([' ', '"', '\'']));
+            listed.into_iter().chain(first).any(|word| word == "etcd" || word.ends_with("/etcd"))
+        };
+        lines.get(range.clone()).unwrap_or_default().iter().any(|line| words(line))
+    };
+    let mut blocks = starts.iter().copied().zip(ends).map(|(start, end)| start..end);
+    blocks.find(runs_etcd).unwrap_or(all)
+}
+
+fn etcd_flags(manifest: &str) -> impl Iterator<Item = ManifestFlag<'_>> {
+    let within = find_etcd_container(manifest);
+    manifest.lines().skip(within.start).take(within.len()).filter_map(parse_flag)
+}
+
+/// Returns the flags of etcd's command, with the paths in the container.
+fn parse_settings(manifest: &str) -> EtcdSettings {
+    let flags: Vec<_> =
+        etcd_flags(manifest).map(|line| format!("--{}={}", line.flag, line.value.unwrap_or_default())).collect();
+    EtcdSettings::new(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[])
+}
+
+/// Returns the version in the tag of etcd's image, such as 3.6.16 for `registry.k8s.io/etcd:3.6.16-0`.
+fn image_version(manifest: &str) -> Option<&str> {
+    let images = manifest.lines().filter_map(|line| line.trim().trim_start_matches("- ").strip_prefix("image:"));
+    let names = images.filter_map(|image| image.trim().trim_matches(['"', '\'']).rsplit('/').next());
+    let tag = names.filter_map(|name| name.strip_prefix("etcd:")).next()?;
+    let tag = tag.trim_start_matches('v').split(['-', '@', '_']).next()?;
+    crate::version::Version::parse(tag).map(|_| tag)
+}
+
+/// Returns why a start configuration cannot be written into a manifest, or none if it can.
+fn find_manifest_problem(manifest: &str) -> Option<String> {
+    let apart = |line: &ManifestFlag<'_>| line.value.is_none() && START_FLAGS.contains(&line.flag);
+    if let Some(line) = etcd_flags(manifest).find(apart) {
+        return Some(format!("--{} is not written as --{}=VALUE", line.flag, line.flag));
+    }
+    if parse_settings(manifest).get(ANCHOR).is_none_or(str::is_empty) {
+        return Some(format!("it has no line `- --{ANCHOR}=…`, which marks etcd's command"));
+    }
+    None
+}
+
+/// Raises the failure threshold of the startup probe to a day. A new member is not ready until it has received all data, and the kubelet
+/// kills it when its startup probe, or else its liveness probe, has failed too often. The transfer would start over each time.
+fn extend_startup_probe(manifest: &str) -> String {
+    let mut lines: Vec<&str> = manifest.lines().collect();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let within = find_etcd_container(manifest);
+    let probe = |name: &str| {
+        let head = within.clone().find(|at| lines.get(*at).is_some_and(|line| line.trim() == name))?;
+        let (first, below) = lines.get(head..within.end)?.split_first()?;
+        let len = below.iter().take_while(|line| indent(line) > indent(first)).count();
+        Some((head, below.get(..len)?.to_vec(), " ".repeat(indent(first))))
+    };
+    let (startup, liveness) = (probe("startupProbe:"), probe("livenessProbe:"));
+    let replaced = startup.as_ref().map_or(0, |(_, below, _)| below.len() + 1);
+    let Some((head, mut below, margin)) = startup.or(liveness) else { return manifest.to_owned() };
+    below.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
+    let (name, threshold) =
+        (format!("{margin}startupProbe:"), format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}"));
+    lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(below));
+    join_lines(&lines, manifest)
+}
+
+/// Joins lines, with a line end after the last one only if the original text has one.
+fn join_lines<L: Borrow<str>>(lines: &[L], from: &str) -> String {
+    lines.join("\n") + if from.ends_with('\n') { "\n" } else { "" }
+}
+
+fn set_start_flags(manifest: &str, variables: &[(&str, String)]) -> String {
+    set_flags(manifest, variables.iter().map(|(name, value)| (flag_for_variable(name), value.clone())).collect())
+}
+
+/// Sets flags of etcd's command in a manifest.
+fn set_flags(manifest: &str, mut missing: Vec<(String, String)>) -> String {
+    let within = find_etcd_container(manifest);
+    let mut lines: Vec<String> = Vec::new();
+    let mut anchor = None;
+    for (at, text) in manifest.lines().enumerate() {
+        let line = parse_flag(text).filter(|_| within.contains(&at));
+        let set = line.as_ref().and_then(|line| missing.iter().position(|(flag, _)| *flag == line.flag));
+        match (line, set) {
+            (Some(ManifestFlag { before, quote, after, .. }), Some(at)) => {
+                let (flag, value) = missing.swap_remove(at);
+                lines.push(format!("{before}{quote}--{flag}={value}{quote}{after}"));
+            }
+            (line, _) => {
+                if let Some(line) = line.filter(|line| line.flag == ANCHOR) {
+                    anchor = Some((lines.len() + 1, line.before.to_owned()));
+                }
+                lines.push(text.to_owned());
+            }
+        }
+    }
+    if let Some((at, before)) = anchor {
+        let more = missing.iter().map(|(flag, value)| format!("{before}--{flag}={value}"));
+        lines.splice(at..at, more.collect::<Vec<_>>());
+    }
+    join_lines(&lines, manifest)
+}
+
+// `--data-dir` in a manifest is a path in the container, which may be another one on the host.
+
+#[derive(Deserialize)]
+struct PodManifest {
+    spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+struct PodSpec {
+    containers: Vec<PodContainer>,
+    volumes: Option<Vec<PodVolume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodContainer {
+    command: Option<Vec<String>>,
+    args: Option<Vec<String>>,
+    volume_mounts: Option<Vec<VolumeMount>>,
+}
+
+impl PodContainer {
+    fn runs_etcd(&self) -> bool {
+        let mut words = self.command.iter().chain(&self.args).flatten();
+        words.any(|word| word == "etcd" || word.ends_with("/etcd"))
     }
 }
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeMount {
+    name: String,
+    mount_path: String,
+    sub_path: Option<String>,
+    sub_path_expr: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodVolume {
+    name: String,
+    host_path: Option<HostPath>,
+}
+
+#[derive(Deserialize)]
+struct HostPath {
+    path: String,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+}
+
+/// A volume mount of a container.
+#[derive(Debug)]
+struct ContainerMount {
+    /// The path in the container.
+    at: PathBuf,
+    /// The path on the host, or none for a volume without a host folder.
+    from: Option<PathBuf>,
+    /// True if the pod cannot start while the folder is missing.
+    must_exist: bool,
+}
+
+/// The volume mounts of the container that runs etcd.
+#[derive(Debug, Default)]
+struct EtcdMounts(Vec<ContainerMount>);
+
+impl EtcdMounts {
+    /// Parses the volume mounts in a manifest.
+    ///
+    /// # Errors
+    /// The manifest is not a valid pod.
+    fn parse_manifest(manifest: &str) -> Result<Self, String> {
+        let PodManifest { spec } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
+        let volumes = spec.volumes.unwrap_or_default();
+        let etcd = spec.containers.iter().find(|container| container.runs_etcd()).or(spec.containers.first());
+        let mounts = etcd.and_then(|container| container.volume_mounts.as_ref()).into_iter().flatten();
+        let mount = |mount: &VolumeMount| {
+            let volume = volumes.iter().find(|volume| volume.name == mount.name);
+            let host_path = volume.and_then(|volume| volume.host_path.as_ref());
+            let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
+            // Only the kubelet can expand `subPathExpr`.
+            let from =
+                host_path.filter(|_| mount.sub_path_expr.is_none()).map(|host| Path::new(&host.path).join(sub_path));
+            let must_exist =
+                sub_path.is_empty() && host_path.is_some_and(|host| host.kind.as_deref() == Some("Directory"));
+            ContainerMount { at: PathBuf::from(&mount.mount_path), from, must_exist }
+        };
+        Ok(EtcdMounts(mounts.map(mount).collect()))
+    }
+
+    /// Tells whether the pod cannot start while this host folder is missing.
+    fn is_required(&self, folder: &str) -> bool {
+        let is_it = |mount: &ContainerMount| {
+            mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(folder).components()))
+        };
+        self.0.iter().any(|mount| mount.must_exist && is_it(mount))
+    }
+
+    /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount applies. Without any
+    /// mounts, paths are taken as host paths.
+    fn host_path(&self, inside: &str) -> Option<String> {
+        if self.0.is_empty() {
+            return Some(inside.to_owned());
+        }
+        let covering = self.0.iter().filter_map(|mount| Some((mount, Path::new(inside).strip_prefix(&mount.at).ok()?)));
+        let (mount, rest) = covering.max_by_key(|(mount, _)| mount.at.components().count())?;
+        // Collecting the components removes the trailing slash that an empty rest would leave.
+        let path: PathBuf = mount.from.as_ref()?.join(rest).components().collect();
+        Some(path.to_string_lossy().into_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests;

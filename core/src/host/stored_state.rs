@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use super::files::{MemberDirs, list_dir};
-use super::runner::HostMachine;
-use super::{HostDriver, HostError, MemberDriver};
+use super::inspect::list_segments_after;
+use super::machine::HostMachine;
+use super::{HostError, MemberDriver};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file::{FileWriteError, StagingDir};
@@ -42,7 +42,6 @@ pub struct StoredState {
     pub applied_index: u64,
     /// The members as of that entry. Names may be missing: older versions do not store them.
     pub members: Vec<Member>,
-    /// The members that were removed.
     pub removed: Vec<MemberId>,
 }
 
@@ -51,11 +50,11 @@ impl MemberDriver {
     ///
     /// # Errors
     /// The host cannot be queried, or the database is missing or damaged.
-    pub async fn read_stored_state(&self, ctx: &CallContext<'_>) -> Result<StoredState> {
-        let (machine, dirs) = self.locate_files(ctx).await?;
+    pub(crate) async fn read_stored_state(&self, ctx: &CallContext<'_>) -> Result<StoredState> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         let from = format!("{}/member/snap/db", dirs.data);
-        let mut copy = PartialCopy::new(ctx, &machine, from, staged.path().join("db")).await?;
+        let mut copy = PartialCopy::new(ctx, machine, from, staged.path().join("db")).await?;
         copy.read_database(ctx, read_state).await
     }
 
@@ -63,32 +62,15 @@ impl MemberDriver {
     ///
     /// # Errors
     /// The host cannot be queried, or the WAL is missing.
-    pub async fn count_pending_writes(&self, ctx: &CallContext<'_>, applied_index: u64) -> Result<usize> {
-        let (machine, dirs) = self.locate_files(ctx).await?;
+    pub(crate) async fn count_pending_writes(&self, ctx: &CallContext<'_>, applied_index: u64) -> Result<usize> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let folder = dirs.wal_dir();
-        let found = list_dir(ctx, &machine, &folder).await??.unwrap_or_default();
-        let mut segments: Vec<_> =
-            found.iter().filter_map(|name| Some((wal::parse_name(name, ".wal")?, name))).collect();
-        segments.sort();
-        let first = segments.iter().rposition(|((_, index), _)| *index <= applied_index.saturating_add(1));
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
-        for (_, name) in segments.iter().skip(first.unwrap_or(0)) {
+        for name in list_segments_after(ctx, machine, &folder, applied_index).await? {
             let from = format!("{folder}/{name}");
-            PartialCopy::new(ctx, &machine, from, staged.path().join(name)).await?.load_until_zeros(ctx).await?;
+            PartialCopy::new(ctx, machine, from, staged.path().join(name)).await?.load_until_zeros(ctx).await?;
         }
         Ok(wal::count_unapplied_writes(staged.path(), applied_index)?)
-    }
-
-    /// Returns the member's machine, and its data dir and WAL dir there.
-    async fn locate_files(&self, ctx: &CallContext<'_>) -> Result<(HostMachine, MemberDirs)> {
-        Ok(match &self.driver {
-            HostDriver::Sandbox(driver) => (
-                HostMachine::new(ctx.caller_dirs(), None),
-                MemberDirs { data: driver.data_dir(), wal: None, inside: None },
-            ),
-            HostDriver::Systemd(driver) => (driver.machine.clone(), driver.dirs.clone()),
-            HostDriver::StaticPod(driver) => (driver.machine.clone(), driver.resolve_dirs(ctx).await?.clone()),
-        })
     }
 }
 
@@ -133,15 +115,14 @@ struct PartialCopy<'m> {
 
 impl<'m> PartialCopy<'m> {
     async fn new(ctx: &CallContext<'_>, machine: &'m HostMachine, from: String, path: PathBuf) -> Result<Self> {
-        let words = ["stat", "-L", "-c", "%s", "--", &from];
-        let size = machine.require_success(&words, machine.run_query(ctx, &words).await?)?.stdout_text();
+        let size = machine.read_output(ctx, &["stat", "-L", "-c", "%s", "--", &from]).await?;
         let length = size.trim().parse().unwrap_or(0);
-        let made = || {
+        let create = || {
             let file = File::options().read(true).write(true).create_new(true).open(&path)?;
             file.set_len(length)?;
             Ok(file)
         };
-        let file = made().map_err(|source| FileWriteError::from_io("create", &path, source))?;
+        let file = create().map_err(|source| FileWriteError::from_io("create", &path, source))?;
         Ok(PartialCopy { machine, from, path, file, length, copied: BTreeSet::new() })
     }
 
@@ -196,8 +177,7 @@ impl<'m> PartialCopy<'m> {
         for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MOST_BLOCKS)) {
             let Some(first) = run.first() else { continue };
             let (skip, count) = (format!("skip={first}"), format!("count={}", run.len()));
-            let words = ["dd", &from, &size, &skip, &count];
-            let part = self.machine.require_success(&words, self.machine.run_query(ctx, &words).await?)?.stdout;
+            let part = self.machine.read_bytes(ctx, &["dd", &from, &size, &skip, &count]).await?;
             self.file.write_all_at(&part, first * BLOCK_SIZE).map_err(|source| self.io_error(source))?;
             self.copied.extend(run);
         }

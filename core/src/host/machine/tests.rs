@@ -32,7 +32,7 @@ async fn commands_are_limited_in_time_and_output() {
     let here = machine(None, "/none");
     let run = async |words: &[&str]| here.run_action(words).await.map(|done| done.stdout_text());
     // Only the command that always times out gets a short limit: the others may be slow on a busy machine.
-    let short = HostMachine { bound: Duration::from_millis(300), ..machine(None, "/none") };
+    let short = HostMachine { timeout: Duration::from_millis(300), ..machine(None, "/none") };
     assert_eq!(run(&["echo", "a"]).await.unwrap(), "a\n");
     let read = here.run_action_with_input(&["cat"], b"given").await.unwrap();
     assert_eq!(read.stdout, b"given");
@@ -86,7 +86,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     std::fs::write(&ssh, "#!/bin/sh\nfor last; do :; done\nexec sh -c \"$last\"\n").unwrap();
     std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
     let there = machine(Some("member.test"), home.path().to_str().unwrap());
-    let there = HostMachine { programs: vec![home.path().to_owned()], bound: Duration::from_secs(6), ..there };
+    let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(6), ..there };
     let deaf = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.1; done", pid.display());
     let error = there.run_action(&["sh", "-c", &deaf]).await.map(|done| done.stdout_text()).unwrap_err();
     assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains("4s"), "{error}");
@@ -117,4 +117,41 @@ async fn only_the_output_between_the_marks_counts() {
     assert_eq!((done.code, &*done.stdout, &*done.stderr), (255, &b"\xff\0\n1"[..], "own\n"));
     let error = there.run_action(&["forced"]).await.unwrap_err();
     assert!(matches!(&error, HostError::Unreachable { said, .. } if said == "log in as ubuntu"), "{error}");
+}
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+async fn output_is_piped_into_another_program() {
+    let limited = |timeout| HostMachine { timeout, ..machine(None, "/none") };
+    let home = tempfile::tempdir().unwrap();
+    let to = home.path().join("to").display().to_string();
+    let (here, moved) = (limited(Duration::from_secs(20)), Cell::new(0));
+    let of = format!("of={to}");
+    here.pipe(&["head", "-c", "3000000", "/dev/zero"], &["dd", &of, "status=none"], &|n| moved.set(n)).await.unwrap();
+    assert_eq!((std::fs::metadata(&to).unwrap().len(), moved.get()), (3_000_000, 3_000_000));
+    let nothing = |_: u64| {};
+    // The reader fails, the writer fails, a program is missing, and a reader hangs.
+    let errors = [
+        here.pipe(&["head", "-c", "3000000", "/dev/zero"], &["ls", "/none"], &nothing).await.unwrap_err(),
+        here.pipe(&["ls", "/none"], &["cat"], &nothing).await.unwrap_err(),
+        here.pipe(&["no-such-program"], &["cat"], &nothing).await.unwrap_err(),
+        limited(Duration::from_millis(300))
+            .pipe(&["head", "-c", "3000000", "/dev/zero"], &["sleep", "60"], &nothing)
+            .await
+            .unwrap_err(),
+    ];
+    let [reader, writer, missing, hanging] = errors;
+    for error in [reader, writer] {
+        assert!(
+            matches!(&error, HostError::CommandFailed { command, code: 2, .. } if command == "ls /none"),
+            "{error}"
+        );
+    }
+    assert!(matches!(missing, HostError::ProgramNotFound { .. }), "{missing}");
+    assert!(matches!(&hanging, HostError::CommandTimedOut { command, .. } if command == "sleep 60"), "{hanging}");
+}
+
+#[test]
+fn path_at_the_root_has_a_parent() {
+    assert_eq!(["/wal", "/data/member", "wal"].map(split_path), [("/", "wal"), ("/data", "member"), (".", "wal")]);
 }

@@ -1,25 +1,27 @@
-//! Runs programs on a member's machine: on this one, or over the system's ssh. Commands are lists of words, never shell lines. sshd
+//! Programs, files and processes of a member's machine: of this one, or over the system's ssh. Commands are lists of words, never shell lines. sshd
 //! passes every command to a shell, so each word is quoted for it.
 //!
 //! Login scripts and sudo print what they like. So a command runs between two marks of our own, and only its exit code and the standard
 //! output between the marks count. Its error output is for messages.
 
-mod pipe;
-
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time;
 
 use super::HostError;
+use super::settings::{CONFIG_FILE, EtcdSettings};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::wait::sleep;
 
 /// The time limit of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,12 +43,18 @@ const UNREACHABLE: i32 = 255;
 const SUDO_REFUSED: i32 = 1;
 /// sudo must fail instead of waiting for a password.
 const SUDO: [&str; 3] = ["sudo", "-n", "--"];
+/// The factor for the time limit of a program that has received all its input: it may have to sync it to disk.
+const FINISH_FACTOR: u32 = 10;
+/// The number of log lines that are read: a long stack trace may follow the line that names the cause.
+pub(super) const READ_LOG_LINES: &str = "400";
+/// The number of bytes that are read of a script, and of the command line or environment of a process.
+const HEAD_BYTES: &str = "65536";
 /// The script that runs a command between two marks. `$0` is the mark, and `exec` keeps the shell from using a builtin.
 const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$0>$?""#;
 
 /// The machine that a member runs on.
 #[derive(Debug, Clone)]
-pub(super) struct HostMachine {
+pub struct HostMachine {
     /// The ssh destination, or none for this machine.
     host: Option<String>,
     /// True if commands need sudo.
@@ -54,7 +62,7 @@ pub(super) struct HostMachine {
     programs: Vec<PathBuf>,
     /// The folder for ssh's control sockets.
     sockets: PathBuf,
-    bound: Duration,
+    timeout: Duration,
     /// True if this machine's ssh is older than 7.6 and lacks the option `RemoteCommand`.
     is_old_ssh: Arc<AtomicBool>,
     /// True once sudo has refused a shell: its rules name single programs.
@@ -93,16 +101,13 @@ impl CommandOutput {
 }
 
 impl HostMachine {
-    /// The name of this machine in messages.
-    pub(super) const HERE: &str = "this machine";
-
     pub(super) fn new(places: &CallerDirs, host: Option<&str>) -> Self {
         HostMachine {
             host: host.map(str::to_owned),
             sudo: false,
             programs: places.programs.clone(),
             sockets: places.state.join("ssh"),
-            bound: COMMAND_TIMEOUT,
+            timeout: COMMAND_TIMEOUT,
             is_old_ssh: Arc::default(),
             has_narrow_sudo: Arc::default(),
             mark: format!("etcdsh-{:016x}", crate::random::random_number()),
@@ -111,7 +116,7 @@ impl HostMachine {
 
     /// Returns the machine's name for messages.
     pub(super) fn machine_name(&self) -> String {
-        self.host.clone().unwrap_or_else(|| Self::HERE.to_owned())
+        self.host.clone().unwrap_or_else(|| "this machine".to_owned())
     }
 
     /// Runs a command that only reads. Ctrl-C cancels it. Any exit code is accepted.
@@ -127,7 +132,7 @@ impl HostMachine {
     /// Runs a command that changes something, with this standard input.
     pub(super) async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
         // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
-        let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.bound / 6).as_secs().to_string());
+        let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.timeout / 6).as_secs().to_string());
         let is_limited = self.host.is_some() && words.first() != Some(&"systemctl");
         let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
         let limited = [limit, words].concat();
@@ -140,7 +145,47 @@ impl HostMachine {
 
     /// Runs a command that only reads and has to succeed, and returns its output.
     pub(super) async fn read_output(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<String> {
-        Ok(self.require_success(words, self.run_query(ctx, words).await?)?.stdout_text())
+        Ok(String::from_utf8_lossy(&self.read_bytes(ctx, words).await?).into_owned())
+    }
+
+    pub(super) async fn read_bytes(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<Vec<u8>> {
+        Ok(self.require_success(words, self.run_query(ctx, words).await?)?.stdout)
+    }
+
+    /// Runs a command that only reads, and tells whether it has succeeded.
+    pub(super) async fn is_true(&self, ctx: &CallContext<'_>, words: &[&str]) -> Result<bool> {
+        Ok(self.run_query(ctx, words).await?.code == 0)
+    }
+
+    /// Pipes the output of a local program into one on the member's machine, and reports the number of bytes. There is no time limit
+    /// while data moves.
+    pub(super) async fn pipe(&self, from: &[&str], words: &[&str], moved: &dyn Fn(u64)) -> Result<(), HostError> {
+        let here = HostMachine { host: None, sudo: false, ..self.clone() };
+        let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
+        let mut sink = self.build_command(words)?.spawn().map_err(io_error(words))?;
+        drop(source.stdin.take());
+        let (out, into) = (source.stdout.take(), sink.stdin.take());
+        let (time_limit, moving_ended) = (Cell::new(self.timeout * FINISH_FACTOR), Notify::new());
+        let give = async {
+            if copy_stream(out, into, self.timeout, moved).await.is_none() {
+                time_limit.set(self.timeout);
+            }
+            moving_ended.notify_one();
+        };
+        let too_long = async {
+            moving_ended.notified().await;
+            sleep(time_limit.get()).await;
+        };
+        let both = async { tokio::join!(exchange_io(&mut sink, give), exchange_io(&mut source, async {})) };
+        let (there, here_done) = tokio::select! {
+            ended = both => ended,
+            () = too_long => return Err(self.timeout_error(words, time_limit.get())),
+        };
+        for (machine, words, done) in [(self, words, there), (&here, from, here_done)] {
+            let done = CommandOutput::from_process(done.map_err(io_error(words))?);
+            machine.require_success(words, machine.extract_output(words, done)?)?;
+        }
+        Ok(())
     }
 
     /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.
@@ -167,8 +212,8 @@ impl HostMachine {
         HostError::CommandFailed { place: self.machine_name(), command, code: done.code, said }
     }
 
-    fn timeout_error(&self, words: &[&str], bound: Duration) -> HostError {
-        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), bound: bound.into() }
+    fn timeout_error(&self, words: &[&str], timeout: Duration) -> HostError {
+        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), bound: timeout.into() }
     }
 
     fn sudo_prefix(&self) -> &'static [&'static str] {
@@ -183,9 +228,7 @@ impl HostMachine {
     async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
         let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
         let mut command = self.build_command(words)?;
-        let program = || words.first().copied().unwrap_or_default().to_owned();
-        let io = |source| HostError::Io { program: program(), source };
-        let mut child = command.spawn().map_err(io)?;
+        let mut child = command.spawn().map_err(io_error(words))?;
         let stdin = child.stdin.take();
         let give = async {
             if let Some(mut stdin) = stdin {
@@ -193,12 +236,12 @@ impl HostMachine {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let done = timeout(self.bound, exchange_io(&mut child, give)).await;
+        let done = time::timeout(self.timeout, exchange_io(&mut child, give)).await;
         let Ok(done) = done else {
             let _ = child.start_kill();
-            return Err(self.timeout_error(words, self.bound));
+            return Err(self.timeout_error(words, self.timeout));
         };
-        let done = CommandOutput::from_process(done.map_err(io)?);
+        let done = CommandOutput::from_process(done.map_err(io_error(words))?);
         if done.stdout.len() > MAX_OUTPUT_BYTES {
             return Err(HostError::OutputTooLarge {
                 place: self.machine_name(),
@@ -241,7 +284,7 @@ impl HostMachine {
     /// Returns the time limit on the remote machine for a command that changes something. It is shorter than the local one: the
     /// command must have ended there before it counts as failed here, or it could still take effect after later steps.
     fn remote_timeout(&self) -> Duration {
-        self.bound * 2 / 3
+        self.timeout * 2 / 3
     }
 
     fn build_command(&self, words: &[&str]) -> Result<Command, HostError> {
@@ -308,6 +351,238 @@ impl HostMachine {
     }
 }
 
+// Files. Only standard programs are used, so that the same commands work on this machine and over ssh.
+impl HostMachine {
+    /// Lists the names in a folder, or returns none if it does not exist. The inner error is a folder that cannot be read.
+    pub(super) async fn list_dir(
+        &self,
+        ctx: &CallContext<'_>,
+        folder: &str,
+    ) -> Result<Result<Option<Vec<String>>, HostError>> {
+        let words = ["ls", "-A1", "--", folder];
+        let mut done = self.run_query(ctx, &words).await?;
+        if done.code != 0 {
+            // A failure does not say why. The name is missing if its parent is, or lacks it.
+            let (parent, name) = split_path(folder.trim_end_matches('/'));
+            if ["", "."].contains(&name) {
+                return Ok(Err(self.command_error(&words, &done)));
+            }
+            match Box::pin(self.list_dir(ctx, parent)).await? {
+                Ok(names) if !names.iter().flatten().any(|known| known == name) => return Ok(Ok(None)),
+                // It may have been created meanwhile.
+                Ok(_) => done = self.run_query(ctx, &words).await?,
+                Err(_) => {}
+            }
+        }
+        Ok(self.require_success(&words, done).map(|done| Some(done.stdout_text().lines().map(str::to_owned).collect())))
+    }
+
+    /// Reads a text file.
+    pub(super) async fn read_text(&self, ctx: &CallContext<'_>, path: &str) -> Result<String> {
+        self.read_output(ctx, &["cat", "--", path]).await
+    }
+
+    /// Returns a folder if it exists, or else the nearest one above it.
+    pub(super) async fn find_existing<'p>(&self, ctx: &CallContext<'_>, mut folder: &'p str) -> Result<&'p str> {
+        while self.list_dir(ctx, folder).await??.is_none() {
+            folder = split_path(folder).0;
+        }
+        Ok(folder)
+    }
+
+    /// Writes a file atomically: a reader sees the old content or the new content, never a part. It outlasts a power cut.
+    pub(super) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
+        let part = format!("{path}.part");
+        let (folder, _) = split_path(path);
+        self.run_action(&["mkdir", "-p", "--", folder]).await?;
+        self.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
+        self.sync_paths(&[&part]).await?;
+        self.run_action(&["mv", "-f", "-T", "--", &part, path]).await?;
+        self.sync_paths(&[folder]).await
+    }
+
+    /// Replaces the content of a file, keeps its owner and mode, and keeps a backup next to it.
+    pub(super) async fn replace_file(&self, path: &str, old: Option<&str>, new: &str) -> Result<(), HostError> {
+        if old == Some(new) {
+            return Ok(());
+        }
+        let real;
+        let mut path = path;
+        if old.is_some() {
+            // A symbolic link stays, and its target is written.
+            real = self.run_action(&["readlink", "-f", "--", path]).await?.stdout_text();
+            path = real.trim_end_matches('\n');
+            self.run_action(&["cp", "-p", "--", path, &format!("{path}.before-{}", current_timestamp())]).await?;
+            self.run_action(&["cp", "-p", "--", path, &format!("{path}.part")]).await?;
+        }
+        self.write_text(path, new).await
+    }
+
+    /// Writes files, or the names in folders, to the disk.
+    pub(super) async fn sync_paths(&self, paths: &[&str]) -> Result<(), HostError> {
+        self.run_action(&[&["sync", "--"], paths].concat()).await.map(drop)
+    }
+
+    /// Tries to replace a file in the folder of this one, or of its target if it is a link.
+    pub(super) async fn rehearse_edit(&self, ctx: &CallContext<'_>, file: &str) -> Result<()> {
+        let real = self.run_query(ctx, &["readlink", "-m", "--", file]).await?.stdout_text();
+        let edit = async |scratch: &str| {
+            let path = format!("{scratch}/a");
+            self.run_action_with_input(&["tee", "--", &path], b"a").await?;
+            Ok(self.replace_file(&path, Some(&self.read_text(ctx, &path).await?), "b").await?)
+        };
+        self.run_in_scratch(ctx, split_path(real.lines().next().unwrap_or(file)).0, edit).await
+    }
+
+    /// Runs commands in a new folder, which is removed afterwards. It is inside `folder`, or where that would be created.
+    pub(super) async fn run_in_scratch(
+        &self,
+        ctx: &CallContext<'_>,
+        folder: &str,
+        commands: impl AsyncFnOnce(&str) -> Result<()>,
+    ) -> Result<()> {
+        let folder = self.find_existing(ctx, folder).await?;
+        let scratch = format!("{folder}/.etcdsh-try-{:016x}", crate::random::random_number());
+        self.run_action(&["mkdir", "-p", "--", &scratch]).await?;
+        let tried = commands(&scratch).await;
+        let removed = self.run_action(&["rm", "-rf", "--", &scratch]).await;
+        tried?;
+        removed?;
+        Ok(self.sync_paths(&[folder]).await?)
+    }
+
+    /// Replaces a text file by an edited one, and returns the old text.
+    pub(super) async fn edit_file(
+        &self,
+        ctx: &CallContext<'_>,
+        path: &str,
+        edit: impl FnOnce(&str) -> String,
+    ) -> Result<String> {
+        let old = self.read_text(ctx, path).await?;
+        self.replace_file(path, Some(&old), &edit(&old)).await?;
+        Ok(old)
+    }
+
+    /// Does the same for a file that need not exist yet.
+    pub(super) async fn edit_or_create_file(
+        &self,
+        ctx: &CallContext<'_>,
+        path: &str,
+        edit: impl FnOnce(&str) -> String,
+    ) -> Result<()> {
+        match self.list_dir(ctx, path).await?? {
+            Some(_) => self.edit_file(ctx, path, edit).await.map(drop),
+            None => Ok(self.write_text(path, &edit("")).await?),
+        }
+    }
+
+    pub(super) async fn read_last_lines(&self, ctx: &CallContext<'_>, file: &str) -> Result<Vec<String>> {
+        let text = self.read_output(ctx, &["tail", "-n", READ_LOG_LINES, "--", file]).await?;
+        Ok(text.lines().map(str::to_owned).collect())
+    }
+
+    /// Returns the beginning of a file, or an empty text if it cannot be read.
+    pub(super) async fn read_head(&self, ctx: &CallContext<'_>, file: &str) -> Result<String> {
+        Ok(self.run_query(ctx, &["head", "-c", HEAD_BYTES, "--", file]).await?.stdout_text())
+    }
+}
+
+/// A running etcd process.
+#[derive(Debug, Clone)]
+pub struct EtcdProcess {
+    pub(super) pid: String,
+    /// The time since its start.
+    pub(super) age: Duration,
+    /// Folders are paths as the process sees them.
+    pub(super) settings: EtcdSettings,
+}
+
+impl EtcdProcess {
+    /// Returns the path that leads to a file of the process, also into a container.
+    pub(super) fn locate_file(&self, path: &str) -> String {
+        format!("/proc/{}/{}/{path}", self.pid, if path.starts_with('/') { "root" } else { "cwd" })
+    }
+}
+
+// Processes. The machine's process table includes those of containers.
+impl HostMachine {
+    /// Returns the ID and age of the processes with one of these names, which commas separate.
+    pub(super) async fn list_processes(&self, ctx: &CallContext<'_>, names: &str) -> Result<Vec<(String, Duration)>> {
+        let words = ["ps", "-C", names, "-o", "pid,etimes"];
+        let done = self.run_query(ctx, &words).await?;
+        let text = done.stdout_text();
+        // ps exits with 1 if there is no such process, and so does a sudo that refuses it. Only ps prints the heading.
+        if done.code > 1 || !text.contains("PID") {
+            return Err(self.command_error(&words, &done).into());
+        }
+        let parse = |line: &str| {
+            let mut words = line.split_whitespace();
+            Some((words.next()?.to_owned(), Duration::from_secs(words.next()?.parse().unwrap_or_default())))
+        };
+        Ok(text.lines().skip(1).filter_map(parse).collect())
+    }
+
+    /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended are left out.
+    pub(super) async fn read_processes(
+        &self,
+        ctx: &CallContext<'_>,
+        listed: Vec<(String, Duration)>,
+    ) -> Result<Vec<EtcdProcess>> {
+        if listed.is_empty() {
+            return Ok(Vec::new());
+        }
+        let paths = listed.iter().flat_map(|(pid, _)| ["cmdline", "environ"].map(|file| format!("/proc/{pid}/{file}")));
+        let paths: Vec<String> = paths.collect();
+        // head always reads the first file. Without it, a sudo that refuses head would look like processes that have ended.
+        let mut words = vec!["head", "-v", "-c", HEAD_BYTES, "--", "/dev/null"];
+        words.extend(paths.iter().map(String::as_str));
+        let done = self.run_query(ctx, &words).await?;
+        let text = done.stdout_text();
+        if text.is_empty() {
+            return Err(self.command_error(&words, &done).into());
+        }
+        let mut processes = Vec::new();
+        for (pid, age) in listed {
+            let find_file = |file: &str| {
+                let (_, rest) = text.split_once(&format!("\n==> /proc/{pid}/{file} <==\n"))?;
+                rest.split("\n==> /proc/").next().filter(|content| !content.is_empty())
+            };
+            let Some(line) = find_file("cmdline") else { continue };
+            let settings = EtcdSettings::from_process(line, find_file("environ"));
+            let mut process = EtcdProcess { pid, age, settings };
+            if let Some(file) = process.settings.get(CONFIG_FILE).map(str::to_owned) {
+                let text = match self.read_text(ctx, &process.locate_file(&file)).await {
+                    Err(_) if file.starts_with('/') => self.read_text(ctx, &file).await,
+                    text => text,
+                };
+                process.settings.add_config_file(&file, &text.unwrap_or_default());
+            }
+            processes.push(process);
+        }
+        Ok(processes)
+    }
+}
+
+/// Splits a path into its parent folder and its name.
+pub(super) fn split_path(path: &str) -> (&str, &str) {
+    match path.rsplit_once('/') {
+        Some(("", name)) => ("/", name),
+        Some(split) => split,
+        None => (".", path),
+    }
+}
+
+/// Returns the time for the names of archives and backups.
+pub(super) fn current_timestamp() -> String {
+    chrono::Utc::now().format("%Y%m%dT%H%M%S%.6f").to_string()
+}
+
+/// Returns the conversion into the error of a command that could not be run.
+pub(super) fn io_error(words: &[&str]) -> impl FnOnce(std::io::Error) -> HostError {
+    let program = words.first().copied().unwrap_or_default().to_owned();
+    move |source| HostError::Io { program, source }
+}
+
 /// Tells whether ssh failed because it lacks the option `RemoteCommand`, which is new in OpenSSH 7.6.
 fn is_old_ssh(done: &CommandOutput) -> bool {
     done.code == UNREACHABLE && done.stderr.to_lowercase().contains("bad configuration option: remotecommand")
@@ -334,12 +609,32 @@ async fn exchange_io(
             _ = &mut take => child.wait().await?,
             status = child.wait() => {
                 // The process that keeps ssh's connection open may also keep the pipe open.
-                let _ = timeout(DRAIN_TIMEOUT, take).await;
+                let _ = time::timeout(DRAIN_TIMEOUT, take).await;
                 status?
             }
         }
     };
     Ok((status, out, said))
+}
+
+/// Copies one stream to another. Returns none if no data moved within the timeout. If the reader has ended, its exit code tells why.
+async fn copy_stream(
+    from: Option<impl AsyncRead + Unpin>,
+    into: Option<impl AsyncWrite + Unpin>,
+    timeout: Duration,
+    moved: &dyn Fn(u64),
+) -> Option<()> {
+    let (Some(mut from), Some(mut into)) = (from, into) else { return Some(()) };
+    let (mut part, mut total) = (vec![0; 256 * 1024], 0);
+    loop {
+        let Ok(length) = time::timeout(timeout, from.read(&mut part)).await.ok()? else { return Some(()) };
+        let Some(read) = part.get(..length).filter(|read| !read.is_empty()) else { return Some(()) };
+        if time::timeout(timeout, into.write_all(read)).await.ok()?.is_err() {
+            return Some(());
+        }
+        total += read.len() as u64;
+        moved(total);
+    }
 }
 
 /// Reads a pipe to its end. Keeps slightly more than the limit, so that the caller can detect too much output.
