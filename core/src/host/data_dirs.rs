@@ -99,7 +99,7 @@ impl MemberDirs {
         // The database is moved first: without its WAL it would look like that of a new member. But a new database must never be
         // beside the old WAL, and the new WAL comes last, because it says whose data these are.
         let mut paths = [Some(self.member_dir()), self.wal.clone()];
-        if new.is_some() {
+        if new.zip(self.wal.as_ref()).is_some_and(|(new, wal)| new.staged_path(wal).is_some()) {
             paths.reverse();
         }
         for path in paths.into_iter().flatten() {
@@ -198,6 +198,13 @@ impl MemberDirs {
             Some(wal) => vec![(new_data.clone(), "./snap", &*member), (new_data.join("wal"), ".", wal)],
         };
         StagedData::copy_all(ctx, &self.machine, &self.data, &wanted).await
+    }
+
+    /// Writes a file that is to take the place of the folder `member`.
+    pub(super) async fn stage_file(&self, text: &str) -> Result<StagedData> {
+        let part = choose_staged_path(&self.member_dir());
+        self.machine.write_text(&part, text).await?;
+        Ok(StagedData { machine: self.machine.clone(), parts: vec![(part, self.member_dir())] })
     }
 
     /// Finds the etcd process that uses this data dir. The path may differ in a container, and the same path in another container may be
@@ -353,7 +360,7 @@ impl StagedData {
         for left in names.iter().filter(|found| is_copy_of(found, name)) {
             self.machine.run_action(&["rm", "-rf", "--", &format!("{parent}/{left}")]).await?;
         }
-        let part = format!("{parent}/.{name}.etcdsh-{:016x}", crate::random::random_number());
+        let part = choose_staged_path(to);
         self.parts.push((part.clone(), (*to).to_owned()));
         self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
         let progress_text = format!("copying {to} to {}", self.machine.machine_name());
@@ -426,6 +433,11 @@ impl StagedData {
     async fn sync_disk(&self, path: &str) -> Result<(), HostError> {
         self.machine.pipe(&["true"], &["sync", "-f", path], &|_| {}).await
     }
+}
+
+fn choose_staged_path(path: &str) -> String {
+    let (parent, name) = split_path(path);
+    format!("{parent}/.{name}.etcdsh-{:016x}", crate::random::random_number())
 }
 
 /// Tells whether a name is that of an unfinished copy of a folder.

@@ -27,10 +27,10 @@ pub enum HostError {
     )]
     #[help("fix the cause on that machine")]
     CommandFailed { place: String, command: String, code: i32, said: String },
-    #[error("on {place}, `{command}` did not finish within {bound}")]
+    #[error("on {place}, `{command}` did not finish within {timeout}")]
     #[info(retryable)]
     #[help("check the load on that machine, then run this again")]
-    CommandTimedOut { place: String, command: String, bound: ElapsedTime },
+    CommandTimedOut { place: String, command: String, timeout: ElapsedTime },
     #[error("on {place}, `{command}` printed more than {limit} bytes")]
     OutputTooLarge { place: String, command: String, limit: usize },
     #[error(
@@ -43,6 +43,13 @@ pub enum HostError {
     #[info(code = "host_not_found")]
     #[help("correct `hosts` in the profile")]
     NotFound { what: String, place: String },
+    #[error("{program}, which {user} needs, is missing or not executable on {place}")]
+    #[info(code = "host_not_found")]
+    #[help("install it there and make it executable, or correct `hosts` in the profile")]
+    ProgramMissing { program: String, user: String, place: String },
+    #[error("the script {path} on {place} cannot be run: it has CRLF line ends or a byte order mark")]
+    #[help("save it as UTF-8 without a byte order mark, and with LF line ends")]
+    ScriptEncoding { path: String, place: String },
     #[error("the unit {unit} on {place} is masked")]
     #[info(code = "host_not_found")]
     #[help("run `systemctl unmask {unit}` there")]

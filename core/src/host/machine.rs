@@ -54,7 +54,7 @@ const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$
 
 /// The machine that a member runs on.
 #[derive(Debug, Clone)]
-pub struct HostMachine {
+pub(super) struct HostMachine {
     /// The ssh destination, or none for this machine.
     host: Option<String>,
     /// True if commands need sudo.
@@ -112,6 +112,11 @@ impl HostMachine {
             has_narrow_sudo: Arc::default(),
             mark: format!("etcdsh-{:016x}", crate::random::random_number()),
         }
+    }
+
+    /// Returns the machine with a time limit that is long enough for a command of this duration.
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        HostMachine { timeout: self.timeout.max(timeout.saturating_add(timeout / 2)), ..self.clone() }
     }
 
     /// Returns the machine's name for messages.
@@ -213,7 +218,7 @@ impl HostMachine {
     }
 
     fn timeout_error(&self, words: &[&str], timeout: Duration) -> HostError {
-        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), bound: timeout.into() }
+        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), timeout: timeout.into() }
     }
 
     fn sudo_prefix(&self) -> &'static [&'static str] {
@@ -284,7 +289,7 @@ impl HostMachine {
     /// Returns the time limit on the remote machine for a command that changes something. It is shorter than the local one: the
     /// command must have ended there before it counts as failed here, or it could still take effect after later steps.
     fn remote_timeout(&self) -> Duration {
-        self.timeout * 2 / 3
+        self.timeout / 3 * 2
     }
 
     fn build_command(&self, words: &[&str]) -> Result<Command, HostError> {

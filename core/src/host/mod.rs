@@ -4,6 +4,7 @@
 //! A driver is one file with an `impl` of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver does not
 //! decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver ever deletes data.
 
+mod command;
 mod data_dirs;
 mod error;
 mod inspect;
@@ -301,6 +302,11 @@ impl MemberDriver {
             ProcessManager::Manifest { path: manifest, file_check } => {
                 let site = site(format!("the static pod {manifest}"));
                 Arc::new(static_pod::StaticPodDriver { site, manifest, file_check, dirs: Default::default() })
+            }
+            ProcessManager::Commands(commands) => {
+                let site = site(format!("the command {}", commands.start.program()));
+                let client_ports = profile.endpoints.iter().map(|endpoint| endpoint.port()).collect();
+                Arc::new(command::CommandDriver { site, commands, client_ports })
             }
         })))
     }

@@ -83,7 +83,8 @@ fn log_level(line: &str) -> Option<String> {
 fn log_message(line: &str) -> String {
     let json: Json = serde_json::from_str(line).unwrap_or_default();
     let text = |field: &str| json.get(field).and_then(Json::as_str);
-    match (text("msg"), text("error")) {
+    // The line about a flag whose variable is set too has the variable in a field of its own.
+    match (text("msg"), text("error").or_else(|| text("environment-variable"))) {
         (Some(message), Some(error)) => format!("{message}: {error}"),
         (Some(message), None) => message.to_owned(),
         (None, _) => line.to_owned(),

@@ -116,14 +116,14 @@ fn invalid_host_settings() {
       because: there is no argument named drver
       help: did you mean driver?
     invalid_config: hosts in the profile "prod" cannot be used
-      because: the argument driver should be one of systemd, static_pod, sandbox, not "system"
+      because: the argument driver should be one of systemd, static_pod, command, sandbox, not "system"
       help: did you mean systemd?
     invalid_config: hosts in the profile "prod" cannot be used
       because: the argument members cannot be combined with the driver sandbox
       help: remove members: a sandbox knows its own
     invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
       because: the argument driver is missing
-      help: set it to systemd, static_pod or sandbox
+      help: set it to systemd, static_pod, command or sandbox
     invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
       because: the argument driver cannot be sandbox for a single member
       help: set the driver sandbox for all members, directly under hosts
@@ -175,6 +175,48 @@ fn invalid_host_settings() {
 }
 
 #[test]
+fn invalid_commands() {
+    let errors = [
+        "stop = 'a'",
+        "start = 'a'",
+        "start = ''",
+        "start = 'a {nam}'",
+        "start = 'a && b'",
+        "start = 'a >/log'",
+        "start = 'A=1 a'",
+        "start = './a'",
+        "start = 'ssh {name} a'",
+        "env_file = '/a'\nconfig_file = '/b'",
+    ];
+    let errors = errors.map(|more| {
+        hosts_error(&format!("[profiles.prod.hosts.members.a]\ndriver = 'command'\ndata_dir = '/d'\n{more}\n"))
+    });
+    let text = format_errors(errors);
+    insta::assert_snapshot!(text.lines().filter(|line| line.starts_with(' ')).map(str::trim).collect::<Vec<_>>().join("\n"), @"
+    because: the argument start is missing
+    help: set it to a command such as '/usr/local/bin/etcd-member start {name}'
+    because: the argument stop is missing
+    help: set it to a command such as '/usr/local/bin/etcd-member stop {name}'
+    because: the argument start is empty
+    help: give a command such as '/usr/local/bin/etcd-member start {name}'
+    because: the argument start has the unknown field {nam}
+    help: did you mean {name}?
+    because: the argument start has &&, but no shell runs it
+    help: put it into a script, or write sh -c '…'
+    because: the argument start has >/log, but no shell runs it
+    help: put it into a script, or write sh -c '…'
+    because: the argument start begins with A=1, which is no program
+    help: write env before variables
+    because: the argument start begins with ./a, which is not an absolute path
+    help: use an absolute path on the member's machine
+    because: the argument start begins with ssh
+    help: set `host` instead: the commands run on that machine, where the process and its data are checked
+    because: the argument config_file cannot be combined with env_file
+    help: remove env_file: with a config file, etcd ignores its variables
+    ");
+}
+
+#[test]
 fn errors_of_hosts_have_codes() {
     let (place, command) = ("root@10.0.0.1".to_owned(), "systemctl stop etcd.service".to_owned());
     let (member, by) = ("infra1".to_owned(), "the systemd unit etcd.service on 10.0.0.1".to_owned());
@@ -210,7 +252,7 @@ fn errors_of_hosts_have_codes() {
         HostError::CommandTimedOut {
             place: place.clone(),
             command: command.clone(),
-            bound: Duration::from_secs(30).into(),
+            timeout: Duration::from_secs(30).into(),
         },
         HostError::OutputTooLarge { place: place.clone(), command, limit: 100 },
         HostError::Io { program: "ssh".to_owned(), source: std::io::ErrorKind::PermissionDenied.into() },

@@ -3,7 +3,8 @@
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::change::hosts::{HostTask, RestartTask};
-use etcdsh_core::error::{Error, ErrorInfo, Result, find_similar_name};
+use etcdsh_core::error::{Error, ErrorInfo, Result};
+use etcdsh_core::profile::CommandLine;
 use etcdsh_core::report::Row;
 use etcdsh_core::value::{Record, Value};
 
@@ -15,7 +16,7 @@ use crate::session::ScriptSession;
 pub struct CommandTemplate {
     /// The line as it was typed.
     pub text: String,
-    words: Vec<String>,
+    line: CommandLine,
 }
 
 /// Returns the fields that a command line may have. An operation passes some of them.
@@ -32,43 +33,13 @@ impl CommandTemplate {
     /// # Errors
     /// Quotation marks do not match, there is no command, or a field is unknown.
     pub fn parse(text: &str) -> Result<Self, BadArgument> {
-        let invalid = |problem: &str, help: &str| BadArgument::invalid("command", problem, help);
-        let words = shell_words::split(text).map_err(|_| {
-            invalid("has a quotation mark without its partner", "close it, or write \\' for the character")
-        })?;
-        if words.first().is_none_or(String::is_empty) {
-            return Err(invalid("is empty", "give a command such as 'ssh {name} systemctl restart etcd'"));
-        }
-        let known = known_fields();
-        for field in words.iter().flat_map(|word| {
-            let mut rest = word.as_str();
-            std::iter::from_fn(move || {
-                let (_, field, after) = split_at_field(rest)?;
-                rest = after;
-                Some(field)
-            })
-        }) {
-            if !known.contains(&field) {
-                let near = find_similar_name(field, &known).map(|near| format!("did you mean {{{near}}}?"));
-                let help = near.unwrap_or_else(|| format!("it can have {{{}}}", known.join("}, {")));
-                return Err(BadArgument::invalid("command", format!("has the unknown field {{{field}}}"), help));
-            }
-        }
-        Ok(CommandTemplate { text: text.to_owned(), words })
+        let line = CommandLine::parse("command", text, &known_fields(), "ssh {name} systemctl restart etcd")?;
+        Ok(CommandTemplate { text: text.to_owned(), line })
     }
 
     /// Returns the words with the fields of a record.
     fn fill(&self, record: &Record) -> Vec<String> {
-        let fill = |word: &String| {
-            let (mut filled, mut rest) = (String::new(), word.as_str());
-            while let Some((before, field, after)) = split_at_field(rest) {
-                filled.push_str(before);
-                filled.push_str(&record.get(field).map(format_field).unwrap_or_default());
-                rest = after;
-            }
-            filled + rest
-        };
-        self.words.iter().map(fill).collect()
+        self.line.fill(|field| record.get(field).map(format_field).unwrap_or_default(), &start_variables(record))
     }
 
     /// Checks that the program exists, before anything is changed.
@@ -76,10 +47,9 @@ impl CommandTemplate {
     /// # Errors
     /// There is no such program.
     pub fn check_program(&self, session: &ScriptSession) -> std::result::Result<(), BadArgument> {
-        let Some(program) = self.words.first().filter(|word| split_at_field(word).is_none()) else { return Ok(()) };
-        let places = &session.setup.places;
+        let (program, places) = (self.line.program(), &session.setup.places);
         let is_path = program.contains('/') && places.absolute_path(program).is_file();
-        if is_path || places.programs.iter().any(|folder| folder.join(program).is_file()) {
+        if is_path || program.contains('{') || places.programs.iter().any(|folder| folder.join(program).is_file()) {
             return Ok(());
         }
         let help =
@@ -94,8 +64,7 @@ impl CommandTemplate {
     pub fn run(&self, session: &ScriptSession, record: Value) -> Result<Value> {
         let record = if let Value::Record(record) = record { record } else { Record::new() };
         let words = self.fill(&record);
-        let env = record.get("start").and_then(Value::as_record).into_iter().flat_map(Record::iter);
-        let env = env.map(|(name, value)| (name.to_owned(), format_field(value))).collect();
+        let env = start_variables(&record).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let args = ProgramArgs { words: words.clone(), stdin: None, cwd: None, timeout: None };
         let result = session.driver()?.block_on(run_program(session, args, env))?;
         if !result.success {
@@ -110,15 +79,9 @@ impl CommandTemplate {
     }
 }
 
-/// Splits a word at its first field, into the text before it, its name and the rest. Other braces, as in `awk '{print $1}'`, are
-/// text.
-fn split_at_field(word: &str) -> Option<(&str, &str, &str)> {
-    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    word.match_indices('{').find_map(|(at, _)| {
-        let (before, rest) = word.split_at(at);
-        let (name, after) = rest.get(1..)?.split_once('}')?;
-        is_name(name).then_some((before, name, after))
-    })
+fn start_variables(record: &Record) -> Vec<(&str, String)> {
+    let start = record.get("start").and_then(Value::as_record).into_iter().flat_map(Record::iter);
+    start.map(|(name, value)| (name, format_field(value))).collect()
 }
 
 fn format_field(value: &Value) -> String {
@@ -153,15 +116,24 @@ mod tests {
 
     fn sample_record() -> Record {
         let urls = Value::List(vec![Value::from("https://a:1"), Value::from("https://b:1")]);
-        [("name", Value::from("x; reboot")), ("member_id", Value::from("8e9e")), ("client_urls", urls)]
-            .into_iter()
-            .collect()
+        let start = Value::Record([("A", Value::from("x; reboot")), ("B", Value::from("b"))].into_iter().collect());
+        [
+            ("name", Value::from("x; reboot")),
+            ("member_id", Value::from("8e9e")),
+            ("client_urls", urls),
+            ("start", start),
+        ]
+        .into_iter()
+        .collect()
     }
 
     #[rstest]
     #[case("ssh {name} restart", &["ssh", "x; reboot", "restart"])]
     #[case("run --id={member_id} '{name} {name}'", &["run", "--id=8e9e", "x; reboot x; reboot"])]
     #[case("a {client_urls} {version}", &["a", "https://a:1,https://b:1", ""])]
+    #[case("sudo env {start} run", &["sudo", "env", "A=x; reboot", "B=b", "run"])]
+    #[case("ssh h env {start} run", &["ssh", "h", "env", "A='x; reboot'", "B=b", "run"])]
+    #[case("ssh h 'env {start} run'", &["ssh", "h", "env A='x; reboot' B=b run"])]
     #[case("awk '{print $1}' {}", &["awk", "{print $1}", "{}"])]
     fn fields_are_replaced_inside_of_words(#[case] text: &str, #[case] expected: &[&str]) {
         assert_eq!(CommandTemplate::parse(text).unwrap().fill(&sample_record()), expected);

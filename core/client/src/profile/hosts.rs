@@ -1,9 +1,11 @@
 //! `hosts` in a profile: access to the members' machines and processes. It is a nested record, so no flag or variable sets it.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::time::Duration;
 
 use crate::args::{Args, BadArgument, complete_args};
+use crate::error::find_similar_name;
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
 
@@ -14,6 +16,8 @@ crate::choice! {
         Systemd = "systemd",
         /// A static pod, which a kubelet runs from its manifest folder.
         StaticPod = "static_pod",
+        /// Your own commands for start and stop.
+        Command = "command",
         /// A member of a sandbox.
         Sandbox = "sandbox",
     }
@@ -25,7 +29,7 @@ const FILE_CHECK: Duration = Duration::from_secs(20);
 crate::args! {
     /// Settings of `hosts`, for all members, and of `hosts.members.NAME`, for one.
     pub struct HostSettings() {
-        /// Driver of the process: systemd, static_pod or sandbox.
+        /// Driver of the process: systemd, static_pod, command or sandbox.
         driver: Option<DriverKind>,
         /// SSH destination of the machine; by default this machine.
         host: Option<String>,
@@ -37,7 +41,7 @@ crate::args! {
         data_dir: Option<String>,
         /// WAL dir on that machine, if it is not in the data dir.
         wal_dir: Option<String>,
-        /// Environment file of the unit for start settings; by default a file below /run.
+        /// Environment file that start settings are written to; for a unit by default a file below /run.
         env_file: Option<String>,
         /// Drop-in folder of the unit; by default the one below /run.
         drop_in_dir: Option<String>,
@@ -45,7 +49,15 @@ crate::args! {
         manifest: Option<String>,
         /// The kubelet's fileCheckFrequency; by default 20s.
         file_check: Option<ElapsedTime>,
-        /// Log file of etcd, if the log is neither in the journal nor in the kubelet's log folder.
+        /// Command that starts etcd on that machine; {name}, {data_dir}, {task} and {start} are replaced.
+        start: Option<String>,
+        /// Command that stops etcd on that machine.
+        stop: Option<String>,
+        /// Command that exits with 0 while etcd runs or is kept running, and else with 1 to 3.
+        state: Option<String>,
+        /// Config file that the start command gives to etcd; start settings are written to it.
+        config_file: Option<String>,
+        /// Log file of etcd, if the log is not in the journal, the kubelet's log folder or the output of start.
         log: Option<String>,
         /// The member's peer URLs.
         peer_urls: Vec<String>,
@@ -58,10 +70,7 @@ crate::args! {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostsConfig {
     /// All members belong to a sandbox.
-    Sandbox {
-        /// Name of the sandbox.
-        name: String,
-    },
+    Sandbox { name: String },
     /// Hosts by member name.
     Members(BTreeMap<String, MemberHost>),
 }
@@ -104,6 +113,96 @@ pub enum ProcessManager {
         /// Time until the kubelet notices a removed manifest, at most.
         file_check: Duration,
     },
+    /// The user's own commands.
+    Commands(MemberCommands),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberCommands {
+    pub start: CommandLine,
+    pub stop: CommandLine,
+    pub state: Option<CommandLine>,
+    /// Start settings are written to one of these files. Without them, they are variables of `start`.
+    pub env_file: Option<String>,
+    pub config_file: Option<String>,
+}
+
+/// A command line with fields such as `{name}`. No shell runs it, and a value stays part of its word. Only `{start}` as a word of its own
+/// becomes several: `ETCD_NAME=…` and so on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommandLine {
+    words: Vec<String>,
+}
+
+impl CommandLine {
+    /// Parses the value of an argument. Unknown fields are refused here, before anything is changed.
+    ///
+    /// # Errors
+    /// Quotation marks do not match, there is no command, or a field is unknown.
+    pub fn parse(argument: &str, text: &str, known: &[&str], example: &str) -> Result<Self, BadArgument> {
+        let words = shell_words::split(text).map_err(|_| {
+            let help = "close it, or write \\' for the character";
+            BadArgument::invalid(argument, "has a quotation mark without its partner", help)
+        })?;
+        if words.first().is_none_or(String::is_empty) {
+            return Err(BadArgument::invalid(argument, "is empty", format!("give a command such as '{example}'")));
+        }
+        let line = CommandLine { words };
+        let Some(field) = line.fields().into_iter().find(|field| !known.contains(field)) else { return Ok(line) };
+        let near = find_similar_name(field, known).map(|near| format!("did you mean {{{near}}}?"));
+        let help = near.unwrap_or_else(|| format!("it can have {{{}}}", known.join("}, {")));
+        Err(BadArgument::invalid(argument, format!("has the unknown field {{{field}}}"), help))
+    }
+
+    /// Returns the first word, which may have fields.
+    pub fn program(&self) -> &str {
+        self.words.first().map_or("", String::as_str)
+    }
+
+    pub fn has_field(&self, field: &str) -> bool {
+        self.fields().contains(&field)
+    }
+
+    fn fields(&self) -> Vec<&str> {
+        let parts =
+            self.words.iter().flat_map(|word| successors(split_at_field(word), |(_, _, rest)| split_at_field(rest)));
+        parts.map(|(_, field, _)| field).collect()
+    }
+
+    /// Returns the words with the values of their fields. `start` has the variables for `{start}`.
+    pub fn fill(&self, find_field: impl Fn(&str) -> String, start: &[(&str, String)]) -> Vec<String> {
+        let quoted = || start.iter().map(|(name, value)| format!("{name}={}", shell_words::quote(value)));
+        let mut words: Vec<String> = Vec::new();
+        for word in &self.words {
+            if word == "{start}" {
+                // ssh gives its words to a shell.
+                if words.iter().any(|word| is_ssh(word)) {
+                    words.extend(quoted());
+                } else {
+                    words.extend(start.iter().map(|(name, value)| format!("{name}={value}")));
+                }
+                continue;
+            }
+            let (mut filled, mut rest) = (String::new(), word.as_str());
+            while let Some((before, field, after)) = split_at_field(rest) {
+                filled += before;
+                filled += &if field == "start" { quoted().collect::<Vec<_>>().join(" ") } else { find_field(field) };
+                rest = after;
+            }
+            words.push(filled + rest);
+        }
+        words
+    }
+}
+
+/// Splits a word at its first field, into the text before it, its name and the rest. Other braces, as in `awk '{print $1}'`, are text.
+fn split_at_field(word: &str) -> Option<(&str, &str, &str)> {
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    word.match_indices('{').find_map(|(at, _)| {
+        let (before, rest) = word.split_at(at);
+        let (name, after) = rest.get(1..)?.split_once('}')?;
+        is_name(name).then_some((before, name, after))
+    })
 }
 
 /// Path below `hosts`, and the error there.
@@ -166,9 +265,9 @@ fn read_settings(record: Record) -> Result<HostSettings, BadArgument> {
 
 fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> {
     let HostSettings { driver, host, unit, data_dir, wal_dir, env_file, drop_in_dir, manifest, .. } = settings;
-    let HostSettings { log, peer_urls, file_check, sudo, .. } = settings;
+    let HostSettings { log, peer_urls, file_check, sudo, start, stop, state, config_file, .. } = settings;
     let runs = match driver {
-        None => return Err(missing_setting("driver", "set it to systemd, static_pod or sandbox")),
+        None => return Err(missing_setting("driver", "set it to systemd, static_pod, command or sandbox")),
         Some(DriverKind::Sandbox) => {
             let help = "set the driver sandbox for all members, directly under hosts";
             return Err(BadArgument::invalid("driver", "cannot be sandbox for a single member", help));
@@ -179,6 +278,19 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
             let (env_file, drop_ins) =
                 (check_remote_path("env_file", env_file)?, check_remote_path("drop_in_dir", drop_in_dir)?);
             ProcessManager::Unit { unit: check_unit_name(unit)?, env_file, drop_ins }
+        }
+        Some(DriverKind::Command) => {
+            if env_file.is_some() && config_file.is_some() {
+                let help = "remove env_file: with a config file, etcd ignores its variables";
+                return Err(BadArgument::invalid("config_file", "cannot be combined with env_file", help));
+            }
+            ProcessManager::Commands(MemberCommands {
+                start: read_command("start", start)?,
+                stop: read_command("stop", stop)?,
+                state: state.map(|state| read_command("state", Some(state))).transpose()?,
+                env_file: check_remote_path("env_file", env_file)?,
+                config_file: check_remote_path("config_file", config_file)?,
+            })
         }
         Some(DriverKind::StaticPod) => ProcessManager::Manifest {
             path: check_remote_path("manifest", manifest)?.ok_or_else(|| {
@@ -202,6 +314,39 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
     let (host, peer_urls, log) =
         (host.map(check_ssh_destination).transpose()?, check_peer_urls(&peer_urls)?, check_remote_path("log", log)?);
     Ok(MemberHost { host, sudo, data_dir, wal_dir, peer_urls, log, runs })
+}
+
+/// Reads a command of the driver `command`.
+fn read_command(task: &str, text: Option<String>) -> Result<CommandLine, BadArgument> {
+    let example = format!("/usr/local/bin/etcd-member {task} {{name}}");
+    let text = text.ok_or_else(|| missing_setting(task, &format!("set it to a command such as '{example}'")))?;
+    let line = CommandLine::parse(task, &text, &["data_dir", "name", "start", "task"], &example)?;
+    let program = line.program();
+    let is_operator = |word: &&String| {
+        ["&&", "||", "|", "&", ";"].contains(&word.as_str()) || word.trim_start_matches('2').starts_with('>')
+    };
+    let (problem, help) = if let Some(word) = line.words.iter().find(is_operator) {
+        (format!("has {word}, but no shell runs it"), "put it into a script, or write sh -c '…'")
+    } else if program.contains('=') || program.starts_with('-') || program == "{start}" {
+        (format!("begins with {program}, which is no program"), "write env before variables")
+    } else if program.contains('/') && !program.starts_with(['/', '{']) {
+        (
+            format!("begins with {program}, which is not an absolute path"),
+            "use an absolute path on the member's machine",
+        )
+    } else if is_ssh(program) {
+        (
+            "begins with ssh".to_owned(),
+            "set `host` instead: the commands run on that machine, where the process and its data are checked",
+        )
+    } else {
+        return Ok(line);
+    };
+    Err(BadArgument::invalid(task, problem, help))
+}
+
+fn is_ssh(program: &str) -> bool {
+    program == "ssh" || program.ends_with("/ssh")
 }
 
 fn missing_setting(name: &str, help: &str) -> BadArgument {

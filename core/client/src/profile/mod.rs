@@ -20,7 +20,7 @@ pub use discovery::discover_endpoints;
 pub use effective::EffectiveSetting;
 pub use env::PASSWORD;
 pub use error::ProfileError;
-pub use hosts::{DriverKind, HostSettings, HostsConfig, MemberHost, ProcessManager};
+pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
 pub use layers::is_valid_sandbox_name;
 pub use layers::{SANDBOX_PROFILE, SettingLayers, profile_names, resolve_profile};
 pub use summary::{ProfileSummary, describe_profiles};

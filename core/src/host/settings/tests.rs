@@ -45,6 +45,12 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
+#[rstest]
+#[case("/usr/bin/etcd --name docker --data-dir /var/lib/etcd", "/usr/bin/etcd --name docker --data-dir /var/lib/etcd")]
+#[case(
+    "/usr/bin/docker run --name etcd quay.io/coreos/etcd:v3.6.16 /usr/local/bin/etcd --name a",
+    "/usr/local/bin/etcd --name a"
+)]
 #[case("podman run --name etcd -v /d:/var/lib/etcd --volume=/e:/etcd img:1 etcd --name a", "etcd --name a")]
 #[case("docker run --name etcd --env-file=/etc/etcd.env img:1", "")]
 #[case("docker start -a etcd", "")]

@@ -1,5 +1,5 @@
-//! A cluster whose members are systemd units or static pods, on this machine or on one machine each, and its profile. The data and
-//! certificates come from a sandbox.
+//! A cluster whose members are systemd units, static pods or started by a script, on this machine or on one machine each, and its profile.
+//! The data and certificates come from a sandbox.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use etcdsh_tests::{TestCluster, VersionSetup, find_program, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 
+use super::commands::write_member_script;
 use super::kubelet::{KubeletLoop, etcd_manifest};
 use super::systemd_unit::{write_programs, write_unit};
 
@@ -26,9 +27,13 @@ pub(crate) enum HostKind {
     RemoteUnit,
     /// Static pods, each on a machine with ssh.
     RemotePod,
+    /// The script of the manual, on this machine.
+    Script,
+    /// The same, each on a machine with ssh.
+    RemoteScript,
 }
 
-/// All kinds. Each etcd version of a test gets one of them.
+/// Each etcd version of a test gets one of these kinds.
 const KINDS: [HostKind; 4] = [HostKind::Unit, HostKind::Pod, HostKind::RemoteUnit, HostKind::RemotePod];
 
 impl HostKind {
@@ -38,13 +43,17 @@ impl HostKind {
     }
 
     pub(crate) fn is_remote(self) -> bool {
-        matches!(self, HostKind::RemoteUnit | HostKind::RemotePod)
+        matches!(self, HostKind::RemoteUnit | HostKind::RemotePod | HostKind::RemoteScript)
+    }
+
+    fn is_script(self) -> bool {
+        matches!(self, HostKind::Script | HostKind::RemoteScript)
     }
 }
 
 /// The files and the peer URL of one member.
 struct HostedMember {
-    /// The folder with the files of its unit, or its manifest.
+    /// The folder with the files of its unit or script, or its manifest.
     unit_or_manifest: PathBuf,
     /// The folder that simulates its machine.
     machine: PathBuf,
@@ -97,10 +106,14 @@ impl HostedCluster {
             places.iter_mut().for_each(|(name, place)| place.move_wal(&cluster.home().join("wals").join(name)));
         }
         let mut nodes = Vec::new();
-        for (name, place) in &places {
+        for (name, place) in &mut places {
             write_programs(&place.machine);
             if kind.is_unit() {
                 write_member_unit(place, name);
+            } else if kind.is_script() {
+                let odd = place.data_dir.with_file_name(format!("{name} $(false) *ü"));
+                std::fs::rename(std::mem::replace(&mut place.data_dir, odd), &place.data_dir).unwrap();
+                write_member_script(&place.unit_or_manifest, name, &place.words, &place.data_dir);
             } else {
                 nodes.extend(start_node(place));
                 std::fs::write(removed_manifest(&place.unit_or_manifest), etcd_manifest(&place.words)).unwrap();
@@ -159,6 +172,11 @@ impl HostedCluster {
         if self.kind.is_unit() {
             let unit = std::fs::read_to_string(place.unit_or_manifest.join("name")).unwrap();
             entry += &format!("unit = \"{unit}\"\ndrop_in_dir = \"{run_by}/drop_ins\"\n");
+        } else if self.kind.is_script() {
+            entry += &["start", "stop", "state"]
+                .map(|task| format!("{task} = \"'{run_by}/etcd-member' {task} {{name}}\"\n"))
+                .concat();
+            entry += &format!("log = \"{}\"\n", self.log_file(name).display());
         } else {
             entry +=
                 &format!("manifest = \"{run_by}\"\nfile_check = \"1s\"\nlog = \"{}\"\n", self.log_file(name).display());
@@ -189,7 +207,11 @@ impl HostedCluster {
         if let Some(user) = &profile.user {
             text += &format!("user = {:?}\npassword = {:?}\n", user.name, user.password.expose_secret());
         }
-        let driver = if self.kind.is_unit() { "systemd" } else { "static_pod" };
+        let driver = match self.kind {
+            HostKind::Unit | HostKind::RemoteUnit => "systemd",
+            HostKind::Pod | HostKind::RemotePod => "static_pod",
+            HostKind::Script | HostKind::RemoteScript => "command",
+        };
         text += &format!("[profiles.prod.hosts]\ndriver = \"{driver}\"\n");
         for name in self.member_names() {
             text += &format!("[profiles.prod.hosts.members.{name}]\n{}", entry(name));
@@ -243,13 +265,19 @@ impl HostedCluster {
 
     pub(crate) fn process_id(&self, name: &str) -> Option<i32> {
         let place = &self.places[name];
-        let file =
-            if self.kind.is_unit() { place.unit_or_manifest.join("pid") } else { self.kubelet_file(name, "pid") };
+        let has_folder = self.kind.is_unit() || self.kind.is_script();
+        let file = if has_folder { place.unit_or_manifest.join("pid") } else { self.kubelet_file(name, "pid") };
         let pid: i32 = std::fs::read_to_string(file).ok()?.trim().parse().ok()?;
         // An ended process has no arguments, and its ID may belong to another process.
-        let data_dir_flag = format!("--data-dir={}", place.data_dir.display());
-        let command_line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-        command_line.split('\0').any(|word| word == data_dir_flag).then_some(pid)
+        let (file, setting) =
+            if self.kind.is_script() { ("environ", "ETCD_DATA_DIR") } else { ("cmdline", "--data-dir") };
+        let words = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+        words.split('\0').any(|word| word == format!("{setting}={}", place.data_dir.display())).then_some(pid)
+    }
+
+    /// Returns the path of the script that starts a member.
+    pub(crate) fn script(&self, name: &str) -> PathBuf {
+        self.places[name].unit_or_manifest.join("etcd-member")
     }
 
     /// Returns the folder that simulates a member's machine.
@@ -273,6 +301,9 @@ impl HostedCluster {
 
     /// Returns the file with the log of a member's last process.
     pub(crate) fn log_file(&self, name: &str) -> PathBuf {
+        if self.kind.is_script() {
+            return self.script(name).with_file_name("etcd.log");
+        }
         if !self.kind.is_unit() {
             return self.kubelet_file(name, "log");
         }
@@ -286,6 +317,8 @@ impl HostedCluster {
         let place = &self.places[name];
         if self.kind.is_unit() {
             self.run_systemctl(name, "start");
+        } else if self.kind.is_script() {
+            assert!(Command::new(self.script(name)).args(["start", name]).status().unwrap().success());
         } else {
             std::fs::rename(removed_manifest(&place.unit_or_manifest), &place.unit_or_manifest).unwrap();
         }
@@ -296,6 +329,8 @@ impl HostedCluster {
         let place = &self.places[name];
         if self.kind.is_unit() {
             self.run_systemctl(name, "stop");
+        } else if self.kind.is_script() {
+            assert!(Command::new(self.script(name)).args(["stop", name]).status().unwrap().success());
         } else {
             std::fs::rename(&place.unit_or_manifest, removed_manifest(&place.unit_or_manifest)).unwrap();
         }
@@ -321,7 +356,7 @@ impl HostedCluster {
 
 impl Drop for HostedCluster {
     fn drop(&mut self) {
-        for pid in self.process_ids().into_values().filter(|_| self.kind.is_unit()).filter_map(Pid::from_raw) {
+        for pid in self.process_ids().into_values().filter(|_| self.nodes.is_empty()).filter_map(Pid::from_raw) {
             let _ = kill_process(pid, Signal::KILL);
         }
     }
@@ -355,6 +390,8 @@ fn machine_paths(cluster: &TestCluster, name: &str, kind: HostKind) -> (PathBuf,
         HostKind::RemoteUnit => (machine.clone(), machine.join("unit")),
         HostKind::Pod => (bin.join("node"), bin.join("node/manifests").join(format!("{name}.yaml"))),
         HostKind::RemotePod => (machine.clone(), machine.join("manifests/etcd.yaml")),
+        HostKind::Script => (bin.clone(), bin.join(format!("script of {name}"))),
+        HostKind::RemoteScript => (machine.clone(), machine.join("script")),
     }
 }
 

@@ -37,7 +37,7 @@ fn members_are_restarted_and_a_broken_one_is_replaced() {
 }
 
 /// Restarts all members, each one only while the others are healthy.
-fn check_rolling_restart(fleet: &HostedCluster) {
+pub(super) fn check_rolling_restart(fleet: &HostedCluster) {
     let (before, leader) = (fleet.process_ids(), fleet.cluster.wait_for_leader());
     let everybody_serves = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Intent { step, .. } if step == "restart_member") {

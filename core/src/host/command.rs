@@ -1,0 +1,623 @@
+//! The host driver for members that the user's own commands start and stop, on this machine or over ssh.
+//!
+//! The commands are not trusted to do what they say. The process is found by its data dir, and its settings are read after a start.
+//! `start` runs in a session of its own with its output in a file, so it may return at once, wait, or become etcd.
+//!
+//! Whatever starts etcd at a boot is unknown here. So while a member that is replaced has no data, a file has the place of the folder
+//! `member` in its data dir, and no etcd can start there.
+
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+
+use super::error::with_state_left;
+use super::machine::{CommandOutput, EtcdProcess, split_path};
+use super::settings::{
+    CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, etcd_command, file_name,
+    find_fixed_variable, find_flag, flag_for_variable, is_container_engine, join_only_variable, parse_env_file,
+    set_in_config_file, set_in_env_file, split_script, variable_for_flag, with_flag_in_config_file,
+};
+use super::{
+    DataOwner, HostDriver, HostError, HostProcessState, HostWork, MemberSite, SHOWN_LOG_LINES, START_IGNORED,
+    StagedData, StartConfiguration, StartProgress, wait_until_stable,
+};
+use crate::context::CallContext;
+use crate::error::{Error, Result};
+use crate::event::OperationEvent;
+use crate::profile::{CommandLine, MemberCommands};
+use crate::releases::settings::SettingOrigin;
+use crate::sandbox::end_of_log;
+use crate::wait::{WaitStatus, poll_until};
+
+/// The file in the data dir that gets the output of `start`.
+const OUTPUT_FILE: &str = "etcdsh-start.log";
+/// The beginning of the line that follows that output.
+const EXIT_MARK: &str = "etcdsh: the start command has ended with exit code ";
+/// Runs a command in the background. `$0` is the file for its output, which is created anew so that no link is followed; `$1` is the mark.
+const LAUNCH_SCRIPT: &str = r#"rm -f -- "$0" && set -C && : >"$0" && cd / && trap '' HUP && {
+    setsid sh -c '"$@"; echo "$0$?"' "$@" </dev/null >>"$0" 2>&1 &
+}"#;
+/// Prints the path of the program `$0`, if it can be run.
+const LOCATE_SCRIPT: &str = r#"path=$(command -v "$0") && test -f "$path" && test -x "$path" && echo "$path" || true"#;
+/// The time in which etcd must appear after `start` has ended, or end after `stop` has failed.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The content of the file that keeps etcd from starting.
+const GUARD_TEXT: &str = "etcdsh is replacing this member. This file keeps etcd from founding a new cluster meanwhile.\n\
+                          Run `etcdsh change resume`, which removes it.\n";
+/// Programs that start another one without the variables of their caller.
+const LAUNCHERS: [&str; 6] = ["sudo", "ssh", "systemctl", "supervisorctl", "sv", "rc-service"];
+const PASS_SETTINGS: &str = "let the start command pass its ETCD_… variables on to etcd, and remove the flags for them: etcd refuses a \
+                             flag whose variable is set too. Or set `env_file` or `config_file` in the profile to the file that etcd's \
+                             settings come from. docs/hosts.md has a finished script";
+
+type Variables<'v> = [(&'v str, String)];
+
+#[derive(Debug)]
+pub(super) struct CommandDriver {
+    pub(super) site: MemberSite,
+    pub(super) commands: MemberCommands,
+    /// The ports of the profile's endpoints.
+    pub(super) client_ports: Vec<u16>,
+}
+
+#[async_trait(?Send)]
+impl HostDriver for CommandDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, ctx: &CallContext<'_>) -> Result<HostProcessState> {
+        let is_running = self.ask_state(ctx).await? == Some(true) || self.find_process(ctx).await?.is_some();
+        Ok(if is_running { HostProcessState::Running } else { HostProcessState::Stopped })
+    }
+
+    async fn stop(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()> {
+        if !self.is_running(ctx).await? {
+            return Ok(());
+        }
+        let words = self.fill(&self.commands.stop, "stop", &[]);
+        let stopped = self.site.machine.with_timeout(timeout).run_action(&prefix_words(&["env"], &words)).await;
+        let check_stopped = async || {
+            Ok(match self.find_process(ctx).await? {
+                Some(process) => WaitStatus::NotYet(format!("process {} is still running", process.pid)),
+                None if self.ask_state(ctx).await? == Some(true) => {
+                    WaitStatus::NotYet("etcd has ended, but the state command still exits with 0".to_owned())
+                }
+                None => WaitStatus::Ready(()),
+            })
+        };
+        let left = || format!("the stop command of {} has run", self.site.member);
+        let what = format!("{} has stopped", self.site.member);
+        match stopped {
+            Ok(_) => poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left)),
+            // A command that has stopped etcd and failed afterwards must not leave the member stopped in the middle of a restart.
+            Err(error) => poll_until(ctx, &what, GRACE_PERIOD, check_stopped).await.map_err(|_| error.into()),
+        }
+    }
+
+    async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        if self.process_state(ctx).await? != HostProcessState::Stopped {
+            return with.map_or(Ok(()), |_| Err(self.site.running_error(START_IGNORED)));
+        }
+        match with {
+            Some(with) => {
+                self.check_start_config(ctx, Some(with)).await?;
+                self.start_without_data(ctx, &with.to_variables(), timeout).await
+            }
+            None if self.read_owner(ctx).await? == DataOwner::None => {
+                self.start_without_data(ctx, &join_only_variable(), timeout).await
+            }
+            None => self.run_start(ctx, &[], &[], timeout, |_| None).await,
+        }
+    }
+
+    async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        let name = variable_for_flag(flag);
+        if self.has_own_setting(ctx, flag).await? {
+            return self.restart(ctx, timeout).await;
+        }
+        if let Some(file) = &self.commands.config_file {
+            return with_flag_in_config_file(ctx, &self.site.machine, (file, flag), self.restart(ctx, timeout)).await;
+        }
+        self.stop(ctx, timeout).await?;
+        let variable = [(name.as_str(), DEFRAGMENT_THRESHOLD.to_owned())];
+        self.run_start(ctx, &variable, &variable, timeout, |_| None).await?;
+        match self.find_process(ctx).await?.map(|process| process.settings) {
+            Some(settings) if !settings.is_on(flag) && !settings.hides_variables => {
+                Err(self.site.setting_error(format!("etcd was restarted, but did not get {name}"), flag))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+        self.check_stopped(ctx).await?;
+        self.remove_join_guard(ctx).await?;
+        if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
+    }
+
+    async fn is_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        match (self.ask_state(ctx).await?, self.find_process(ctx).await?) {
+            (Some(false), Some(process)) => Err(self
+                .site
+                .stray_process_error(&process.pid, "the start command, as its state command says")
+                .with_help(
+                    "correct `state` in the profile: it must exit with 0 while etcd runs; or stop that process by hand",
+                )),
+            (state, process) => Ok(state == Some(true) || process.is_some()),
+        }
+    }
+
+    async fn read_owner(&self, ctx: &CallContext<'_>) -> Result<DataOwner> {
+        match self.site.dirs.read_owner(ctx).await? {
+            DataOwner::Unknown(_) if self.has_join_guard(ctx).await? => Ok(DataOwner::None),
+            owner => Ok(owner),
+        }
+    }
+
+    /// Without a process, only the files that the profile names tell.
+    async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
+        let MemberSite { machine, dirs, .. } = &self.site;
+        if let Some(process) = self.find_process(ctx).await? {
+            // A link or a container gives the same folder another path. The process was found by its data dir.
+            let wal = process.locate_file(process.settings.get("wal-dir").unwrap_or_default());
+            let is_same_wal =
+                dirs.wal.is_some() && machine.is_true(ctx, &["test", &wal, "-ef", &dirs.wal_dir()]).await?;
+            let mut settings = process.settings;
+            settings.all.retain(|setting| setting.name != "data-dir" && !(setting.name == "wal-dir" && is_same_wal));
+            return Ok(settings);
+        }
+        let variables = match &self.commands.env_file {
+            Some(file) => parse_env_file(&machine.read_text(ctx, file).await.unwrap_or_default()),
+            None => Vec::new(),
+        };
+        let mut settings = EtcdSettings::new(&[], &variables);
+        settings.read_config_file(ctx, machine, self.commands.config_file.clone()).await;
+        // They may be paths in a container.
+        Ok(settings.map_dirs(|_| None))
+    }
+
+    async fn read_log(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        match &self.site.log {
+            Some(file) => self.site.machine.read_last_lines(ctx, file).await,
+            None => Ok(self.read_start_output(ctx).await?.0),
+        }
+    }
+
+    async fn explain_exit(&self, ctx: &CallContext<'_>, _: Option<String>) -> Result<Option<String>> {
+        let (lines, code) = self.read_start_output(ctx).await?;
+        let last_line = end_of_log(&lines, 1).pop().map(|line| format!(": {line}")).unwrap_or_default();
+        Ok(code
+            .filter(|code| *code != 0)
+            .map(|code| format!("its start command has ended with exit code {code}{last_line}")))
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let site = &self.site;
+        if find_flag(&split_words(&self.read_start_script(ctx).await?), "force-new-cluster").is_some() {
+            return Err(HostError::ForceNewCluster { member: site.member.clone(), by: site.about.clone() }.into());
+        }
+        if self.find_process(ctx).await?.is_none()
+            && let Some(process) = self.find_namesake(ctx).await?
+        {
+            let (member, by, profile) = (site.member.clone(), site.about.clone(), site.dirs.data.clone());
+            let dir = process.settings.data_dir();
+            return Err(HostError::DirMismatch { member, by, setting: "data_dir", dir, profile }.into());
+        }
+        site.check_settings(&site.dirs, &self.read_settings(ctx).await?)
+    }
+
+    async fn check_start_config(&self, ctx: &CallContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
+        self.check_profile_dirs(ctx).await?;
+        let (settings, script) = (self.read_settings(ctx).await?, self.read_start_script(ctx).await?);
+        let problem = settings.find_start_problem(&self.site.member);
+        let problem = problem.or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS)));
+        problem.map_or(Ok(()), |(why, help)| Err(self.site.ignored_error(why, help)))
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallContext<'_>, flag: &str) -> Result<Option<String>> {
+        if self.commands.config_file.is_some() || self.has_own_setting(ctx, flag).await? {
+            return Ok(None);
+        }
+        if let Some(file) = self.read_settings(ctx).await?.config_file {
+            return Ok(Some(format!(
+                "etcd reads only its config file {file}, which is not `config_file` in the profile"
+            )));
+        }
+        let script = self.read_start_script(ctx).await?;
+        Ok(find_launcher(&script).filter(|_| !self.commands.start.has_field("start")))
+    }
+
+    /// `start` and `stop` cannot be tried, so it is checked that their programs can run. `state` is run.
+    async fn rehearse_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+        let (machine, MemberCommands { start, stop, env_file, config_file, .. }) = (&self.site.machine, &self.commands);
+        for (task, command) in [("stop", stop), ("start", start)] {
+            let program = self.fill(command, task, &[]).into_iter().next().unwrap_or_default();
+            self.check_program(ctx, &program, &format!("the {task} command")).await?;
+        }
+        self.is_running(ctx).await?;
+        if work == HostWork::Stop {
+            return Ok(());
+        }
+        self.check_program(ctx, "setsid", "etcdsh").await?;
+        let launch = async |scratch: &str| self.launch(&format!("{scratch}/a"), &[], &["true".to_owned()]).await;
+        machine.run_in_scratch(ctx, &self.site.dirs.data, launch).await?;
+        let edited = match work {
+            HostWork::Replace => config_file.as_ref().or(env_file.as_ref()),
+            HostWork::RestartWithSetting => config_file.as_ref(),
+            _ => None,
+        };
+        match edited {
+            Some(file) => machine.rehearse_edit(ctx, file).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The data may be lost already. Otherwise `archive_data` sets the guard.
+    async fn set_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let MemberSite { machine, dirs, .. } = &self.site;
+        if self.read_owner(ctx).await? == DataOwner::None
+            && !machine.is_true(ctx, &["test", "-e", &dirs.member_dir()]).await?
+        {
+            self.replace_by_guard(ctx).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
+        if self.has_join_guard(ctx).await? {
+            self.site.machine.run_action(&["rm", "-f", "--", &self.site.dirs.member_dir()]).await?;
+        }
+        Ok(())
+    }
+}
+
+impl CommandDriver {
+    /// Returns the words of a command for this member.
+    fn fill(&self, command: &CommandLine, task: &str, start: &Variables<'_>) -> Vec<String> {
+        let find_field = |field: &str| match field {
+            "name" => self.site.member.clone(),
+            "data_dir" => self.site.dirs.data.clone(),
+            _ => task.to_owned(),
+        };
+        command.fill(find_field, start)
+    }
+
+    /// Runs `state`, if the profile has it. As for init scripts, 0 means running, and 1 to 3 mean stopped.
+    async fn ask_state(&self, ctx: &CallContext<'_>) -> Result<Option<bool>> {
+        let Some(state) = &self.commands.state else { return Ok(None) };
+        let words = self.fill(state, "state", &[]);
+        let words = prefix_words(&["env"], &words);
+        match self.site.machine.run_query(ctx, &words).await? {
+            done if done.code <= 3 => Ok(Some(done.code == 0)),
+            done => Err(Error::from(self.site.machine.command_error(&words, &done)).with_help(
+                "correct `state` in the profile: it must exit with 0 while etcd runs, and else with 1, 2 or 3",
+            )),
+        }
+    }
+
+    /// Finds an etcd with the member's name that serves at a port of the profile, whatever its data dir.
+    async fn find_namesake(&self, ctx: &CallContext<'_>) -> Result<Option<EtcdProcess>> {
+        let machine = &self.site.machine;
+        let all = machine.read_processes(ctx, machine.list_processes(ctx, "etcd").await?).await?;
+        Ok(all.into_iter().find(|EtcdProcess { settings, .. }| {
+            let mut urls = settings.get("listen-client-urls").unwrap_or("http://localhost:2379").split(',');
+            let has_port = |url: &str| self.client_ports.iter().any(|port| url.ends_with(&format!(":{port}")));
+            settings.get("name") == Some(&self.site.member) && urls.any(has_port)
+        }))
+    }
+
+    /// Archives the data, and moves the file that keeps etcd from starting to their place in the same command.
+    async fn replace_by_guard(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        self.create_data_dir(ctx).await?;
+        let guard = self.site.dirs.stage_file(GUARD_TEXT).await?;
+        let archive = async {
+            let archived = self.site.dirs.archive_data(ctx, Some(&guard)).await?;
+            guard.move_into_place().await?;
+            Ok(archived)
+        };
+        let archived = archive.await;
+        guard.delete_staged().await;
+        archived
+    }
+
+    async fn has_join_guard(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        self.site.machine.is_true(ctx, &["test", "-f", &self.site.dirs.member_dir()]).await
+    }
+
+    /// Tells whether each start has a setting. The variables of a process do not tell: they may be from an earlier call.
+    async fn has_own_setting(&self, ctx: &CallContext<'_>, flag: &str) -> Result<bool> {
+        let mut settings = self.read_settings(ctx).await?;
+        settings.all.retain(|setting| setting.origin != SettingOrigin::Variable);
+        let is_flag = find_flag(&split_words(&self.read_start_script(ctx).await?), flag).is_some();
+        Ok(is_flag || settings.is_on(flag))
+    }
+
+    async fn locate_program(&self, ctx: &CallContext<'_>, program: &str) -> Result<Option<String>> {
+        let path = self.site.machine.read_output(ctx, &["env", "sh", "-c", LOCATE_SCRIPT, program]).await?;
+        Ok(path.lines().next().map(str::to_owned))
+    }
+
+    async fn check_program(&self, ctx: &CallContext<'_>, program: &str, user: &str) -> Result<()> {
+        let place = self.site.machine.machine_name();
+        let Some(path) = self.locate_program(ctx, program).await? else {
+            return Err(HostError::ProgramMissing { program: program.to_owned(), user: user.to_owned(), place }.into());
+        };
+        let head = self.site.machine.read_head(ctx, &path).await?;
+        let has_crlf = head.starts_with("#!") && head.split('\n').next().is_some_and(|line| line.ends_with('\r'));
+        // The mark of UTF-16 is not valid UTF-8.
+        if has_crlf || head.starts_with(['\u{feff}', '\u{fffd}']) {
+            return Err(HostError::ScriptEncoding { path, place }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the start command with the text of its scripts, and of the files that these read with `.` or `source`.
+    async fn read_start_script(&self, ctx: &CallContext<'_>) -> Result<String> {
+        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", &[]));
+        let program = self.locate_program(ctx, words.first().map_or("", String::as_str)).await?;
+        let mut text = words.join(" ");
+        for path in program.iter().chain(words.iter().skip(1).filter(|word| word.starts_with('/'))) {
+            let head = machine.read_head(ctx, path).await?;
+            if head.starts_with("#!") || path.ends_with(".sh") {
+                text = format!("{text}\n{head}");
+            }
+        }
+        let mut sourced = String::new();
+        for pair in split_words(&text).windows(2) {
+            if let ["." | "source", path] = *pair
+                && path.starts_with('/')
+                && self.commands.env_file.as_deref() != Some(path)
+            {
+                sourced = format!("{sourced}\n{}", machine.read_head(ctx, path).await?);
+            }
+        }
+        Ok(text + &sourced)
+    }
+
+    /// Starts a member that must join. One that would found a cluster is killed at once, and what it has written is archived.
+    async fn start_without_data(
+        &self,
+        ctx: &CallContext<'_>,
+        variables: &Variables<'_>,
+        timeout: Duration,
+    ) -> Result<()> {
+        let (machine, script) = (&self.site.machine, self.read_start_script(ctx).await?);
+        let mut passed = variables.to_vec();
+        passed.retain(|(name, _)| !has_own_flag(&script, &flag_for_variable(name)));
+        let mut environment = &[][..];
+        match (&self.commands.config_file, &self.commands.env_file) {
+            (Some(file), _) => drop(machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await?),
+            (_, Some(file)) => machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, &passed, &[])).await?,
+            _ => environment = &passed,
+        }
+        self.remove_join_guard(ctx).await?;
+        let mut founder = None;
+        let find_problem = |process: &EtcdProcess| {
+            let state = process.settings.get(CLUSTER_STATE);
+            if state == Some("existing") || (state.is_none() && process.settings.hides_variables) {
+                return None;
+            }
+            founder = Some(process.pid.clone());
+            let why = format!(
+                "it started etcd with --{CLUSTER_STATE}={}, which may found a new cluster; that process was killed",
+                state.unwrap_or("new")
+            );
+            Some(self.site.ignored_error(why, PASS_SETTINGS))
+        };
+        // Ctrl-C must not leave a process whose settings nobody has read.
+        let ctx = &ctx.without_cancellation();
+        let Err(error) = self.run_start(ctx, environment, &passed, timeout, find_problem).await else {
+            return self.warn_of_hidden_settings(ctx).await;
+        };
+        if let Some(pid) = &founder {
+            // It may have ended by itself. If it runs on, the stop fails.
+            let _ = machine.run_action(&["env", "sh", "-c", r#"kill -s KILL "$0""#, pid]).await;
+            self.stop(ctx, timeout).await?;
+        }
+        if founder.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
+            // This sets the guard again. The first error is the one that matters.
+            let _ = self.archive_data(ctx, None).await;
+        }
+        Err(match error.code() {
+            "host_member_ended" if founder.is_none() => error.with_help(PASS_SETTINGS),
+            _ => error,
+        })
+    }
+
+    async fn warn_of_hidden_settings(&self, ctx: &CallContext<'_>) -> Result<()> {
+        if self.read_settings(ctx).await?.get(CLUSTER_STATE).is_none() {
+            let name = &self.site.member;
+            let message = format!(
+                "the variables of {name} cannot be read; if it does not join, stop it: it may have founded a cluster"
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    /// Runs `start` with variables in its environment and for `{start}`. Waits until a process without a problem keeps running.
+    async fn run_start(
+        &self,
+        ctx: &CallContext<'_>,
+        environment: &Variables<'_>,
+        field: &Variables<'_>,
+        timeout: Duration,
+        mut find_problem: impl FnMut(&EtcdProcess) -> Option<Error>,
+    ) -> Result<()> {
+        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", field));
+        self.create_data_dir(ctx).await?;
+        self.launch(&self.output_path(), environment, &words).await?;
+        let mut ended = None;
+        let read_progress = async || {
+            if let Some(process) = self.find_process(ctx).await? {
+                return find_problem(&process).map_or(Ok(StartProgress::Running(process.pid)), Err);
+            }
+            let (lines, code) = self.read_start_output(ctx).await?;
+            Ok(match code {
+                None => StartProgress::Waiting("the start command runs, but no etcd with that data dir yet".to_owned()),
+                Some(0)
+                    if ended.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD
+                        || self.ask_state(ctx).await? == Some(true) =>
+                {
+                    StartProgress::Waiting("no process named etcd has that data dir yet".to_owned())
+                }
+                // With a log of its own, the output is that of the command and not of etcd.
+                Some(code) if code != 0 && self.site.log.is_some() && !lines.is_empty() => {
+                    let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
+                    let done = CommandOutput { code, stdout: Vec::new(), stderr };
+                    return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
+                }
+                Some(_) => StartProgress::Exited,
+            })
+        };
+        let left = || format!("the start command of {} was run", self.site.member);
+        match wait_until_stable(self, ctx, timeout, read_progress).await.map_err(with_state_left(left)) {
+            Err(error) if error.code() == "host_member_ended" => {
+                // It may run with another data dir.
+                self.check_profile_dirs(ctx).await?;
+                let help = "make sure that the start command runs a program named etcd with the profile's `data_dir`; if it logs to a \
+                            file, set `log` to see the cause";
+                Err(error.with_help(help))
+            }
+            started => started,
+        }
+    }
+
+    /// Creates a missing data dir, with the owner that could have created it.
+    async fn create_data_dir(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let (machine, data) = (&self.site.machine, &self.site.dirs.data);
+        if machine.list_dir(ctx, data).await??.is_none() {
+            machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
+            // Only root may give it away, and only root needs to.
+            let _ = machine.run_action(&["chown", &format!("--reference={}", split_path(data).0), "--", data]).await;
+        }
+        Ok(())
+    }
+
+    /// `env` comes after ssh and sudo, which pass no variables on.
+    async fn launch(&self, output: &str, environment: &Variables<'_>, command: &[String]) -> Result<()> {
+        let mut words: Vec<String> = environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        words.extend(["sh", "-c", LAUNCH_SCRIPT, output, EXIT_MARK].map(str::to_owned));
+        words.extend_from_slice(command);
+        self.site.machine.run_action(&prefix_words(&["env"], &words)).await?;
+        Ok(())
+    }
+
+    fn output_path(&self) -> String {
+        format!("{}/{OUTPUT_FILE}", self.site.dirs.data)
+    }
+
+    /// Returns the last lines that `start` and its processes have printed, and its exit code once it has ended.
+    async fn read_start_output(&self, ctx: &CallContext<'_>) -> Result<(Vec<String>, Option<i32>)> {
+        let (machine, path) = (&self.site.machine, self.output_path());
+        if !machine.is_true(ctx, &["test", "-f", &path]).await? {
+            return Ok((Vec::new(), None));
+        }
+        let mut lines = machine.read_last_lines(ctx, &path).await?;
+        let code = lines.iter().find_map(|line| line.rsplit_once(EXIT_MARK)?.1.parse().ok());
+        lines.retain(|line| !line.starts_with(EXIT_MARK));
+        Ok((lines, code))
+    }
+}
+
+fn prefix_words<'w>(prefix: &[&'w str], words: &'w [String]) -> Vec<&'w str> {
+    prefix.iter().copied().chain(words.iter().map(String::as_str)).collect()
+}
+
+// A script can do anything, so these functions find only the usual mistakes. The settings of the process show the others.
+
+/// Returns why the start settings would not reach etcd.
+fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String> {
+    if commands.config_file.is_some() {
+        return None;
+    }
+    let words = split_words(script);
+    let knows_settings = has_variable(script, "initial-cluster");
+    if find_flag(&words, CONFIG_FILE).is_some() && !knows_settings {
+        return Some("it starts etcd with --config-file, and etcd ignores variables then".to_owned());
+    }
+    let launcher = find_launcher(script);
+    let drops_variables =
+        commands.env_file.is_some() || launcher.is_some() || words.contains(&"unset") || script.contains("env -u");
+    for flag in START_FLAGS {
+        let (variable, value) = (variable_for_flag(flag), find_flag(etcd_command(&words), flag));
+        // The member keeps its name and URLs.
+        let may_be_fixed = |value: &str| !flag.starts_with("initial-cluster") || value == "existing";
+        if let Some(value) = value.as_deref().filter(|value| has_own_flag(script, flag) && !may_be_fixed(value)) {
+            return Some(format!("it starts etcd with --{flag}={value}"));
+        }
+        if value.is_some() && has_variable(script, flag) && !drops_variables {
+            return Some(format!("it starts etcd with --{flag} while {variable} is set, which etcd refuses"));
+        }
+        let is_read = [format!("${variable}"), format!("${{{variable}")].iter().any(|start| has_word(script, start));
+        if let Some(value) = find_fixed_variable(&words, &variable).filter(|value| !is_read && !may_be_fixed(value)) {
+            return Some(format!("it sets {variable}={value} itself"));
+        }
+    }
+    launcher.filter(|_| !knows_settings && commands.env_file.is_none() && !commands.start.has_field("start"))
+}
+
+/// Says which program of a script passes no variables on.
+fn find_launcher(script: &str) -> Option<String> {
+    let launcher = split_words(script).windows(2).find_map(|pair| match *pair {
+        [_, next] if next == "-E" || next.starts_with("--preserve-env") => None,
+        ["env", "-i" | "-"] => Some("env -i"),
+        [program, _] if is_container_engine(program) || LAUNCHERS.contains(&file_name(program)) => Some(program),
+        _ => None,
+    });
+    launcher.map(|program| format!("it uses {program}, which does not pass variables on"))
+}
+
+/// Tells whether a script has a flag and does not know its variable, which must not be set then.
+fn has_own_flag(script: &str, flag: &str) -> bool {
+    find_flag(etcd_command(&split_words(script)), flag).is_some() && !has_variable(script, flag)
+}
+
+fn has_variable(script: &str, flag: &str) -> bool {
+    has_word(script, &variable_for_flag(flag))
+}
+
+/// Tells whether a script has this text at the end of a name.
+fn has_word(script: &str, text: &str) -> bool {
+    let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    split_script(script).iter().any(|word| word.split(text).skip(1).any(|rest| !rest.starts_with(is_name)))
+}
+
+fn split_words(script: &str) -> Vec<&str> {
+    let words = split_script(script).into_iter().map(|word| word.trim_matches(['"', '\'', '(', ';']));
+    words.filter(|word| *word != "\\").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case("exec etcd --name $1 --initial-advertise-peer-urls http://a:1 --initial-cluster-token t", None)]
+    #[case("# no --initial-cluster\nexec etcd --initial-cluster-state existing", None)]
+    #[case("export ETCD_INITIAL_CLUSTER_STATE=${ETCD_INITIAL_CLUSTER_STATE:-new}\netcd &", None)]
+    #[case("all=$ETCD_INITIAL_CLUSTER; unset ETCD_INITIAL_CLUSTER\netcd --initial-cluster $all", None)]
+    #[case("docker run --name etcd -e ETCD_INITIAL_CLUSTER -e ETCD_INITIAL_CLUSTER_STATE image", None)]
+    #[case("sudo -E -u etcd etcd", None)]
+    #[case("etcd \\\n --initial-cluster \\\n a=http://a:1", Some("--initial-cluster=a=http://a:1"))]
+    #[case("etcd \"--initial-cluster-state=new\"", Some("--initial-cluster-state=new"))]
+    #[case("etcd --initial-cluster \"$ETCD_INITIAL_CLUSTER\"", Some("while ETCD_INITIAL_CLUSTER is set"))]
+    #[case("export ETCD_INITIAL_CLUSTER_STATE=new\netcd", Some("ETCD_INITIAL_CLUSTER_STATE=new"))]
+    #[case("ETCD_INITIAL_CLUSTER=a=b\necho $ETCD_INITIAL_CLUSTER_STATE", Some("ETCD_INITIAL_CLUSTER=a=b"))]
+    #[case("etcd --config-file /etc/etcd.yml", Some("--config-file"))]
+    #[case("sudo -u etcd etcd", Some("sudo"))]
+    #[case("env -i etcd", Some("env -i"))]
+    #[case("/usr/bin/docker start etcd", Some("docker"))]
+    fn usual_mistakes_of_a_script_are_found(#[case] script: &str, #[case] expected: Option<&str>) {
+        let command = CommandLine::parse("start", "/bin/member", &[], "member").unwrap();
+        let commands =
+            MemberCommands { start: command.clone(), stop: command, state: None, env_file: None, config_file: None };
+        match (find_script_problem(script, &commands), expected) {
+            (Some(problem), Some(expected)) => assert!(problem.contains(expected), "{problem}"),
+            (problem, _) => assert_eq!(problem.as_deref(), expected),
+        }
+    }
+}
