@@ -68,7 +68,7 @@ impl HostDriver for SandboxDriver {
     }
 
     async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
-        self.cancellable_sandbox(ctx).start_member(&self.site.member, with, timeout).await
+        self.cancellable_sandbox(ctx).start_member(&self.site.member, with, &[], timeout).await
     }
 
     async fn archive_data(&self, ctx: &CallContext<'_>, _: Option<&StagedData>) -> Result<Option<String>> {
@@ -88,7 +88,7 @@ impl HostDriver for SandboxDriver {
     async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
         self.stop(ctx, timeout).await?;
         let flag = format!("--{flag}={DEFRAGMENT_THRESHOLD}");
-        self.cancellable_sandbox(ctx).start_member_with_flag(&self.site.member, &flag, timeout).await
+        self.cancellable_sandbox(ctx).start_member(&self.site.member, None, &[flag], timeout).await
     }
 
     fn is_known(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Corrupts or removes a member's data, for practice.
 
+use crate::wait::poll_until;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,9 +10,9 @@ use futures_util::future::join_all;
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error, with_state_left};
-use super::files::{copy_folder, delete_path};
 use super::session::LockedSandbox;
 use super::state::data_dir;
+use super::state::{copy_folder, delete_path};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::rpc::{Cluster, ReadConsistency};
@@ -26,16 +27,6 @@ crate::choice! {
         Wiped = "wiped",
         /// The beginning of its database file is overwritten.
         BadDisk = "bad-disk",
-    }
-}
-
-impl Breakage {
-    fn describe_damage(self) -> &'static str {
-        match self {
-            Breakage::StaleData => "its data dir is an old copy",
-            Breakage::Wiped => "its data dir was lost",
-            Breakage::BadDisk => "its database is damaged",
-        }
     }
 }
 
@@ -57,7 +48,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// The other members would have no quorum, or the member kept running.
-    pub async fn break_member(&self, name: &str, breakage: Breakage) -> Result<super::MemberRow> {
+    pub(crate) async fn break_member(&self, name: &str, breakage: Breakage) -> Result<super::MemberRow> {
         let mut session = self.lock_and_load().await?;
         session.member(name)?;
         let untouched = || format!("{name} was not changed");
@@ -81,7 +72,10 @@ impl LockedSandbox<'_> {
             self.archive_data_dir(name)?;
         }
         self.spawn_member(name)?;
-        self.wait_until_exited(name, breakage).await
+        match self.wait_ended(&[name.to_owned()], EXIT_TIMEOUT).await {
+            Err(error) if error.code() == WaitTimedOut::CODE => Err(survived_error(name, breakage).into()),
+            other => other,
+        }
     }
 
     /// Returns the endpoints of the other healthy members, or an error if they have no quorum.
@@ -98,7 +92,7 @@ impl LockedSandbox<'_> {
         let answers = join_all(others.iter().map(probe)).await;
         let healthy: Vec<_> = others.into_iter().zip(answers).filter(|(_, a)| a.is_ok()).map(|(e, _)| e).collect();
         let voters = voters.count();
-        let quorum = voters / 2 + 1;
+        let quorum = super::start::quorum_size(voters);
         if healthy.len() < quorum {
             let member = name.to_owned();
             return Err(SandboxError::NoQuorum { member, healthy: healthy.len(), voters, quorum }.into());
@@ -129,7 +123,7 @@ impl LockedSandbox<'_> {
                 ended => return ended,
             }
         }
-        Err(self.survived_error(name, Breakage::StaleData).into())
+        Err(survived_error(name, Breakage::StaleData).into())
     }
 
     /// Writes keys through another member, and waits until this one has applied them.
@@ -147,7 +141,7 @@ impl LockedSandbox<'_> {
         let wanted = other.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;
         let url = self.state.client_url(self.member(name)?);
         let member = cluster.node(&Endpoint::parse(&url, self.state.tls)?)?;
-        let look = async || {
+        let check = async || {
             let applied = member.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;
             Ok(if applied >= wanted {
                 WaitStatus::Ready(())
@@ -155,23 +149,17 @@ impl LockedSandbox<'_> {
                 WaitStatus::NotYet(format!("it has applied {applied} of {wanted}"))
             })
         };
-        self.sandbox.wait_until(&format!("{name} has caught up"), SERVE_TIMEOUT, look).await
+        poll_until(self.sandbox, &format!("{name} has caught up"), SERVE_TIMEOUT, check).await
     }
+}
 
-    async fn wait_until_exited(&mut self, name: &str, breakage: Breakage) -> Result<()> {
-        match self.wait_ended(&[name.to_owned()], EXIT_TIMEOUT).await {
-            Err(error) if error.code() == WaitTimedOut::CODE => Err(self.survived_error(name, breakage).into()),
-            other => other,
-        }
-    }
-
-    fn survived_error(&self, name: &str, breakage: Breakage) -> SandboxError {
-        SandboxError::MemberSurvived {
-            member: name.to_owned(),
-            how: breakage.describe_damage(),
-            seconds: EXIT_TIMEOUT.as_secs(),
-        }
-    }
+fn survived_error(name: &str, breakage: Breakage) -> SandboxError {
+    let how = match breakage {
+        Breakage::StaleData => "its data dir is an old copy",
+        Breakage::Wiped => "its data dir was lost",
+        Breakage::BadDisk => "its database is damaged",
+    };
+    SandboxError::MemberSurvived { member: name.to_owned(), how, seconds: EXIT_TIMEOUT.as_secs() }
 }
 
 /// Copies a data dir on a blocking thread: it may be large.
@@ -182,9 +170,6 @@ async fn copy_data_dir(from: &std::path::Path, to: &std::path::Path) -> Result<(
 }
 
 fn damage_database(db: &std::path::Path) -> Result<(), SandboxError> {
-    let write = || {
-        let mut file = OpenOptions::new().write(true).open(db)?;
-        file.write_all(&vec![0xa5; DAMAGE])
-    };
+    let write = || OpenOptions::new().write(true).open(db)?.write_all(&vec![0xa5; DAMAGE]);
     write().map_err(io_error(format!("damage {}", db.display())))
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::ready::QuorumShortage;
+use super::start::QuorumShortage;
 use crate::error::{CallInterrupted, Error, ErrorInfo};
 use crate::wait::WaitTimedOut;
 

@@ -1,57 +1,45 @@
 //! Local test clusters of real etcd processes: to try something, to rehearse a runbook, and for tests.
 //!
 //! The state of a sandbox is kept in its folder. So any later command finds its members, and the processes can outlive the
-//! command that started them. Callers use [`Sandbox`] and its members. `session` locks a sandbox and changes its processes. `start`
-//! and `breakage` start a cluster and corrupt a member. `host` starts and stops members for the host driver. The other modules
-//! are their parts.
+//! command that started them. Callers use [`Sandbox`] and its members.
 
 mod breakage;
-mod ca;
-mod ephemeral;
 mod error;
-mod etcd;
-mod files;
-mod guard;
-mod host;
-mod join;
-mod log;
-mod member;
-mod names;
-mod options;
-mod ports;
 pub(crate) mod process;
-mod profile;
-mod ready;
 mod session;
 mod start;
 mod state;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::ops::Deref;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
-pub use breakage::Breakage;
-pub(crate) use ephemeral::EphemeralSandbox;
-pub use error::SandboxError;
-pub use guard::SandboxGuard;
-pub(crate) use log::{find_last_error, last_messages as end_of_log};
-pub use member::{MemberHandle, MemberRow, ProcessState};
-pub use names::{SandboxMemberName, SandboxName};
-pub use options::{DataSeed, MemberOptions, SandboxOptions, SeedFn, SeedTarget};
-
-use crate::args::BadArgument;
+use crate::args::{BadArgument, Kind, Typed};
 use crate::caller_dirs::CallerDirs;
 use crate::error::{CallInterrupted, Result, find_similar_name};
 use crate::event::OperationEvent;
 use crate::profile::is_valid_sandbox_name;
-use crate::wait::{WaitStatus, WaitingCall, poll_until};
+use crate::wait::WaitingCall;
+use error::io_error;
 use session::LockedSandbox;
-use state::SandboxState;
+use state::{SandboxLock, SandboxState, delete_path, make_folder, rename_path};
 
-/// The default name of a sandbox.
-pub const DEFAULT_NAME: &str = "sandbox";
+pub use breakage::Breakage;
+pub use error::SandboxError;
+pub(crate) use process::{find_last_error, last_messages as end_of_log};
+pub use session::{MemberHandle, MemberRow, ProcessState};
+
+const DEFAULT_NAME: &str = "sandbox";
 
 /// A local test cluster. This is a handle: the cluster keeps running when it is dropped.
 #[derive(Debug, Clone)]
@@ -66,9 +54,6 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Returns a handle to a sandbox, which need not exist.
-    ///
-    /// # Errors
-    /// The name cannot be the name of a folder.
     pub fn with_name(places: &CallerDirs, name: &str) -> Result<Self> {
         if !is_valid_sandbox_name(name) {
             let problem = format!("is {name:?}, which cannot be the name of a folder");
@@ -85,9 +70,6 @@ impl Sandbox {
     }
 
     /// Opens an existing sandbox.
-    ///
-    /// # Errors
-    /// There is no sandbox with this name.
     pub fn open(places: &CallerDirs, name: &str) -> Result<Self> {
         let sandbox = Sandbox::with_name(places, name)?;
         sandbox.load_state()?;
@@ -106,14 +88,14 @@ impl Sandbox {
 
     /// Cancels waits when this token is cancelled.
     #[must_use]
-    pub fn with_cancellation(mut self, cancel: &CancellationToken) -> Self {
+    pub(crate) fn with_cancellation(mut self, cancel: &CancellationToken) -> Self {
         self.cancel = cancel.clone();
         self
     }
 
     /// Sends progress events to this channel.
     #[must_use]
-    pub fn with_events(mut self, events: UnboundedSender<OperationEvent>) -> Self {
+    pub(crate) fn with_events(mut self, events: UnboundedSender<OperationEvent>) -> Self {
         self.events = Some(events);
         self
     }
@@ -128,11 +110,8 @@ impl Sandbox {
     }
 
     /// Returns the version of the etcd that a sandbox would run with this option.
-    ///
-    /// # Errors
-    /// The etcd was not found.
     pub(crate) fn version_of(places: &CallerDirs, etcd: Option<&str>) -> Result<String> {
-        Ok(etcd::find_etcd(etcd, places)?.version)
+        Ok(process::find_etcd(etcd, places)?.version)
     }
 
     /// Returns the sandbox's name, which is also the name of its profile.
@@ -140,38 +119,26 @@ impl Sandbox {
         &self.name
     }
 
-    /// Returns the sandbox's folder.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
     /// Returns the path of a member's data dir, which need not exist.
-    pub fn data_dir_of(&self, member: &str) -> PathBuf {
+    pub(crate) fn data_dir_of(&self, member: &str) -> PathBuf {
         state::data_dir(&self.folder, member)
     }
 
-    /// Returns the sandbox's members.
-    ///
-    /// # Errors
-    /// The sandbox does not exist.
     pub fn members(&self) -> Result<Vec<MemberHandle>> {
         let state = self.load_state()?;
         Ok(state.members.iter().map(|member| MemberHandle::new(self, &state, member)).collect())
     }
 
-    /// Returns the member with this name.
-    ///
-    /// # Errors
-    /// The sandbox or the member does not exist.
     pub fn member(&self, name: &str) -> Result<MemberHandle> {
         let state = self.load_state()?;
         Ok(MemberHandle::new(self, &state, self.find_member(&state, name)?))
     }
 
     /// Returns the state of all members.
-    ///
-    /// # Errors
-    /// The sandbox does not exist.
     pub fn member_rows(&self) -> Result<Vec<MemberRow>> {
         self.members()?.iter().map(MemberHandle::to_row).collect()
     }
@@ -186,7 +153,7 @@ impl Sandbox {
         }
         let lock = self.acquire_lock().await?;
         if SandboxState::load(&self.folder)?.is_none() {
-            files::delete_path(&self.folder)?;
+            state::delete_path(&self.folder)?;
             return Ok(Vec::new());
         }
         let mut session = LockedSandbox::new(self, lock)?;
@@ -198,7 +165,7 @@ impl Sandbox {
         session.stop_members(&names).await?;
         let rows = self.member_rows()?;
         if !keep {
-            files::delete_path(&self.folder)?;
+            state::delete_path(&self.folder)?;
         }
         Ok(rows)
     }
@@ -226,7 +193,7 @@ impl Sandbox {
 
     /// Sets the etcd for the next start of one member, or of all.
     pub(crate) async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
-        let program = etcd::find_etcd(Some(wanted), &self.places)?;
+        let program = process::find_etcd(Some(wanted), &self.places)?;
         let mut session = self.lock_and_load().await?;
         for name in member.map_or_else(|| session.member_names(), |name| vec![name.to_owned()]) {
             session.update_member(&name, |member| member.etcd = program.clone())?;
@@ -236,7 +203,7 @@ impl Sandbox {
 
     /// Wraps the cluster in a guard that kills its processes when it is dropped.
     pub fn into_guard(self) -> SandboxGuard {
-        SandboxGuard::new(self)
+        SandboxGuard(self)
     }
 
     fn load_state(&self) -> Result<SandboxState, SandboxError> {
@@ -248,22 +215,12 @@ impl Sandbox {
 
     fn find_member<'s>(&self, state: &'s SandboxState, name: &str) -> Result<&'s state::StoredMember, SandboxError> {
         let names: Vec<&str> = state.members.iter().map(|member| member.name.as_str()).collect();
-        state.members.iter().find(|member| member.name == name).ok_or_else(|| SandboxError::MemberNotFound {
+        state.find_member(name).ok_or_else(|| SandboxError::MemberNotFound {
             sandbox: self.name.clone(),
             member: name.to_owned(),
             suggestion: find_similar_name(name, &names),
             known: names.join(", "),
         })
-    }
-
-    /// Waits until a condition holds, and reports progress.
-    async fn wait_until<T>(
-        &self,
-        what: &str,
-        bound: Duration,
-        look: impl AsyncFnMut() -> Result<WaitStatus<T>>,
-    ) -> Result<T> {
-        poll_until(self, what, bound, look).await
     }
 
     /// Runs work that Ctrl-C may cancel at any time.
@@ -289,5 +246,218 @@ impl WaitingCall for Sandbox {
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Writes data into each member's data dir before its first start.
+#[derive(Clone)]
+pub struct DataSeed(pub Arc<SeedFn>);
+
+/// The function that writes the data, called once for each member.
+pub type SeedFn = dyn Fn(&SeedTarget) -> Result<()> + Send + Sync;
+
+impl std::fmt::Debug for DataSeed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DataSeed")
+    }
+}
+
+/// A member before its first start.
+#[derive(Debug, Clone)]
+pub struct SeedTarget {
+    pub name: String,
+    /// The name and peer URL of every member.
+    pub initial_cluster: Vec<(String, String)>,
+    pub token: String,
+    pub peer_url: String,
+    /// The member's data dir, which does not exist yet.
+    pub data_dir: PathBuf,
+}
+
+#[derive(Debug, Clone)]
+pub struct SandboxOptions {
+    /// The number of members, from 1 to 9. They are named `infra1`, `infra2` and so on.
+    pub members: usize,
+    /// The etcd to run: a path, or a version such as `3.5`. The default is the newest 3.6, or else the newest version.
+    pub etcd: Option<String>,
+    /// Use TLS for clients and peers, with client certificates and a CA of the sandbox.
+    pub tls: bool,
+    /// Enable authentication. The sandbox's profile then has the user `root`.
+    pub auth: bool,
+    /// Additional etcd flags for all members.
+    pub flags: Vec<String>,
+    /// Options for single members, by name.
+    pub only: BTreeMap<String, MemberOptions>,
+    /// Start the processes in their own session. Otherwise Ctrl-C in the terminal stops them, which is right for a test.
+    pub detached: bool,
+    /// The time that the members may take until they serve.
+    pub wait: Duration,
+    /// Data for the members before their first start. Without it they start empty.
+    pub seed: Option<DataSeed>,
+}
+
+/// Options for a single member of a new sandbox.
+#[derive(Debug, Clone, Default)]
+pub struct MemberOptions {
+    /// The etcd to run, if it is not that of the other members.
+    pub etcd: Option<String>,
+    /// Additional etcd flags.
+    pub flags: Vec<String>,
+    /// The advertised client URL, for a proxy in front of the member.
+    pub advertise_client_url: Option<String>,
+    /// The advertised peer URL, for a proxy in front of the member.
+    pub advertise_peer_url: Option<String>,
+}
+
+impl Default for SandboxOptions {
+    fn default() -> Self {
+        SandboxOptions {
+            members: 3,
+            etcd: None,
+            tls: true,
+            auth: false,
+            flags: Vec::new(),
+            only: BTreeMap::new(),
+            detached: true,
+            wait: Duration::from_secs(60),
+            seed: None,
+        }
+    }
+}
+
+// Argument types for the names of sandboxes and their members. With these types, the shells can complete the names.
+
+/// The name of a sandbox as an argument. With this type and the next, the shells can complete the names.
+#[derive(Debug, Clone, Deserialize)]
+pub struct SandboxName(String);
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct SandboxMemberName(String);
+
+impl Typed for SandboxName {
+    const KIND: Kind = Kind::Sandbox;
+}
+
+impl Typed for SandboxMemberName {
+    const KIND: Kind = Kind::SandboxMember;
+}
+
+impl Deref for SandboxName {
+    type Target = String;
+
+    fn deref(&self) -> &String {
+        &self.0
+    }
+}
+
+impl Deref for SandboxMemberName {
+    type Target = String;
+
+    fn deref(&self) -> &String {
+        &self.0
+    }
+}
+
+/// Kills the processes of a sandbox when it is dropped. The sandbox's folder stays for inspection.
+#[derive(Debug)]
+pub struct SandboxGuard(Sandbox);
+
+impl Deref for SandboxGuard {
+    type Target = Sandbox;
+
+    fn deref(&self) -> &Sandbox {
+        &self.0
+    }
+}
+
+impl Drop for SandboxGuard {
+    fn drop(&mut self) {
+        self.0.kill_now();
+    }
+}
+
+impl Sandbox {
+    /// Kills all processes without waiting, for use in `drop`.
+    pub(super) fn kill_now(&self) {
+        let members = self.load_state().map(|state| state.members).unwrap_or_default();
+        members.iter().filter_map(|member| member.process.as_ref()).for_each(|process| process.kill_now());
+    }
+}
+
+// Sandboxes that exist only during one call. If the call is killed, the sandbox's processes keep running, so the next such call
+// cleans up.
+
+/// The suffix of the file that a running call keeps locked.
+const ALIVE: &str = ".alive";
+
+/// A sandbox of one call. It does not react to Ctrl-C, so that it is always cleaned up. After a killed call, the next one cleans up.
+pub(crate) struct EphemeralSandbox {
+    sandbox: Sandbox,
+    alive: PathBuf,
+    /// The lock that protects the sandbox from being cleaned up by another call. It is dropped last.
+    _lock: File,
+    ended: bool,
+}
+
+impl EphemeralSandbox {
+    /// Deletes the sandboxes of killed calls, and chooses an unused name for a new one. Returns the names of the deleted ones too.
+    ///
+    /// # Errors
+    /// The folder of the sandboxes is not writable.
+    pub(crate) async fn new(places: &CallerDirs) -> Result<(Self, Vec<String>)> {
+        make_folder(&places.sandbox_dir())?;
+        let deleted = delete_leftovers(places).await;
+        let name = format!("drill-{:08x}", crate::random::random_number() & 0xffff_ffff);
+        let sandbox = Sandbox::with_name(places, &name)?;
+        let alive = places.sandbox_dir().join(format!(".{name}{ALIVE}"));
+        let part = alive.with_extension("part");
+        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
+        let lock = opened.map_err(io_error(format!("write {}", part.display())))?;
+        // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned up.
+        let _ = lock.try_lock();
+        rename_path(&part, &alive)?;
+        Ok((EphemeralSandbox { sandbox, alive, _lock: lock, ended: false }, deleted))
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.sandbox.name()
+    }
+
+    /// Stops the sandbox's processes and deletes its files.
+    ///
+    /// # Errors
+    /// A process could not be stopped, or a file could not be deleted.
+    pub(crate) async fn stop_and_delete(mut self) -> Result<()> {
+        self.ended = true;
+        delete_sandbox(&self.sandbox).await?;
+        Ok(delete_path(&self.alive)?)
+    }
+}
+
+impl Drop for EphemeralSandbox {
+    fn drop(&mut self) {
+        if !self.ended {
+            // The call was aborted, and `drop` cannot wait.
+            self.sandbox.kill_now();
+            let _ = delete_path(&self.sandbox.folder);
+            let _ = SandboxLock::delete_lock_file(&self.sandbox.folder);
+            let _ = delete_path(&self.alive);
+        }
+    }
+}
+
+async fn delete_sandbox(sandbox: &Sandbox) -> Result<()> {
+    sandbox.stop(false).await?;
+    Ok(SandboxLock::delete_lock_file(&sandbox.folder)?)
+}
+
+/// Deletes the sandboxes of killed calls. The next call retries those that cannot be deleted.
+async fn delete_leftovers(places: &CallerDirs) -> Vec<String> {
+    let mut deleted = Vec::new();
+    for entry in std::fs::read_dir(places.sandbox_dir()).into_iter().flatten().flatten() {
+        let file = entry.file_name().to_string_lossy().into_owned();
+        let Some(name) = file.strip_prefix('.').and_then(|name| name.strip_suffix(ALIVE)) else { continue };
+        let (Ok(sandbox), Ok(lock)) = (Sandbox::with_name(places, name), File::open(entry.path())) else { continue };
+        if lock.try_lock().is_ok() && delete_sandbox(&sandbox).await.is_ok() && delete_path(&entry.path()).is_ok() {
+            deleted.push(name.to_owned());
+        }
+    }
+    deleted
+}

@@ -1,5 +1,5 @@
-//! Locks a sandbox and changes its processes. Every change is saved at once, so that after an interrupted command the next one
-//! finds all processes.
+//! The members of a sandbox, and changes of their processes under its lock. Every change is saved at once, so that after an interrupted
+//! command the next one finds all processes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,14 +8,13 @@ use rustix::process::Signal;
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error, members_were, with_state_left};
-use super::files::{open_log, rename_path};
-use super::process::{ProcessCondition, ProcessHandle};
-use super::state::{SandboxLock, SandboxState, StoredMember, data_dir, log_path};
+use super::process::{self, ProcessCondition, ProcessHandle};
+use super::state::{self, SandboxLock, SandboxState, StoredMember, data_dir, log_path, open_log, rename_path};
 use crate::error::Result;
-use crate::wait::{WaitStatus, WaitTimedOut};
+use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 
 /// The time to wait for another command's lock.
-const LOCK_BOUND: Duration = Duration::from_secs(15);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that a member may take to stop after SIGTERM.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The time that the system may take to kill, suspend or resume a process.
@@ -31,13 +30,13 @@ pub(super) struct LockedSandbox<'a> {
 impl Sandbox {
     /// Locks the sandbox, and waits for other commands.
     pub(super) async fn acquire_lock(&self) -> Result<SandboxLock> {
-        let take = async || {
+        let try_lock = async || {
             Ok(match SandboxLock::try_acquire(&self.folder)? {
                 Some(lock) => WaitStatus::Ready(lock),
                 None => WaitStatus::NotYet("another command is changing it".to_owned()),
             })
         };
-        let result = self.wait_until("the sandbox is free", LOCK_BOUND, take).await;
+        let result = poll_until(self, "the sandbox is free", LOCK_TIMEOUT, try_lock).await;
         result.map_err(|error| match error.code() {
             WaitTimedOut::CODE => SandboxError::Busy { name: self.name.clone() }.into(),
             _ => error,
@@ -130,36 +129,32 @@ impl<'a> LockedSandbox<'a> {
         self.wait_ended(names, SIGNAL_TIMEOUT).await
     }
 
-    /// Suspends a running member.
-    pub(super) async fn pause_member(&mut self, name: &str) -> Result<()> {
-        self.check_condition(
-            name,
-            ProcessCondition::Running,
-            "only a running member can be paused; see `sandbox list`",
-        )?;
-        self.signal_members(&[name.to_owned()], Signal::STOP)?;
-        self.wait_condition(name, "the member is paused", ProcessCondition::Paused).await
+    /// Suspends a running member, or resumes a paused one.
+    pub(super) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<()> {
+        use ProcessState::{Paused, Running};
+        let (from, signal, to, help) = match is_paused {
+            true => (Running, Signal::STOP, Paused, "only a running member can be paused; see `sandbox list`"),
+            false => (Paused, Signal::CONT, Running, "only a paused member can be resumed"),
+        };
+        self.check_state(name, &[from], help)?;
+        self.signal_members(&[name.to_owned()], signal)?;
+        let check = async || {
+            let state = ProcessState::from(self.member(name)?.condition());
+            Ok(if state == to { WaitStatus::Ready(()) } else { WaitStatus::NotYet(format!("it is {state}")) })
+        };
+        poll_until(self.sandbox, &format!("the member is {to}"), SIGNAL_TIMEOUT, check).await
     }
 
-    /// Resumes a paused member.
-    pub(super) async fn resume_member(&mut self, name: &str) -> Result<()> {
-        self.check_condition(name, ProcessCondition::Paused, "only a paused member can be resumed")?;
-        self.signal_members(&[name.to_owned()], Signal::CONT)?;
-        self.wait_condition(name, "the member is running", ProcessCondition::Running).await
+    fn check_state(&self, name: &str, allowed: &[ProcessState], help: &'static str) -> Result<(), SandboxError> {
+        let state = ProcessState::from(self.member(name)?.condition());
+        let error = || SandboxError::WrongMemberState { member: name.to_owned(), state: state.word(), help };
+        allowed.contains(&state).then_some(()).ok_or_else(error)
     }
 
     /// Checks that a member does not run, so that its files can be changed.
     pub(super) fn check_stopped(&self, name: &str) -> Result<(), SandboxError> {
-        let member = self.member(name)?;
-        if member.is_up() {
-            let help = "stop it first, with `sandbox stop` or `sandbox kill`";
-            return Err(SandboxError::WrongMemberState {
-                member: name.to_owned(),
-                state: condition_word(member.condition()),
-                help,
-            });
-        }
-        Ok(())
+        let help = "stop it first, with `sandbox stop` or `sandbox kill`";
+        self.check_state(name, &[ProcessState::Exited, ProcessState::Stopped], help)
     }
 
     /// Archives a member's data dir under a new name, and returns it, or none if there was no data dir.
@@ -170,17 +165,9 @@ impl<'a> LockedSandbox<'a> {
             return Ok(None);
         }
         let stamp = chrono::Utc::now().format("%Y%m%dT%H%M%S%.6f");
-        let aside = dir.with_file_name(format!("{name}.data.aside-{stamp}"));
-        rename_path(&dir, &aside)?;
-        Ok(Some(aside))
-    }
-
-    fn check_condition(&self, name: &str, wanted: ProcessCondition, help: &'static str) -> Result<(), SandboxError> {
-        let condition = self.member(name)?.condition();
-        if condition == Some(wanted) {
-            return Ok(());
-        }
-        Err(SandboxError::WrongMemberState { member: name.to_owned(), state: condition_word(condition), help })
+        let archive = dir.with_file_name(format!("{name}.data.aside-{stamp}"));
+        rename_path(&dir, &archive)?;
+        Ok(Some(archive))
     }
 
     fn signal_members(&self, names: &[String], signal: Signal) -> Result<(), SandboxError> {
@@ -193,8 +180,8 @@ impl<'a> LockedSandbox<'a> {
     }
 
     /// Waits until the processes of members have ended, and saves their exit codes.
-    pub(super) async fn wait_ended(&mut self, names: &[String], bound: Duration) -> Result<()> {
-        let look = async || {
+    pub(super) async fn wait_ended(&mut self, names: &[String], timeout: Duration) -> Result<()> {
+        let check = async || {
             let up = self.state.members.iter().filter(|member| names.contains(&member.name) && member.is_up());
             let up: Vec<_> = up.map(|member| member.name.clone()).collect();
             Ok(if up.is_empty() {
@@ -203,7 +190,7 @@ impl<'a> LockedSandbox<'a> {
                 WaitStatus::NotYet(format!("still running: {}", up.join(", ")))
             })
         };
-        self.sandbox.wait_until(&format!("{} stopped", names.join(", ")), bound, look).await?;
+        poll_until(self.sandbox, &format!("{} stopped", names.join(", ")), timeout, check).await?;
         Ok(self.save_exit_codes(names)?)
     }
 
@@ -211,20 +198,179 @@ impl<'a> LockedSandbox<'a> {
     pub(super) fn save_exit_codes(&mut self, names: &[String]) -> Result<(), SandboxError> {
         names.iter().try_for_each(|name| self.update_member(name, StoredMember::save_exit_code))
     }
+}
 
-    async fn wait_condition(&self, name: &str, what: &str, wanted: ProcessCondition) -> Result<()> {
-        let look = async || {
-            let condition = self.member(name)?.condition();
-            Ok(if condition == Some(wanted) {
-                WaitStatus::Ready(())
-            } else {
-                WaitStatus::NotYet(format!("it is {}", condition_word(condition)))
-            })
-        };
-        self.sandbox.wait_until(what, SIGNAL_TIMEOUT, look).await
+crate::choice! {
+    /// The state of a member's process.
+    pub enum ProcessState {
+        /// The process runs.
+        Running = "running",
+        /// The process is suspended.
+        Paused = "paused",
+        /// The process exited or was killed.
+        Exited = "exited",
+        /// The member was stopped on purpose, for example with `sandbox stop`.
+        Stopped = "stopped",
     }
 }
 
-fn condition_word(condition: Option<ProcessCondition>) -> &'static str {
-    super::member::ProcessState::from(condition).word()
+impl From<Option<ProcessCondition>> for ProcessState {
+    fn from(condition: Option<ProcessCondition>) -> Self {
+        match condition {
+            Some(ProcessCondition::Running) => ProcessState::Running,
+            Some(ProcessCondition::Paused) => ProcessState::Paused,
+            Some(ProcessCondition::Ended(_)) => ProcessState::Exited,
+            None => ProcessState::Stopped,
+        }
+    }
+}
+
+crate::record! {
+    /// A member of a sandbox.
+    pub struct MemberRow {
+        /// The sandbox's name.
+        sandbox: String,
+        /// The member's name.
+        name: String,
+        /// The state of its process.
+        state: ProcessState,
+        /// The process ID; null if it does not run.
+        pid: Option<i64>,
+        /// The last exit code, if known; 128 plus the signal's number after a signal.
+        exit_code: Option<i64>,
+        /// The client URL.
+        client_url: String,
+        /// The advertised peer URL.
+        peer_url: String,
+        /// The etcd version.
+        version: String,
+        /// The data dir.
+        data_dir: PathBuf,
+        /// The log file.
+        log: PathBuf,
+        /// The log line that tells why it exited, or else the last line; null while it runs.
+        last_log: Option<String>,
+    }
+}
+
+/// A handle to a member of a sandbox. Its URLs and paths do not change as long as the member exists.
+#[derive(Debug, Clone)]
+pub struct MemberHandle {
+    sandbox: Sandbox,
+    name: String,
+    client_url: String,
+    peer_url: String,
+}
+
+impl MemberHandle {
+    pub(super) fn new(sandbox: &Sandbox, state: &SandboxState, member: &state::StoredMember) -> Self {
+        MemberHandle {
+            sandbox: sandbox.clone(),
+            name: member.name.clone(),
+            client_url: state.client_url(member),
+            peer_url: state.peer_url(member),
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn client_url(&self) -> &str {
+        &self.client_url
+    }
+
+    /// Returns the advertised peer URL.
+    pub fn peer_url(&self) -> &str {
+        &self.peer_url
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        data_dir(&self.sandbox.folder, &self.name)
+    }
+
+    pub fn log_path(&self) -> PathBuf {
+        log_path(&self.sandbox.folder, &self.name)
+    }
+
+    /// Returns the last lines that its last process has logged.
+    pub(crate) fn read_log(&self) -> Result<Vec<String>> {
+        let state = self.sandbox.load_state()?;
+        let from = self.sandbox.find_member(&state, &self.name)?.log_from;
+        Ok(process::read_log_lines(&self.log_path(), from))
+    }
+
+    /// Returns the current state of the member.
+    pub fn to_row(&self) -> Result<MemberRow> {
+        let state = self.sandbox.load_state()?;
+        let member = self.sandbox.find_member(&state, &self.name)?;
+        let up = member.is_up();
+        let last = || process::last_messages(&process::read_log_lines(&self.log_path(), member.log_from), 1).pop();
+        Ok(MemberRow {
+            sandbox: self.sandbox.name.clone(),
+            name: self.name.clone(),
+            state: member.condition().into(),
+            pid: member.process.as_ref().filter(|_| up).map(|process| process.pid.into()),
+            exit_code: member.find_exit_code(),
+            client_url: self.client_url.clone(),
+            peer_url: self.peer_url.clone(),
+            version: member.etcd.version.clone(),
+            data_dir: self.data_dir(),
+            log: self.log_path(),
+            last_log: if up { None } else { last() },
+        })
+    }
+
+    /// Kills the member's process with SIGKILL.
+    pub async fn kill(&self) -> Result<MemberRow> {
+        let name = [self.name.clone()];
+        self.change_member(async |session| session.kill_members(&name).await).await
+    }
+
+    /// Suspends the member's process. It keeps its connections and does not respond.
+    ///
+    /// # Errors
+    /// The member does not run.
+    pub async fn pause(&self) -> Result<MemberRow> {
+        self.change_member(async |session| session.set_paused(&self.name, true).await).await
+    }
+
+    /// Resumes the member's process.
+    ///
+    /// # Errors
+    /// The member is not paused.
+    pub async fn resume(&self) -> Result<MemberRow> {
+        self.change_member(async |session| session.set_paused(&self.name, false).await).await
+    }
+
+    /// Stops the member with SIGTERM, and with SIGKILL if that takes too long. Its data stays.
+    pub async fn stop(&self) -> Result<MemberRow> {
+        let name = [self.name.clone()];
+        self.change_member(async |session| session.stop_members(&name).await).await
+    }
+
+    /// Restarts the member with the same flags, and waits until it serves, unless `wait` is zero.
+    ///
+    /// # Errors
+    /// The process exited, or did not serve in time.
+    pub async fn restart(&self, wait: Duration) -> Result<MemberRow> {
+        self.sandbox.restart(Some(&self.name), wait).await?;
+        self.to_row()
+    }
+
+    /// Archives the data dir, so that the member starts empty. Returns the new path, or none if there was no data. Nothing is
+    /// deleted.
+    ///
+    /// # Errors
+    /// The member runs.
+    pub async fn archive_data(&self) -> Result<Option<PathBuf>> {
+        let session = self.sandbox.lock_and_load().await?;
+        Ok(session.archive_data_dir(&self.name)?)
+    }
+
+    async fn change_member(&self, change: impl AsyncFnOnce(&mut LockedSandbox<'_>) -> Result<()>) -> Result<MemberRow> {
+        let mut session = self.sandbox.lock_and_load().await?;
+        change(&mut session).await?;
+        self.to_row()
+    }
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::profile::Profile;
 use crate::rpc::{Cluster, ReadConsistency};
 
-const BOUND: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the folders for a test: its own folder for sandboxes, and the etcd binaries of `cargo xtask setup`.
 fn places(home: &Path) -> CallerDirs {
@@ -47,22 +47,22 @@ async fn members_can_be_killed_paused_resumed_restarted_and_stopped() {
     let killed = infra2.kill().await.unwrap();
     assert_eq!((killed.state, killed.pid, killed.exit_code), (Exited, None, Some(137)));
     assert!(!serves(&sandbox, "infra2").await);
-    sandbox.wait_ready(&["infra1".to_owned(), "infra3".to_owned()], BOUND).await.unwrap();
+    sandbox.wait_ready(&["infra1".to_owned(), "infra3".to_owned()], TIMEOUT).await.unwrap();
     assert_eq!(infra2.pause().await.unwrap_err().code(), "sandbox_state");
-    assert_eq!(infra2.restart(BOUND).await.unwrap().state, Running);
+    assert_eq!(infra2.restart(TIMEOUT).await.unwrap().state, Running);
     assert!(serves(&sandbox, "infra2").await);
 
     let infra3 = sandbox.member("infra3").unwrap();
     assert_eq!(infra3.pause().await.unwrap().state, Paused);
     assert!(!serves(&sandbox, "infra3").await);
     assert_eq!(infra3.resume().await.unwrap().state, Running);
-    sandbox.wait_ready(&["infra3".to_owned()], BOUND).await.unwrap();
+    sandbox.wait_ready(&["infra3".to_owned()], TIMEOUT).await.unwrap();
 
     infra3.pause().await.unwrap();
     let stopped = infra3.stop().await.unwrap();
     assert_eq!((stopped.state, stopped.pid), (Stopped, None));
     assert!(stopped.last_log.is_some());
-    infra3.restart(BOUND).await.unwrap();
+    infra3.restart(TIMEOUT).await.unwrap();
 
     let processes: Vec<_> = sandbox.load_state().unwrap().members.into_iter().filter_map(|m| m.process).collect();
     let rows = sandbox.stop(false).await.unwrap();
@@ -145,7 +145,7 @@ async fn sandboxes_start_in_parallel_and_have_profiles() {
         assert_eq!(requires_user, matches!(sandbox.name(), "b" | "d"));
         let cluster = Cluster::new(without_user).unwrap();
         let node = cluster.node(&cluster.seed_endpoints()[0]).unwrap();
-        let answer = node.sandbox_client().put_key("key", "value", Instant::now() + BOUND).await;
+        let answer = node.sandbox_client().put_key("key", "value", Instant::now() + TIMEOUT).await;
         assert_eq!(answer.is_err(), requires_user, "{answer:?}");
     }
 }
@@ -173,7 +173,7 @@ async fn restart_without_quorum_reports_missing_members() {
     let warned = |event: &String| event.starts_with("warning: ") && event.ends_with(&remedy);
     let waited = |event: &String| event.starts_with("waiting ") && event.contains("1 of 3 members");
     assert!(events.iter().any(warned) && events.iter().any(waited), "{events:?}");
-    sandbox.restart(None, BOUND).await.unwrap();
+    sandbox.restart(None, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +182,7 @@ async fn exit_code_after_restart_is_saved() {
     let home = tempfile::tempdir().unwrap();
     let sandbox = Sandbox::start(&places(home.path()), "s", options()).await.unwrap().into_guard();
     sandbox.break_member("infra2", Breakage::BadDisk).await.unwrap();
-    let error = sandbox.restart(Some("infra2"), BOUND).await.unwrap_err();
+    let error = sandbox.restart(Some("infra2"), TIMEOUT).await.unwrap_err();
     assert_eq!(error.code(), "sandbox_member_ended");
     // The process that started the member has saved its exit code, so that other processes can read it.
     let member = sandbox.load_state().unwrap().members.swap_remove(1);
@@ -208,7 +208,7 @@ async fn ctrl_c_reports_the_state_that_is_left() {
         cancel.cancel();
         Instant::now()
     };
-    let (restarted, pressed) = tokio::join!(waiting.restart(Some("infra1"), BOUND), pressed);
+    let (restarted, pressed) = tokio::join!(waiting.restart(Some("infra1"), TIMEOUT), pressed);
     assert!(pressed.elapsed() < Duration::from_secs(1), "{:?}", pressed.elapsed());
     let error = restarted.unwrap_err();
     assert_eq!(error.code(), "interrupted");
@@ -216,4 +216,33 @@ async fn ctrl_c_reports_the_state_that_is_left() {
     let again = Sandbox::with_name(&sandbox.places, "t").unwrap().with_cancellation(&cancel);
     let error = again.start_cluster(&SandboxOptions { members: 1, ..options() }).await.unwrap_err();
     assert!(error.outcome_text().is_some_and(|left| left.starts_with("nothing ")), "{error}");
+}
+
+// Sandboxes that exist only during one call. If the call is killed, the sandbox's processes keep running, so the next such call
+// cleans up.
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+async fn leftovers_of_a_killed_call_are_deleted_by_the_next() {
+    let home = tempfile::tempdir().unwrap();
+    let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
+    let (living, deleted) = EphemeralSandbox::new(&places).await.unwrap();
+    assert_eq!(deleted, [""; 0]);
+    let (dead, _) = EphemeralSandbox::new(&places).await.unwrap();
+    for sandbox in [&living.sandbox, &dead.sandbox] {
+        std::fs::create_dir_all(sandbox.folder.join("logs")).unwrap();
+    }
+    let (name, alive) = (dead.name().to_owned(), dead.alive.clone());
+    // Only the lock is released, as when the process is killed.
+    let mut dead = dead;
+    dead.ended = true;
+    drop(dead);
+    assert!(alive.exists());
+    let (next, deleted) = EphemeralSandbox::new(&places).await.unwrap();
+    assert_eq!(deleted, [name]);
+    assert!(living.sandbox.folder.exists());
+    living.stop_and_delete().await.unwrap();
+    drop(next);
+    let left = std::fs::read_dir(places.sandbox_dir()).unwrap().map(|file| file.unwrap().path());
+    assert_eq!(left.collect::<Vec<_>>(), Vec::<PathBuf>::new());
 }

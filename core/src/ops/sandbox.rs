@@ -1,0 +1,409 @@
+//! Operations on local test clusters, which consist of real etcd processes.
+
+use std::path::PathBuf;
+use std::pin::pin;
+
+use crate::ops::prelude::*;
+use crate::sandbox::{Breakage, MemberRow, Sandbox, SandboxMemberName, SandboxName, SandboxOptions};
+use crate::units::ElapsedTime;
+
+const ON_SANDBOX: OperationCard = OperationCard { target: OperationTarget::Nothing, ..changes(Capability::Sandbox) };
+
+args! {
+    pub struct StartArgs() {
+        /// Name of the test cluster and of its profile.
+        name: String = "sandbox",
+        /// Number of members, from 1 to 9.
+        members: i64 = 3,
+        /// Program or version of etcd: a version such as 3.5 or 3.5.35, or a path that contains a slash. By default the newest 3.6, or else the newest.
+        etcd: Option<String>,
+        /// Use plain HTTP without certificates.
+        no_tls: bool,
+        /// Enable authentication. The profile then uses the user root.
+        auth: bool,
+        /// Time limit for the members to serve.
+        wait: ElapsedTime = "60s",
+    }
+}
+
+pub struct SandboxStart;
+
+impl Operation for SandboxStart {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox start",
+        summary: "Start a local test cluster.",
+        details: "The cluster consists of real etcd processes. The members are named infra1, infra2 and so on, and \
+                  listen on free ports of 127.0.0.1 only. Clients and peers use TLS with certificates of the \
+                  sandbox's own CA. The cluster keeps running when the command has ended. Other commands reach it \
+                  through the profile of the same name. If a member does not start, all members are stopped, and the \
+                  error shows the end of its log.",
+        search: &["try", "test", "demo", "playground", "local", "cluster"],
+        examples: &[
+            example!("Start three members with TLS"),
+            example!(
+                "Start one member of another version, with plain HTTP",
+                name = "old",
+                members = 1,
+                etcd = "3.5",
+                no_tls = true
+            ),
+        ],
+        ..ON_SANDBOX
+    };
+    type Args = StartArgs;
+    type Report = Vec<MemberRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: StartArgs) -> Result<Vec<MemberRow>> {
+        let options = SandboxOptions {
+            members: usize::try_from(args.members).unwrap_or(usize::MAX),
+            etcd: args.etcd,
+            tls: !args.no_tls,
+            auth: args.auth,
+            wait: args.wait.to_duration(),
+            ..SandboxOptions::default()
+        };
+        run_on_sandbox(ctx, &args.name, async |sandbox| {
+            sandbox.start_cluster(&options).await?;
+            sandbox.member_rows()
+        })
+        .await
+    }
+}
+
+args! {
+    pub struct ListArgs() {
+        /// Name of the test cluster to list; by default all.
+        name: Option<SandboxName>,
+    }
+}
+
+pub struct SandboxList;
+
+impl Operation for SandboxList {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox list",
+        summary: "List local test clusters and their members.",
+        details: "The list shows the state of the processes only. To check whether the members serve, run `health` \
+                  with the profile of the test cluster.",
+        search: &["status", "processes", "ps"],
+        target: OperationTarget::Nothing,
+        examples: &[
+            example!("List the members of all test clusters"),
+            example!("List the members of one test cluster", name = "sandbox"),
+        ],
+        ..READS
+    };
+    type Args = ListArgs;
+    type Report = Vec<MemberRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: ListArgs) -> Result<Vec<MemberRow>> {
+        let names = args.name.map_or_else(|| Sandbox::list_names(ctx.caller_dirs()), |name| vec![name.to_string()]);
+        let mut rows = Vec::new();
+        for name in names {
+            rows.extend(open_sandbox(ctx, &name)?.member_rows()?);
+        }
+        Ok(rows)
+    }
+}
+
+args! {
+    pub struct StopArgs(
+        /// Name of the member to stop; its data stay. By default the whole test cluster is stopped and deleted.
+        member: Option<SandboxMemberName>,
+    ) {
+        /// Name of the test cluster.
+        name: SandboxName = "sandbox",
+        /// Keep data and logs, so that `sandbox restart` can start the cluster again.
+        keep: bool,
+    }
+}
+
+pub struct SandboxStop;
+
+impl Operation for SandboxStop {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox stop",
+        summary: "Stop a test cluster or one of its members.",
+        details: "Without a member, the processes are killed, and the folder with data, certificates and logs is \
+                  deleted. It is no error if there is no such test cluster. A single member, or a cluster with \
+                  `--keep`, is asked to stop, and killed only if it still runs after ten seconds.",
+        search: &["remove", "delete", "clean", "down"],
+        target: OperationTarget::Nothing,
+        examples: &[
+            example!("Stop and delete the test cluster"),
+            example!("Stop one member and keep its data", member = "infra2"),
+        ],
+        ..destroys(Capability::Sandbox)
+    };
+    type Args = StopArgs;
+    type Report = Vec<MemberRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: StopArgs) -> Result<Vec<MemberRow>> {
+        run_on_sandbox(ctx, &args.name, async |sandbox| match args.member {
+            Some(member) => Ok(vec![sandbox.member(&member)?.stop().await?]),
+            None => sandbox.stop(args.keep).await,
+        })
+        .await
+    }
+}
+
+args! {
+    pub struct MemberArgs(
+        /// Member name.
+        member: SandboxMemberName,
+    ) {
+        /// Name of the test cluster.
+        name: SandboxName = "sandbox",
+    }
+}
+
+pub struct SandboxKill;
+
+impl Operation for SandboxKill {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox kill",
+        summary: "Kill a member with SIGKILL.",
+        details: "This simulates a power failure. The data stay. To start the member again, use `sandbox restart`.",
+        search: &["crash", "SIGKILL"],
+        examples: &[example!("Kill a member", member = "infra2")],
+        ..ON_SANDBOX
+    };
+    type Args = MemberArgs;
+    type Report = MemberRow;
+
+    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
+        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.kill().await).await
+    }
+}
+
+pub struct SandboxPause;
+
+impl Operation for SandboxPause {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox pause",
+        summary: "Suspend a member's process.",
+        details: "A suspended member keeps its connections but answers nothing, like a member with a frozen disk or \
+                  virtual machine. To continue it, use `sandbox resume`.",
+        search: &["freeze", "hang", "SIGSTOP", "suspend"],
+        examples: &[example!("Suspend a member", member = "infra2")],
+        ..ON_SANDBOX
+    };
+    type Args = MemberArgs;
+    type Report = MemberRow;
+
+    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
+        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.pause().await).await
+    }
+}
+
+pub struct SandboxResume;
+
+impl Operation for SandboxResume {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox resume",
+        summary: "Resume a suspended member.",
+        search: &["continue", "unfreeze", "SIGCONT"],
+        examples: &[example!("Resume a member", member = "infra2")],
+        ..ON_SANDBOX
+    };
+    type Args = MemberArgs;
+    type Report = MemberRow;
+
+    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
+        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.resume().await).await
+    }
+}
+
+args! {
+    pub struct RestartArgs(
+        /// Name of the member to restart; all members by default.
+        member: Option<SandboxMemberName>,
+    ) {
+        /// Name of the test cluster.
+        name: SandboxName = "sandbox",
+        /// Time limit for the members to serve; 0sec does not wait.
+        wait: ElapsedTime = "60s",
+        /// Another etcd to run from now on: a version such as 3.6, or the path of the program.
+        etcd: Option<String>,
+    }
+}
+
+pub struct SandboxRestart;
+
+impl Operation for SandboxRestart {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox restart",
+        summary: "Restart members of a test cluster.",
+        details: "The members keep their flags. Members that are down are started. A member serves only with a \
+                  quorum. If several are down, restart all of them at once, or pass `--wait 0sec`. A member that \
+                  exits or does not serve in time causes an error and is left as it is.",
+        search: &["up", "again", "reboot"],
+        examples: &[
+            example!("Restart a member", member = "infra2"),
+            example!("Restart the whole cluster, for example after a reboot"),
+        ],
+        ..ON_SANDBOX
+    };
+    type Args = RestartArgs;
+    type Report = Vec<MemberRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: RestartArgs) -> Result<Vec<MemberRow>> {
+        let member = args.member.as_deref().map(String::as_str);
+        run_on_sandbox(ctx, &args.name, async |sandbox| {
+            if let Some(etcd) = &args.etcd {
+                sandbox.set_etcd(member, etcd).await?;
+            }
+            sandbox.restart(member, args.wait.to_duration()).await
+        })
+        .await
+    }
+}
+
+record! {
+    /// Old and new path of a data dir.
+    pub struct ArchivedDataDir {
+        /// Name of the test cluster.
+        sandbox: String,
+        /// Member name.
+        name: String,
+        /// Data dir of the member, which does not exist any more.
+        data_dir: PathBuf,
+        /// Path of the archived data dir; null if there was none.
+        moved_to: Option<PathBuf>,
+    }
+}
+
+pub struct SandboxWipe;
+
+impl Operation for SandboxWipe {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox wipe",
+        summary: "Archive a member's data dir so that it starts empty.",
+        details: "The member must be down. Nothing is deleted: the old data dir stays next to the new one, with the \
+                  time in its name.",
+        search: &["data", "move", "aside", "empty"],
+        examples: &[example!("Archive the data of a member that is down", member = "infra2")],
+        ..ON_SANDBOX
+    };
+    type Args = MemberArgs;
+    type Report = ArchivedDataDir;
+
+    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<ArchivedDataDir> {
+        let member = open_sandbox(ctx, &args.name)?.member(&args.member)?;
+        let moved_to = member.archive_data().await?;
+        Ok(ArchivedDataDir {
+            sandbox: args.name.to_string(),
+            name: args.member.to_string(),
+            data_dir: member.data_dir(),
+            moved_to,
+        })
+    }
+}
+
+args! {
+    pub struct JoinArgs(
+        /// Member name, as passed to `member add`.
+        member: SandboxMemberName,
+    ) {
+        /// Value of ETCD_INITIAL_CLUSTER that `member add` returned.
+        initial_cluster: String,
+        /// Name of the test cluster.
+        name: SandboxName = "sandbox",
+        /// Time limit for the member to serve; 0sec does not wait.
+        wait: ElapsedTime = "60s",
+    }
+}
+
+pub struct SandboxJoin;
+
+impl Operation for SandboxJoin {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox join",
+        summary: "Start a member that was added with `member add`.",
+        details: "The member starts with the cluster state existing. It is either new, or was removed and added \
+                  again. It must be down and have no data dir; `sandbox wipe` archives an old one. The peer URL of a \
+                  new member must be at 127.0.0.1.",
+        search: &["add", "existing", "initial-cluster", "replace", "start"],
+        examples: &[example!(
+            "Start a member that was removed, added again and wiped",
+            member = "infra2",
+            initial_cluster = "infra1=https://127.0.0.1:2380,infra2=https://127.0.0.1:2480"
+        )],
+        ..ON_SANDBOX
+    };
+    type Args = JoinArgs;
+    type Report = MemberRow;
+
+    async fn run(ctx: &CallContext<'_>, args: JoinArgs) -> Result<MemberRow> {
+        let JoinArgs { member, initial_cluster, name, wait } = args;
+        run_on_sandbox(ctx, &name, async |sandbox| {
+            sandbox.join_member(&member, &initial_cluster, wait.to_duration()).await
+        })
+        .await
+    }
+}
+
+args! {
+    pub struct BreakArgs(
+        /// Member name.
+        member: SandboxMemberName,
+    ) {
+        /// Damage: old data (stale-data), no data (wiped) or a corrupt database (bad-disk).
+        how: Breakage,
+        /// Name of the test cluster.
+        name: SandboxName = "sandbox",
+    }
+}
+
+pub struct SandboxBreak;
+
+impl Operation for SandboxBreak {
+    const CARD: OperationCard = OperationCard {
+        name: "sandbox break",
+        summary: "Corrupt or remove a member's data, for practice.",
+        details: "The member cannot start afterwards. With stale-data, 100 keys are written below etcdsh-sandbox/, \
+                  and the data dir is then replaced by an older copy. This is what happens when a virtual machine is \
+                  reverted to a snapshot. etcd exits with `tocommit is out of range`. With wiped, the data dir is \
+                  archived, and etcd exits with `has already been bootstrapped`. With bad-disk, the beginning of the \
+                  database is overwritten. The previous data stay next to the data dir, except with bad-disk. The \
+                  leader can be broken too; the other members elect a new one. The command is refused if the others \
+                  would have no quorum. To repair the member, run `member remove`, `member add` with the same peer \
+                  URL, `sandbox wipe`, `sandbox join` with the start configuration, and `member promote`.",
+        search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
+        target: OperationTarget::Nothing,
+        examples: &[example!(
+            "Break a member like a virtual machine that was reverted to a snapshot",
+            member = "infra2",
+            how = "stale-data"
+        )],
+        ..destroys(Capability::Sandbox)
+    };
+    type Args = BreakArgs;
+    type Report = MemberRow;
+
+    async fn run(ctx: &CallContext<'_>, args: BreakArgs) -> Result<MemberRow> {
+        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.break_member(&args.member, args.how).await).await
+    }
+}
+
+/// Returns the handle of a sandbox, which need not exist. Ctrl-C ends its waits.
+fn open_sandbox(ctx: &CallContext<'_>, name: &str) -> Result<Sandbox> {
+    Ok(Sandbox::with_name(ctx.caller_dirs(), name)?.with_cancellation(ctx.cancel_token()))
+}
+
+/// Runs work on a sandbox and reports meanwhile what it waits for.
+pub(crate) async fn run_on_sandbox<T>(
+    ctx: &CallContext<'_>,
+    name: &str,
+    work: impl AsyncFnOnce(Sandbox) -> Result<T>,
+) -> Result<T> {
+    let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
+    let mut work = pin!(work(open_sandbox(ctx, name)?.with_events(sender)));
+    loop {
+        tokio::select! {
+            biased;
+            Some(event) = events.recv() => ctx.send_event(&event),
+            done = &mut work => return done,
+        }
+    }
+}
