@@ -70,6 +70,8 @@ crate::choice! {
         Sandbox = "sandbox",
         /// Starting programs on this machine.
         Exec = "exec",
+        /// Writing files on this machine.
+        Files = "files",
     }
 }
 

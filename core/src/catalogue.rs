@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 
 use crate::card::{Capability, OperationCard, OperationEffect};
 use crate::change::ChangeOperation;
+use crate::change::hosts::{HostTask, RestartTask};
 use crate::error::find_similar_name;
 use crate::operation::{CatalogueEntry, OperationList, make_entry};
 use crate::ops;
+use crate::report::{Column, Row};
 
 /// All operations, in the order of the reference pages.
 pub static CATALOGUE: &[CatalogueEntry] = &[
@@ -106,19 +108,46 @@ impl OperationList for FullCatalogue {
 /// reason. The parity test allows exactly these besides the catalogue.
 pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("nu: etcd", "shows the help of all subcommands, which is no operation on a cluster"),
+    ("rhai: ask", "asks the person at the terminal; Nushell has `input`"),
     ("rhai: blob", "refuses a length that would exhaust the memory, unlike Rhai's own"),
+    ("rhai: confirm", "asks the person at the terminal; Nushell has `input`"),
     ("rhai: connect", "returns a cluster handle, which only Rhai has"),
     ("rhai: exit", "sets the exit code, unlike Rhai's own"),
+    ("rhai: file_exists", "looks for a file; Nushell has `path exists`"),
+    ("rhai: filter", "filters a stream; Nushell has `where`"),
+    ("rhai: first", "reads one row; Nushell has `first`"),
+    ("rhai: format_duration", "writes a duration, for which Nushell has a type"),
+    ("rhai: format_size", "writes a size, for which Nushell has a type"),
+    ("rhai: is_empty", "looks ahead in a stream; Nushell has `is-empty`"),
+    ("rhai: join", "joins texts; Nushell has `str join`"),
+    ("rhai: len", "counts a stream; Nushell has `length`"),
+    ("rhai: map", "converts a stream; Nushell has `each`"),
+    ("rhai: max", "keeps the unit of a number, unlike Rhai's own"),
+    ("rhai: min", "keeps the unit of a number, unlike Rhai's own"),
     ("rhai: now", "returns the time; Nushell has `date now`"),
     ("rhai: open_db", "returns a file handle, which only Rhai has; Nushell has `--db`"),
     ("rhai: options", "reads the options of a script; Nushell has the parameters of `main`"),
     ("rhai: pad", "refuses a length that would exhaust the memory, unlike Rhai's own"),
+    ("rhai: parse_duration", "reads a duration, for which Nushell has a type"),
     ("rhai: parse_json", "keeps all digits of an ID, which Rhai's own rounds"),
+    ("rhai: parse_size", "reads a size, for which Nushell has a type"),
+    ("rhai: read_file", "reads a file; Nushell has `open`"),
     ("rhai: run", "starts a program; Nushell needs no command for that"),
+    ("rhai: select", "chooses columns; Nushell has `select`"),
     ("rhai: sleep", "stops on Ctrl-C, unlike Rhai's own"),
+    ("rhai: sort_by", "sorts by a column; Nushell has `sort-by`"),
+    ("rhai: table", "formats rows; Nushell has `table`"),
     ("rhai: take", "reads part of a stream, which only Rhai has as a value"),
     ("rhai: to_array", "reads the rest of a stream, which only Rhai has as a value"),
+    ("rhai: to_float", "reads a number; Nushell has `into float`"),
+    ("rhai: to_int", "reads a number; Nushell has `into int`"),
+    ("rhai: wait_until", "waits for a closure, and stops on Ctrl-C"),
+    ("rhai: webhook", "sends a request; Nushell has `http post`"),
+    ("rhai: write_file", "writes a file; Nushell has `save`"),
 ];
+
+/// The parameters that take a closure, and the columns of the record that it gets.
+pub const CLOSURE_RECORDS: &[(&str, &[Column])] = &[("host", HostTask::COLUMNS), ("restart", RestartTask::COLUMNS)];
 
 /// Finds an operation by its name.
 pub fn find_entry(name: &str) -> Option<&'static CatalogueEntry> {

@@ -151,7 +151,9 @@ fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, 
 
 impl CommandRunner {
     fn run_program(&self, mut cli: CliArgs, shell: bool) -> Result<i32, String> {
-        if !cli.allow.is_empty() && !matches!(cli.command, None | Some(CliCommand::Run { .. })) {
+        if !cli.allow.is_empty()
+            && !matches!(cli.command, None | Some(CliCommand::Run { .. } | CliCommand::Check { .. }))
+        {
             return Err(
                 "--allow applies only to scripts: use it with `etcdsh run`, or with a script on standard input"
                     .to_owned(),
@@ -164,7 +166,7 @@ impl CommandRunner {
         }
         match cli.command {
             Some(CliCommand::Docs { format, .. }) => self.write_reference(format),
-            Some(CliCommand::Check { files, .. }) => self.check_files(&files),
+            Some(CliCommand::Check { files, allow, .. }) => self.check_files(&files, &cli.allow.merge_with(allow)),
             Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
                 .map_or_else(|error| self.report_write_error(&error), |()| 0)),
             Some(CliCommand::Man { folder }) => write_manual(&folder),

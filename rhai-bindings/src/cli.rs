@@ -11,6 +11,7 @@ use etcdsh_core::value::Record;
 use crate::commands::params::{GrammarOptions, ParamGroup};
 use crate::result_output::OutputFormat;
 use crate::session::GrantedCapabilities;
+use crate::webhook::WebhookUrl;
 
 /// Maintain etcd clusters: health, membership, restarts, backups and restores.
 ///
@@ -80,10 +81,16 @@ pub enum CliCommand {
         expr: String,
     },
     /// Check Rhai scripts for mistakes without running them.
+    ///
+    /// It finds unknown names, fields, options and codes, and values of the wrong type. With --allow, it also finds the calls
+    /// that need another grant; `--allow read` lists them all.
     Check {
         /// Connection flags.
         #[command(flatten)]
         connection: ConnectionFlags,
+        /// Capabilities of the scripts.
+        #[command(flatten)]
+        allow: AllowFlag,
         /// Script files.
         #[arg(required = true)]
         files: Vec<PathBuf>,
@@ -213,30 +220,47 @@ pub fn merge_settings(mut before: Record, behind: Record) -> Record {
 /// The flag `--allow`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AllowFlag {
-    /// Grant a script more than reading. Input in the shell and for `eval` may use everything.
+    /// Grant a script more than reading: snapshot, maintain, write, repair, membership, auth, restore, sandbox, exec, files, or all
+    /// of these; and webhook=HOST for each address. Input in the shell and for `eval` may use everything.
     #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
     allow: Vec<AllowValue>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum AllowValue {
     All,
     One(Capability),
+    Webhook(WebhookUrl),
 }
 
 fn capability(text: &str) -> Result<AllowValue, String> {
     if text == "all" {
         return Ok(AllowValue::All);
     }
+    if let Some(address) = text.strip_prefix("webhook") {
+        let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_grant(address).ok());
+        let help = "name one address: webhook=HOST for https, or webhook=URL for all addresses below a URL";
+        return address.map(AllowValue::Webhook).ok_or_else(|| help.to_owned());
+    }
     let found = Capability::ALL.iter().find(|capability| capability.word() == text);
     found.map(|capability| AllowValue::One(*capability)).ok_or_else(|| {
-        let words: Vec<_> = Capability::ALL.iter().map(|capability| capability.word()).chain(["all"]).collect();
+        let words: Vec<_> =
+            Capability::ALL.iter().map(|capability| capability.word()).chain(["all", "webhook=HOST"]).collect();
         let near = find_similar_name(text, &words).map_or_else(String::new, |near| format!("did you mean {near}? "));
         format!("{near}use one of {}", words.join(", "))
     })
 }
 
 impl AllowFlag {
+    /// Reads the grants in the first line of a script, if that line runs etcdsh.
+    pub fn from_shebang(script: &str) -> Option<Self> {
+        let (_, options) = script.lines().next()?.strip_prefix("#!")?.split_once("etcdsh ")?;
+        let lists =
+            options.split("--allow").skip(1).filter_map(|rest| rest.trim_start_matches('=').split_whitespace().next());
+        let words = lists.flat_map(|list| list.trim_matches(['"', '\'']).split(','));
+        Some(AllowFlag { allow: words.filter_map(|word| capability(word).ok()).collect() })
+    }
+
     /// Reports whether no capability was granted.
     pub fn is_empty(&self) -> bool {
         self.allow.is_empty()
@@ -250,13 +274,14 @@ impl AllowFlag {
 
     /// Returns the granted capabilities.
     pub fn to_grants(&self) -> GrantedCapabilities {
-        let mut granted = Vec::new();
+        let (mut granted, mut webhooks) = (Vec::new(), Vec::new());
         for grant in &self.allow {
             match grant {
-                AllowValue::All => return GrantedCapabilities::all(),
+                AllowValue::All => granted.extend(Capability::ALL),
+                AllowValue::Webhook(address) => webhooks.push(address.clone()),
                 AllowValue::One(capability) => granted.push(*capability),
             }
         }
-        GrantedCapabilities::read_only_and(&granted)
+        GrantedCapabilities::read_only_and(&granted).with_webhooks(webhooks)
     }
 }

@@ -10,6 +10,7 @@ use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::text_commands::TextCommand;
 use rhai::Engine;
 
+use crate::surroundings::OuterFunction;
 use crate::syntax::{format_call, translate_text};
 
 /// Returns the parameters of the function with this number of arguments, followed by its return type, in the form of
@@ -160,8 +161,38 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
 
 /// Returns the documentation of an operation as a doc comment.
 pub fn operation_comment(entry: &CatalogueEntry) -> String {
-    let lines = operation_page(entry);
-    lines.lines().map(|line| format!("/// {line}").trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    to_comment(&operation_page(entry))
+}
+
+/// Returns the parameters and the return type of a function that reaches beyond the script, like [`function_signature`].
+pub fn outer_signature(function: &OuterFunction, arguments: usize) -> Vec<String> {
+    let describe = |param: &Param| match param.kind {
+        Kind::Map => format!("{}: any", param.name),
+        kind => format!("{}: {}", param.name, parameter_type(kind)),
+    };
+    let mut params: Vec<_> = function.params.positional_params().map(describe).collect();
+    params.resize(arguments, "options: map".to_owned());
+    params.push(function.result.map_or_else(|| "()".to_owned(), parameter_type));
+    params
+}
+
+/// Returns the documentation of a function that reaches beyond the script, as a doc comment.
+pub fn outer_comment(function: &OuterFunction) -> String {
+    let mut page = function.about.to_owned();
+    write_section(&mut page, "Arguments", function.params.positional_params().map(param_line));
+    write_section(&mut page, "Options", function.params.all_params().filter(|param| !param.positional).map(param_line));
+    if let Some(Kind::Record(columns)) = function.result {
+        write_section(&mut page, "Columns", columns.iter().map(column_line));
+    }
+    let _ = write!(page, "\n\n# Example\n```rhai\n{}\n```", function.example);
+    if function.capability != etcdsh_core::card::Capability::Read {
+        let _ = write!(page, "\n\nA script needs `--allow {}`.", function.capability);
+    }
+    to_comment(&page)
+}
+
+fn to_comment(page: &str) -> String {
+    page.lines().map(|line| format!("/// {line}").trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
 fn write_section(page: &mut String, title: &str, lines: impl Iterator<Item = String>) {

@@ -1,6 +1,6 @@
 //! The Rhai engine with all functions of etcdsh, and with limits on what scripts can do.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use etcdsh_core::catalogue::CATALOGUE;
 use rhai::{AST, Dynamic, Engine, EvalAltResult, LexError, ParseError, Scope, Token};
@@ -13,7 +13,7 @@ use crate::resolver::ScriptModuleResolver;
 use crate::session::ScriptSession;
 use crate::source::SourceTexts;
 use crate::stop_reason::StopReason;
-use crate::{functions, json, memory, operations, options, sized_functions, stream};
+use crate::{functions, json, memory, operations, options, quantities, sized_functions, stream, surroundings, tables};
 
 /// Stack size of the thread that runs scripts. In a debug build, each nested Rhai call needs tens of kilobytes.
 pub const SCRIPT_STACK_SIZE: usize = 64 << 20;
@@ -27,8 +27,8 @@ const MAX_MODULES: usize = 64;
 
 /// A Rhai engine with its session.
 pub struct Interpreter {
-    /// The engine.
-    pub engine: Engine,
+    /// The engine. Streams share it, because they call their closures later.
+    pub engine: Arc<Engine>,
     /// State shared by all functions of the engine.
     pub session: Arc<ScriptSession>,
     /// Source texts of compiled scripts.
@@ -72,23 +72,32 @@ impl ScriptFailure {
 impl Interpreter {
     /// Creates an engine.
     pub fn new(session: Arc<ScriptSession>) -> Self {
-        Self::new_interpreter(session, false)
+        Self::new_interpreter(session, false, |_| {})
     }
 
     /// Creates an engine whose operations have documentation.
     pub fn with_documentation(session: Arc<ScriptSession>) -> Self {
-        Self::new_interpreter(session, true)
+        Self::new_interpreter(session, true, |_| {})
     }
 
-    fn new_interpreter(session: Arc<ScriptSession>, documented: bool) -> Self {
+    /// Creates an engine with further functions or other settings.
+    pub fn with_setup(session: Arc<ScriptSession>, set_up: impl FnOnce(&mut Engine)) -> Self {
+        Self::new_interpreter(session, false, set_up)
+    }
+
+    fn new_interpreter(session: Arc<ScriptSession>, documented: bool, set_up: impl FnOnce(&mut Engine)) -> Self {
         let mut engine = Engine::new();
+        let finished = Arc::new(OnceLock::new());
         let sources = Arc::new(SourceTexts::default());
         let ambient = Arc::new(PredefinedVariables::new(&session));
         set_limits(&mut engine);
         refuse_long_numbers(&mut engine);
         engine.register_type_with_name::<Cluster>("Cluster");
         operations::register_operations(&mut engine, CATALOGUE, documented);
-        stream::register_rows(&mut engine);
+        stream::register_rows(&mut engine, &finished);
+        tables::register_tables(&mut engine, &session);
+        quantities::register_quantities(&mut engine, &session);
+        surroundings::register_outer_functions(&mut engine, &session);
         functions::register_functions(&mut engine, &session);
         options::register_options(&mut engine, &session);
         sized_functions::register_sized_functions(&mut engine);
@@ -97,6 +106,9 @@ impl Interpreter {
         connect_output(&mut engine, &session);
         watch_interrupt(&mut engine, &session);
         resolve_variables(&mut engine, &ambient);
+        set_up(&mut engine);
+        let engine = Arc::new(engine);
+        finished.get_or_init(|| Arc::downgrade(&engine));
         Interpreter { engine, session, sources, ambient }
     }
 

@@ -1,20 +1,22 @@
 //! Functions of the shell that are not operations. The list `HAND_WRITTEN` of the catalogue names them too.
 
+use std::any::TypeId;
 use std::sync::Arc;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::{BadArgument, ParamList, from_record};
 use etcdsh_core::profile::ConnectionSettings;
-use etcdsh_core::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
+use etcdsh_core::units::{ElapsedTime, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
-use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, Map, NativeCallContext};
+use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
 
 use crate::cluster::Cluster;
+use crate::docs;
 use crate::error::{EngineResult, to_engine_error};
 use crate::session::ScriptSession;
 use crate::stop_reason::StopReason;
+use crate::surroundings::find_outer_function;
 use crate::value::ArgumentClosures;
-use crate::{docs, program};
 
 etcdsh_core::args! {
     /// Arguments of `sleep`.
@@ -40,12 +42,10 @@ pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
     match function {
         "connect" => Some(("connect", ParamList::for_args::<ConnectionSettings>())),
         "open_db" => Some(("open_db", ParamList::for_args::<OpenDbArgs>())),
-        "run" => Some(("run", ParamList::for_args::<program::ProgramArgs>())),
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
-        _ => {
-            let entry = docs::find_operation(function)?;
-            Some((entry.card.name, entry.param_list))
-        }
+        _ => find_outer_function(function)
+            .map(|outer| (outer.name, outer.params))
+            .or_else(|| docs::find_operation(function).map(|entry| (entry.card.name, entry.param_list))),
     }
 }
 
@@ -55,8 +55,7 @@ pub fn register_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     register_open_db(engine, session);
     register_sleep(engine, session);
     register_exit(engine);
-    register_now(engine);
-    program::register_run(engine, session);
+    register_now(engine, session);
     let show = |cluster: &mut Cluster| cluster.to_string();
     engine.register_fn("to_string", show).register_fn("to_debug", show);
 }
@@ -130,29 +129,25 @@ fn register_sleep(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let describe = |kind: &str| {
         FuncRegistration::new("sleep")
             .with_params_info([format!("span: {kind}"), "()".to_owned()])
-            .with_comments(["/// Waits for a duration: `\"250ms\"`, `\"30s\"`, `\"5min\"`, or a number of seconds. Ctrl-C interrupts it."])
-            .with_volatility(true)
+            .with_comments(["/// Waits for a duration: `\"250ms\"`, `\"30s\"`, `\"5min\"`, a number of seconds, or a duration from a result.\n/// Ctrl-C interrupts it."])
     };
-    let shared = Arc::clone(session);
-    let pause = move |ctx: &NativeCallContext<'_>, span: Value| -> EngineResult<()> {
-        let span = from_record::<SleepArgs>([("span", span)].into_iter().collect());
-        shared.sleep_interruptibly(
-            span.map_err(|bad| to_engine_error(bad.into(), &shared, Some(ctx)))?.span.to_duration(),
-        )
-    };
+    let mut module = Module::new();
     // Rhai has its own `sleep` for each number type. It would be used if there were no replacement for that type.
-    let (float, int, text) = (pause.clone(), pause.clone(), pause);
-    describe("float")
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, seconds: FLOAT| -> EngineResult<()> {
-            float(&ctx, Value::Float(seconds))
-        });
-    describe("int").register_into_engine(engine, move |ctx: NativeCallContext<'_>, seconds: INT| -> EngineResult<()> {
-        int(&ctx, Value::Int(seconds))
-    });
-    describe("string")
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, span: &str| -> EngineResult<()> {
-            text(&ctx, Value::from(span))
-        });
+    for (kind, type_id) in
+        [("float", TypeId::of::<FLOAT>()), ("int", TypeId::of::<INT>()), ("string", TypeId::of::<ImmutableString>())]
+    {
+        let session = Arc::clone(session);
+        let pause = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
+            let span = args.first().map(|span| span.flatten_clone()).unwrap_or_default();
+            let span = ArgumentClosures::default().read_argument("span", span);
+            let args = span.and_then(|span| Ok(from_record::<SleepArgs>([("span", span)].into_iter().collect())?));
+            let SleepArgs { span } = args.map_err(|error| to_engine_error(error, &session, ctx.as_ref()))?;
+            session.sleep_interruptibly(span.to_duration()).map(Dynamic::from)
+        };
+        let pause = RhaiFunc::Method { func: Arc::new(pause), has_context: true, is_pure: true, is_volatile: true };
+        describe(kind).in_global_namespace().set_into_module_raw(&mut module, [type_id], pause);
+    }
+    engine.register_global_module(module.into());
 }
 
 fn register_exit(engine: &mut Engine) {
@@ -169,13 +164,18 @@ fn register_exit(engine: &mut Engine) {
     });
 }
 
-fn register_now(engine: &mut Engine) {
+fn register_now(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let session = Arc::clone(session);
     FuncRegistration::new("now")
         .with_params_info(["string"])
-        .with_comments(["/// Returns the current time in UTC as RFC 3339 text.\n///\n\
-                         /// # Example\n/// ```rhai\n/// let day = now().sub_string(0, 10);\n/// ```"])
+        .with_comments([
+            "/// Returns the current time in UTC as RFC 3339 text. Times can be compared and subtracted, and a\n\
+                         /// duration can be added.\n///\n\
+                         /// # Example\n/// ```rhai\n/// let day = now().sub_string(0, 10);\n\
+                         /// let is_late = now() - \"2026-01-01\" > \"30d\";\n/// ```",
+        ])
         .with_volatility(true)
-        .register_into_engine(engine, || format_rfc3339(UtcTimestamp::now().0));
+        .register_into_engine(engine, move || format_rfc3339(session.now().0));
 }
 
 /// Reads the argument of `exit`.

@@ -27,6 +27,7 @@ pub mod output;
 pub mod plain_syntax;
 pub mod predefined;
 pub mod program;
+pub mod quantities;
 pub mod repl;
 pub mod report;
 pub mod resolver;
@@ -38,9 +39,12 @@ pub mod sized_functions;
 pub mod source;
 pub mod stop_reason;
 pub mod stream;
+pub mod surroundings;
 pub mod syntax;
+pub mod tables;
 pub mod typeahead;
 pub mod value;
+pub mod webhook;
 
 #[cfg(test)]
 mod tests;

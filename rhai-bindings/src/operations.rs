@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
-use etcdsh_core::args::Kind;
+use etcdsh_core::args::{Kind, ParamList};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::card::Capability;
 use etcdsh_core::context::ClosureFn;
@@ -72,7 +72,7 @@ fn run_operation(
 ) -> Result<Dynamic> {
     let session = cluster.session();
     let mut hooks = ArgumentClosures::default();
-    let args = read_arguments(entry, values, &mut hooks)?;
+    let args = read_arguments(entry.card.name, entry.param_list, values, &mut hooks)?;
     check_allowed(session, entry.required_capability(&args), &entry.card.to_identifier())?;
     let hooks = hooks.into_inner();
     let hooks: Vec<ClosureFn<'_>> = hooks.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
@@ -97,12 +97,13 @@ fn run_operation(
 
 /// Reads the arguments of a call: positional arguments, and one map of named arguments. The map may come before or
 /// after a closure.
-fn read_arguments(
-    entry: &'static CatalogueEntry,
+pub(crate) fn read_arguments(
+    function: &'static str,
+    params: ParamList,
     mut values: Vec<Dynamic>,
     hooks: &mut ArgumentClosures,
 ) -> Result<Record> {
-    let places: Vec<_> = entry.positional_params().collect();
+    let places: Vec<_> = params.positional_params().collect();
     let takes_map = |at: usize| places.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
     let named = values.iter().enumerate().rposition(|(at, value)| value.is_map() && !takes_map(at));
     let named = named.map(|at| values.remove(at));
@@ -111,7 +112,14 @@ fn read_arguments(
         hooks.read_argument(places.get(at).map_or("after the last place", |param| param.name), value)
     });
     let positional = positional.collect::<Result<Vec<Value>>>()?;
-    entry.merge_args(positional, named)
+    let mut args = params.merge_args(function, positional, named)?;
+    // To a parameter that is no duration, a duration is the number that the script sees.
+    for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {
+        if let Some(&Value::Elapsed(number)) = args.get(param.name) {
+            args.insert(param.name, Value::Int(number));
+        }
+    }
+    Ok(args)
 }
 
 fn closure_callback<'a>(

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use etcdsh_core::args::{BadArgument, is_dry_run_flag};
 use etcdsh_core::error::{ErrorInfo, Result, find_similar_name};
-use rhai::{Array, Dynamic, Engine, FuncRegistration, Map, NativeCallContext};
+use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FuncRegistration, Map, NativeCallContext, Stmt};
 
 use crate::cli::is_run_option;
+use crate::engine::strip_shebang;
 use crate::error::{EngineResult, to_engine_error};
 use crate::session::{ScriptSession, SessionSetup};
 
@@ -28,6 +29,7 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
                  /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
                  /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
                  /// The argument `--` ends the options of the script.\n///\n\
+                 /// `--help` shows the comments at the head of the script, and its options with the comments behind them.\n///\n\
                  /// # Example\n/// ```rhai\n\
                  /// let params = options([\"folder\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
                  /// if params.dry_run { print(`would write to ${params.folder}`); }\n/// ```",
@@ -37,7 +39,11 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let shared = Arc::clone(session);
     let call = move |ctx: &NativeCallContext<'_>, words: Array, defaults: Map| -> EngineResult<Map> {
         shared.mark_arguments_read();
-        parse_arguments(&shared.setup, words, defaults).map_err(|error| to_engine_error(error, &shared, Some(ctx)))
+        let parsed = parse_arguments(&shared.setup, words, defaults);
+        let parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
+        let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
+        shared.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
+        Ok(parsed)
     };
     let short = call.clone();
     describe(&["defaults: map", "map"])
@@ -110,6 +116,70 @@ enum ScriptOptionError {
     #[info(argument = option.as_str())]
     #[help("remove {option}; if it belongs to the command in the arguments, put -- before that command")]
     NoDryRun { option: String },
+}
+
+/// Checks the arguments of a call of `options`.
+///
+/// # Errors
+/// A default has a type that no option can have, or a name is used twice.
+pub(crate) fn check_declaration(arguments: &[Dynamic]) -> Result<(), BadArgument> {
+    read_declaration(arguments)
+        .map_or(Ok(()), |(words, defaults)| DeclaredOptions::from_script(words, defaults).map(drop))
+}
+
+fn read_declaration(arguments: &[Dynamic]) -> Option<(Array, Map)> {
+    match arguments {
+        [defaults] => Some((Array::new(), defaults.clone().try_cast()?)),
+        [words, defaults] => Some((words.clone().try_cast()?, defaults.clone().try_cast()?)),
+        _ => None,
+    }
+}
+
+/// Finds the words and defaults that a script passes to `options`, if they are written in the call or in a variable before it.
+fn find_declaration(script: &AST) -> Option<(Array, Map)> {
+    let resolve = |argument: &Expr| {
+        let declared = script.statements().iter().find_map(|statement| match (statement, argument) {
+            (Stmt::Var(var, ..), Expr::Variable(name, ..)) if var.0.name == name.1 => Some(&var.1),
+            _ => None,
+        });
+        declared.unwrap_or(argument).get_literal_value(None)
+    };
+    let mut found = None;
+    script.walk(&mut |path: &[ASTNode<'_>]| {
+        if let Some(ASTNode::Expr(Expr::FnCall(call, _)) | ASTNode::Stmt(Stmt::FnCall(call, _))) = path.last()
+            && call.name == "options"
+        {
+            found =
+                call.args.iter().map(resolve).collect::<Option<Vec<_>>>().and_then(|values| read_declaration(&values));
+        }
+        found.is_none()
+    });
+    found
+}
+
+/// Returns the help of a script, if its arguments ask for it and the script has no use of its own for that word. Nothing is run.
+pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Option<String> {
+    let word =
+        setup.args.iter().take_while(|word| *word != "--").find(|word| matches!(word.as_str(), "--help" | "-h"))?;
+    let declaration = find_declaration(script);
+    let is_scripts_word = match declaration.clone() {
+        Some((words, defaults)) => defaults.contains_key("help") || parse_arguments(setup, words, defaults).is_ok(),
+        None => text.contains(&format!("\"{word}\"")),
+    };
+    if is_scripts_word {
+        return None;
+    }
+    let lines = strip_shebang(text).lines().map(str::trim).skip_while(|line| line.is_empty());
+    let head = lines.map_while(|line| {
+        line.strip_prefix("//!").or_else(|| line.strip_prefix("//").filter(|rest| !rest.starts_with('/')))
+    });
+    let head: Vec<_> = head.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+    let name = script.source().unwrap_or_default();
+    let usage = match declaration.and_then(|(words, defaults)| DeclaredOptions::from_script(words, defaults).ok()) {
+        Some(declared) => declared.describe(name, text),
+        None => format!("Usage: {name} [ARGS...]"),
+    };
+    Some(format!("{}\n\n{usage}", head.join("\n")).trim().to_owned())
 }
 
 fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<Map> {
@@ -230,14 +300,28 @@ impl DeclaredOptions {
     /// Returns the usage line of the script.
     fn usage_line(&self) -> String {
         let mut parts: Vec<String> = self.words.iter().map(|word| placeholder_name(word)).collect();
-        parts.extend(self.options.iter().map(|option| match option.takes {
-            OptionType::Switch => format!("[{}]", flag_name(&option.name)),
-            OptionType::Int | OptionType::Text => {
-                format!("[{} {}]", flag_name(&option.name), placeholder_name(&option.name))
-            }
-        }));
+        parts.extend(self.options.iter().map(|option| format!("[{}]", option.usage())));
         parts.extend(self.rest.iter().map(|rest| format!("[{}{REST_SUFFIX}]", placeholder_name(rest))));
         if parts.is_empty() { "no arguments or options".to_owned() } else { parts.join(" ") }
+    }
+
+    /// Returns the usage line, and each option with its default and the comment behind it in the text of the script.
+    fn describe(&self, script: &str, text: &str) -> String {
+        let words = self.words.iter().map(|word| format!(" {}", placeholder_name(word)));
+        let words = words.chain((!self.options.is_empty()).then(|| " [OPTIONS]".to_owned()));
+        let words = words.chain(self.rest.iter().map(|rest| format!(" [{}{REST_SUFFIX}]", placeholder_name(rest))));
+        let mut lines = vec![format!("Usage: {script}{}", words.collect::<String>())];
+        let flags: Vec<_> = self.options.iter().map(ScriptOption::usage).collect();
+        let width = flags.iter().map(String::len).max().unwrap_or_default();
+        lines.extend((!flags.is_empty()).then(|| "\nOptions:".to_owned()));
+        for (option, flag) in self.options.iter().zip(flags) {
+            let line = text.lines().find(|line| line.trim_start().starts_with(&format!("{}:", option.name)));
+            let comment = line.and_then(|line| line.rsplit_once(" // ")).map(|(_, comment)| comment.trim().to_owned());
+            let default = Some(option.value.to_string()).filter(|value| !matches!(value.as_str(), "" | "false"));
+            let notes: Vec<_> = comment.into_iter().chain(default.map(|value| format!("[default: {value}]"))).collect();
+            lines.push(format!("  {flag:width$}  {}", notes.join(" ")).trim_end().to_owned());
+        }
+        lines.join("\n")
     }
 
     /// Assigns the positional arguments to their names.
@@ -276,6 +360,13 @@ impl ScriptOption {
             return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
         };
         Ok(ScriptOption { name: name.to_owned(), takes, value, is_set: false })
+    }
+
+    fn usage(&self) -> String {
+        match self.takes {
+            OptionType::Switch => flag_name(&self.name),
+            OptionType::Int | OptionType::Text => format!("{} {}", flag_name(&self.name), placeholder_name(&self.name)),
+        }
     }
 
     fn has_name(&self, name: &str) -> bool {

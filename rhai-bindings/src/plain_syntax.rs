@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn messages_have_no_words_of_other_languages() {
         let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
-        let mut paths = ["ops", "change", "host", "profile", "rpc"].map(|folder| core.join(folder)).to_vec();
+        let mut paths = ["ops", "change", "host", "../client/src"].map(|folder| core.join(folder)).to_vec();
         let mut reworded = 0;
         while let Some(path) = paths.pop() {
             if path.is_dir() {

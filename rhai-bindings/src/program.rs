@@ -1,24 +1,17 @@
-//! The function `run`, which runs a program. The program is an array of words and never passes through a shell.
+//! Runs a program, for the function `run` and for the commands of changes.
+//! The program is an array of words and never passes through a shell.
 
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use etcdsh_core::args;
-use etcdsh_core::args::{Args as _, ParamList};
-use etcdsh_core::card::Capability;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::units::ElapsedTime;
-use etcdsh_core::value::{Value, to_value};
-use rhai::{Array, Dynamic, Engine, FuncRegistration, Map, NativeCallContext};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-use crate::error::{EngineResult, to_engine_error};
-use crate::operations::check_allowed;
 use crate::session::ScriptSession;
-use crate::value::{ArgumentClosures, to_dynamic};
 
 /// Time between SIGTERM and SIGKILL for a program that is stopped.
 const TERMINATION_GRACE: Duration = Duration::from_secs(5);
@@ -35,6 +28,8 @@ args! {
         cwd: Option<std::path::PathBuf>,
         /// Time limit.
         timeout: Option<ElapsedTime>,
+        /// Only say what would be run, and return success. It needs no grant.
+        dry_run: bool,
     }
 }
 
@@ -68,45 +63,6 @@ enum RunProgramError {
     #[error("{program} did not exit within {limit}")]
     #[info(code = "command_timeout")]
     Timeout { program: String, limit: ElapsedTime },
-}
-
-/// Registers the function.
-pub fn register_run(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let describe = |params: &[&str]| {
-        FuncRegistration::new("run")
-            .with_params_info(params)
-            .with_comments(["/// Runs a program and returns `#{ success, status, stdout, stderr }`. Pass the program and its arguments\n\
-                             /// as an array; no shell is involved. Options: `stdin`, `cwd`, `timeout`.\n///\n\
-                             /// A script needs `--allow exec`.\n///\n\
-                             /// # Example\n/// ```rhai\n/// let version = run([\"etcd\", \"--version\"]).stdout;\n/// ```"])
-            .with_volatility(true)
-    };
-    let shared = Arc::clone(session);
-    let call = move |ctx: &NativeCallContext<'_>, words: Array, options: Map| -> EngineResult<Dynamic> {
-        run_with_arguments(&shared, words, options)
-            .map(to_dynamic)
-            .map_err(|error| to_engine_error(error, &shared, Some(ctx)))
-    };
-    let short = call.clone();
-    describe(&["words: array", "map"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, words: Array| short(&ctx, words, Map::new()));
-    describe(&["words: array", "options: map", "map"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, words: Array, options: Map| {
-            call(&ctx, words, options)
-        });
-}
-
-fn run_with_arguments(session: &ScriptSession, words: Array, options: Map) -> Result<Value> {
-    check_allowed(session, Capability::Exec, "run")?;
-    let mut hooks = ArgumentClosures::default();
-    let words = hooks.read_argument("words", Dynamic::from_array(words))?;
-    let record =
-        ParamList::for_args::<ProgramArgs>().merge_args("run", vec![words], hooks.read_named_arguments(options)?)?;
-    let options = ProgramArgs::read(etcdsh_core::args::complete_args(&[ProgramArgs::PARAMS], record, &|path| {
-        session.setup.places.absolute_path(path)
-    })?)?;
-    let outcome = session.driver()?.block_on(run_program(session, options, Vec::new()))?;
-    to_value(&outcome).map_err(Error::internal)
 }
 
 /// Runs a program with additional environment variables, and waits for it.

@@ -1,4 +1,4 @@
-//! Reads a secret that an operation asks for: from the terminal without an echo, or from the standard input. It is never an argument, which
+//! Asks the person at the terminal, and reads a secret that an operation asks for: from the terminal without an echo, or from the standard input. It is never an argument, which
 //! would stand in the history and in the process list.
 
 use std::collections::VecDeque;
@@ -11,6 +11,7 @@ use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use etcdsh_core::profile::SecretText;
 use etcdsh_core::text_file::decode_secret;
+use etcdsh_core::units::escape_text;
 
 use crate::interrupt::InterruptState;
 
@@ -38,13 +39,37 @@ pub fn read_secret(interrupt: &InterruptState, what: &str) -> Result<SecretText>
     if !io::stdin().is_terminal() {
         return read_stdin(interrupt);
     }
-    let ask = |prompt: &str| match enter_secret(interrupt, prompt) {
-        Ok(Some(secret)) => Ok(secret),
+    let ask = |prompt: &str| match enter_line(interrupt, prompt, false) {
+        Ok(Some(secret)) => Ok(SecretText::new(secret)),
         Ok(None) => Err(Error::from(CallInterrupted)),
         Err(error) => Err(SecretInputError::Unreadable(error).into()),
     };
     let secret = ask(&format!("{what}: "))?;
     if ask("The same again: ")? == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("there is no terminal to ask {0:?}")]
+#[info(code = "no_terminal")]
+#[help("run the script in a terminal, or let it take the answer as an option, such as --yes")]
+struct NoTerminal(String);
+
+/// Asks a question on the terminal, and returns the answer without blanks around it. `choices` follows the question.
+///
+/// # Errors
+/// There is no terminal, or Ctrl-C was pressed.
+pub fn ask_line(interrupt: &InterruptState, question: &str, choices: &str) -> Result<String> {
+    let no_terminal = || Error::from(NoTerminal(question.to_owned()));
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(no_terminal());
+    }
+    let prompt = format!("{} {choices}", escape_text(question.trim_end()).replace('\n', "\r\n"));
+    let answer = enter_line(interrupt, &prompt, true).map_err(|_| no_terminal())?;
+    if answer.is_none() && !interrupt.is_cancelled() {
+        // The key was no signal, but it must stop the script like one.
+        interrupt.record_interrupt();
+    }
+    Ok(answer.ok_or(CallInterrupted)?.trim().to_owned())
 }
 
 /// Reads the standard input to its end.
@@ -119,8 +144,8 @@ impl Drop for SilentTerminal {
     }
 }
 
-/// Reads a line without an echo. Returns nothing after Ctrl-C, which is a key here and no signal.
-fn enter_secret(interrupt: &InterruptState, prompt: &str) -> io::Result<Option<SecretText>> {
+/// Reads a line, with or without an echo. Returns nothing after Ctrl-C, which is a key here and no signal.
+fn enter_line(interrupt: &InterruptState, prompt: &str, is_shown: bool) -> io::Result<Option<String>> {
     let _silent = SilentTerminal::enter()?;
     // The line may have a progress message.
     write!(io::stderr(), "\r\x1b[K{prompt}")?;
@@ -132,15 +157,22 @@ fn enter_secret(interrupt: &InterruptState, prompt: &str) -> io::Result<Option<S
         }
         let Event::Key(key) = crossterm::event::read()? else { continue };
         let with_control = key.modifiers.contains(KeyModifiers::CONTROL);
+        let before = textwrap::core::display_width(&text);
         match key.code {
             _ if key.kind == KeyEventKind::Release => {}
-            KeyCode::Enter => return Ok(Some(SecretText::new(text))),
+            KeyCode::Enter => return Ok(Some(text)),
             KeyCode::Char('c' | 'd') if with_control => return Ok(None),
             KeyCode::Char('u') if with_control => text.clear(),
-            KeyCode::Char('j' | 'm') if with_control => return Ok(Some(SecretText::new(text))),
+            KeyCode::Char('j' | 'm') if with_control => return Ok(Some(text)),
             KeyCode::Backspace => drop(text.pop()),
             KeyCode::Char(character) if !with_control => text.push(character),
             _ => {}
+        }
+        if is_shown {
+            match (textwrap::core::display_width(&text), text.chars().next_back()) {
+                (after, Some(last)) if after > before => write!(io::stderr(), "{last}")?,
+                (after, _) => write!(io::stderr(), "{}", "\x08 \x08".repeat(before.saturating_sub(after)))?,
+            }
         }
     }
     Ok(None)

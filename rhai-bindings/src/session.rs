@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcdsh_core::Result;
 use etcdsh_core::args::is_dry_run_flag;
@@ -11,14 +11,17 @@ use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::card::Capability;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::{self, SettingLayers};
-use etcdsh_core::units::escape_text;
+use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
 
 use crate::error::{EngineResult, to_engine_error};
 use crate::interrupt::InterruptState;
 use crate::stop_reason::StopReason;
+use crate::surroundings::ScriptSurroundings;
+use crate::webhook::WebhookUrl;
 
 /// Returns an environment variable.
 pub type EnvFn = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -29,24 +32,53 @@ pub type EventFn = Box<dyn Fn(&OperationEvent) + Send + Sync>;
 
 /// Capabilities of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GrantedCapabilities(Vec<Capability>);
+pub struct GrantedCapabilities {
+    capabilities: Vec<Capability>,
+    /// Addresses for webhooks; without a list, all are allowed.
+    webhooks: Option<Vec<WebhookUrl>>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("this script is not allowed to send a webhook to this address of {0}")]
+#[info(code = "not_allowed")]
+#[help("run the script with --allow webhook={_0}")]
+struct WebhookNotAllowed(String);
 
 impl GrantedCapabilities {
-    /// All capabilities, for interactive use.
+    /// All capabilities and addresses, for interactive use.
     pub fn all() -> Self {
-        GrantedCapabilities(Capability::ALL.to_vec())
+        GrantedCapabilities { capabilities: Capability::ALL.to_vec(), webhooks: None }
     }
 
     /// Reading, and the listed capabilities.
     pub fn read_only_and(more: &[Capability]) -> Self {
-        let mut granted = vec![Capability::Read];
-        granted.extend_from_slice(more);
-        GrantedCapabilities(granted)
+        GrantedCapabilities { capabilities: [&[Capability::Read], more].concat(), webhooks: Some(Vec::new()) }
+    }
+
+    /// Allows webhooks to these addresses only.
+    #[must_use]
+    pub fn with_webhooks(self, addresses: Vec<WebhookUrl>) -> Self {
+        GrantedCapabilities { webhooks: Some(addresses), ..self }
     }
 
     /// Reports whether a capability is granted.
     pub fn contains(&self, capability: Capability) -> bool {
-        self.0.contains(&capability)
+        self.capabilities.contains(&capability)
+    }
+
+    /// Reports whether a webhook may go anywhere at all.
+    pub fn has_webhooks(&self) -> bool {
+        self.webhooks.as_ref().is_none_or(|addresses| !addresses.is_empty())
+    }
+
+    /// Checks that a webhook may go to this address.
+    ///
+    /// # Errors
+    /// No grant covers it.
+    pub fn check_webhook(&self, url: &WebhookUrl) -> Result<()> {
+        let is_allowed =
+            self.webhooks.as_ref().is_none_or(|addresses| addresses.iter().any(|address| address.covers(url)));
+        if is_allowed { Ok(()) } else { Err(WebhookNotAllowed(url.to_string()).into()) }
     }
 }
 
@@ -91,13 +123,17 @@ pub struct ScriptSession {
     /// True once the script has read its arguments or options.
     has_read_words: AtomicBool,
     has_printed: AtomicBool,
+    /// Value of the option `dry_run`, once `options` has read it.
+    declared_dry_run: OnceLock<bool>,
+    surroundings: OnceLock<Arc<dyn ScriptSurroundings>>,
+    started: Instant,
 }
 
 impl ScriptSession {
     /// Creates a session. Nothing is started or connected yet.
     pub fn new(setup: SessionSetup, interrupt: Arc<InterruptState>) -> Arc<Self> {
         let (driver, unwritable, evaluation, exhausted) = Default::default();
-        let (has_read_words, has_printed) = Default::default();
+        let (has_read_words, has_printed, declared_dry_run, surroundings) = Default::default();
         Arc::new(ScriptSession {
             setup,
             interrupt,
@@ -107,6 +143,9 @@ impl ScriptSession {
             exhausted,
             has_read_words,
             has_printed,
+            declared_dry_run,
+            surroundings,
+            started: Instant::now(),
         })
     }
 
@@ -157,13 +196,46 @@ impl ScriptSession {
         self.has_read_words.store(true, Ordering::Relaxed);
     }
 
-    /// Reports whether the script was called with `--dry-run` but has not read its arguments.
-    pub fn ignores_dry_run(&self) -> bool {
-        let is_asked = || {
+    /// Records whether the options of the script ask for a dry run.
+    pub fn declare_dry_run(&self, is_dry: bool) {
+        self.declared_dry_run.get_or_init(|| is_dry);
+    }
+
+    /// Reports whether the script is to change nothing: by its options, or else by a word among its arguments.
+    pub fn is_dry_run(&self) -> bool {
+        self.declared_dry_run.get().copied().unwrap_or_else(|| {
             let mut options = self.setup.opts.iter().map(|(name, _)| format!("--{name}"));
             self.setup.args.iter().any(|word| is_dry_run_flag(word)) || options.any(|name| is_dry_run_flag(&name))
-        };
-        !self.has_read_words.load(Ordering::Relaxed) && is_asked()
+        })
+    }
+
+    /// Reports whether the script was called with `--dry-run` but has not read its arguments.
+    pub fn ignores_dry_run(&self) -> bool {
+        !self.has_read_words.load(Ordering::Relaxed) && self.is_dry_run()
+    }
+}
+
+/// The clock, and what else is beyond the script.
+impl ScriptSession {
+    /// Replaces the real clock, files, programs, network and person. Only the first call counts.
+    pub fn replace_surroundings(&self, surroundings: Arc<dyn ScriptSurroundings>) {
+        self.surroundings.get_or_init(|| surroundings);
+    }
+
+    /// Returns the replacement of the real surroundings, if there is one.
+    pub fn surroundings(&self) -> Option<&dyn ScriptSurroundings> {
+        self.surroundings.get().map(Arc::as_ref)
+    }
+
+    /// Returns the current time.
+    pub fn now(&self) -> UtcTimestamp {
+        self.surroundings().map_or_else(UtcTimestamp::now, ScriptSurroundings::now)
+    }
+
+    /// Returns the time since some start. Setting the clock of the machine does not change it.
+    pub fn read_stopwatch(&self) -> Duration {
+        let replaced = self.surroundings().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
+        replaced.unwrap_or_else(|| self.started.elapsed())
     }
 }
 
@@ -223,6 +295,10 @@ impl ScriptSession {
     /// # Errors
     /// The evaluation was interrupted.
     pub fn sleep_interruptibly(&self, span: Duration) -> EngineResult<()> {
+        if let Some(surroundings) = self.surroundings() {
+            surroundings.sleep(span);
+            return Ok(());
+        }
         let driver = self.driver().map_err(|error| to_engine_error(error, self, None))?;
         let token = self.interrupt.stop_token();
         let interrupted = driver.block_on(async { tokio::time::timeout(span, token.cancelled()).await }).is_ok();

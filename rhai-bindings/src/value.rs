@@ -10,7 +10,9 @@ use serde::ser::{Serialize, Serializer};
 use crate::cluster::Cluster;
 use crate::display::find_columns;
 use crate::language::CommandLanguage;
+use crate::quantities::NumberUnit;
 use crate::syntax::translate_text;
+use crate::tables::ColumnChoice;
 
 /// Converts a value of core. Sizes become bytes, durations become nanoseconds, and times become RFC 3339 text.
 pub fn to_dynamic(value: Value) -> Dynamic {
@@ -18,7 +20,9 @@ pub fn to_dynamic(value: Value) -> Dynamic {
         // Core never returns a callback.
         Value::Null | Value::Closure(_) => Dynamic::UNIT,
         Value::Bool(flag) => flag.into(),
-        Value::Int(number) | Value::Size(number) | Value::Elapsed(number) => number.into(),
+        Value::Int(number) => number.into(),
+        Value::Size(number) => NumberUnit::Bytes.to_number(number),
+        Value::Elapsed(number) => NumberUnit::Nanoseconds.to_number(number),
         Value::Float(number) => number.into(),
         Value::Text(text) => text.into(),
         Value::Message(text) => translate_text(&text).into(),
@@ -37,26 +41,41 @@ pub fn to_map(fields: Record) -> Map {
 /// Converts a value of a script for output. Fields get the column order of the catalogue. A value that is no data becomes its
 /// description.
 pub fn from_dynamic(value: &Dynamic) -> Value {
+    convert_dynamic(value, false)
+}
+
+/// Converts a value like [`from_dynamic`], but sizes and durations keep their units.
+pub fn from_dynamic_with_units(value: &Dynamic) -> Value {
+    convert_dynamic(value, true)
+}
+
+fn convert_dynamic(value: &Dynamic, with_units: bool) -> Value {
     if value.is_unit() {
         Value::Null
     } else if let Ok(flag) = value.as_bool() {
         Value::Bool(flag)
     } else if let Ok(number) = value.as_int() {
-        Value::Int(number)
+        NumberUnit::of(value).filter(|_| with_units).map_or(Value::Int(number), |unit| unit.to_value(number))
     } else if let Ok(number) = value.as_float() {
         Value::Float(number)
     } else if let Some(text) = value.read_lock::<ImmutableString>() {
         Value::Text(text.to_string())
     } else if let Some(items) = value.read_lock::<Array>() {
-        Value::List(items.iter().map(from_dynamic).collect())
+        Value::List(items.iter().map(|item| convert_dynamic(item, with_units)).collect())
     } else if let Some(bytes) = value.read_lock::<Blob>() {
         Value::Blob(bytes.clone())
     } else if let Some(map) = value.read_lock::<Map>() {
-        let mut fields: Record = map.iter().map(|(name, value)| (name.to_string(), from_dynamic(value))).collect();
-        let columns = find_columns(&fields);
-        let ordered =
-            columns.into_iter().filter_map(|column| Some((column.name.clone(), fields.remove(&column.name)?)));
-        Value::Record(ordered.collect())
+        let chosen = ColumnChoice::find_order(value);
+        let with_units = with_units || chosen.is_some();
+        let mut fields: Record =
+            map.iter().map(|(name, value)| (name.to_string(), convert_dynamic(value, with_units))).collect();
+        let names: Vec<String> = match chosen {
+            Some(names) => names.iter().map(ToString::to_string).collect(),
+            None => find_columns(&fields).into_iter().map(|column| column.name).collect(),
+        };
+        let ordered: Vec<_> =
+            names.into_iter().filter_map(|name| fields.remove(&name).map(|value| (name.into(), value))).collect();
+        Value::Record(ordered.into_iter().chain(fields).collect())
     } else if let Some(cluster) = value.read_lock::<Cluster>() {
         Value::Text(cluster.to_string())
     } else if value.is_fnptr() {
@@ -115,7 +134,9 @@ impl ArgumentClosures {
         } else if let Ok(flag) = value.as_bool() {
             Ok(Value::Bool(flag))
         } else if let Ok(number) = value.as_int() {
-            Ok(Value::Int(number))
+            // A plain number would be read as seconds.
+            let is_duration = NumberUnit::of(&value).is_some_and(|unit| unit != NumberUnit::Bytes);
+            Ok(if is_duration { Value::Elapsed(number) } else { Value::Int(number) })
         } else if let Ok(number) = value.as_float() {
             Ok(Value::Float(number))
         } else if let Ok(character) = value.as_char() {

@@ -6,12 +6,15 @@ use std::sync::Arc;
 
 use etcdsh_core::foreign_words::find_advice;
 use etcdsh_core::text_file::{decode_text, read_text};
+use etcdsh_core::units::escape_text;
 use rhai::{AST, Dynamic, Scope, Stmt};
 
 use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
-use crate::cli::ReferenceFormat;
+use crate::check::ScriptFinding;
+use crate::cli::{AllowFlag, ReferenceFormat};
 use crate::engine::{Interpreter, ScriptFailure};
 use crate::language::CommandLanguage;
+use crate::options::find_script_help;
 use crate::plain_syntax::translate_text;
 use crate::repl::plain_line::find_command;
 use crate::report::FailureReport;
@@ -48,6 +51,9 @@ impl CommandRunner {
         (setup.args, setup.opts, setup.script_path) = (job.args, job.opts, job.script_path);
         let interpreter = Interpreter::new(ScriptSession::new(setup, Arc::clone(&self.interrupt)));
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
+            if let Some(help) = find_script_help(&interpreter.session.setup, &script, &job.text) {
+                return Ok((help.into(), Some(OutputFormat::Table)));
+            }
             let value = interpreter.evaluate(&mut Scope::new(), &script)?;
             let is_question = job.is_piped && !job.text.trim_end().ends_with(';') && is_expression(&script);
             let is_shown = is_question && !interpreter.session.has_printed();
@@ -114,12 +120,8 @@ impl CommandRunner {
         code
     }
 
-    pub(super) fn check_files(&self, files: &[PathBuf]) -> Result<i32, String> {
-        let session = ScriptSession::new(
-            self.session_setup(Default::default(), GrantedCapabilities::all()),
-            Arc::clone(&self.interrupt),
-        );
-        let mut interpreter = Interpreter::new(session);
+    /// Checks scripts. Without `--allow`, a grant that the first line of a script lacks is only a warning.
+    pub(super) fn check_files(&self, files: &[PathBuf], allow: &AllowFlag) -> Result<i32, String> {
         let mut worst = 0;
         for file in files {
             let (source, text) = match read_script(&file.to_string_lossy()) {
@@ -132,7 +134,19 @@ impl CommandRunner {
                     continue;
                 }
             };
-            for finding in check::lint_script(&mut interpreter, &source, &text) {
+            let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
+            let grants = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_grants());
+            let session =
+                ScriptSession::new(self.session_setup(Default::default(), grants), Arc::clone(&self.interrupt));
+            let interpreter = Interpreter::with_setup(session, check::keep_all_code);
+            for finding in check::lint_script(&interpreter, &source, &text) {
+                if allow.is_empty() && finding.code == check::NOT_ALLOWED {
+                    let ScriptFinding { source, problem, help, place, .. } = finding;
+                    let (line, help) = (place.line().unwrap_or_default(), help.unwrap_or_default());
+                    let warning = format!("warning: {source}:{line}: by its first line, {problem}; {help}");
+                    let _ = self.output.write_message(&escape_text(&warning));
+                    continue;
+                }
                 worst = worst.max(if finding.code == check::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
                 let report = interpreter.describe_finding(finding);
                 let _ =

@@ -1,222 +1,519 @@
-//! Checks that called functions exist and take this number of arguments.
+//! Calls: whether the function exists and takes these arguments, and what it returns.
 
-use etcdsh_core::error::find_similar_name;
-use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::ReportShape;
-use rhai::{ASTNode, Expr, FnCallExpr, Position, Stmt};
+use std::rc::Rc;
 
-use super::ScriptChecker;
-use super::functions::EngineFunctions;
-use super::script::ParsedScript;
+use etcdsh_core::args::Kind;
+use rhai::{Expr, FnCallExpr, Ident, Position};
+
+use super::chains::StepResult;
+use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, address_of, suggest_name};
+use super::script::{ParsedScript, ScriptFunction};
+use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
 use crate::docs::{self, find_operation};
+use crate::quantities::NumberUnit;
+use crate::surroundings::find_outer_function;
 
-impl ScriptChecker<'_> {
-    /// Checks all calls of a script.
-    pub(super) fn inspect_calls(&mut self, script: &ParsedScript) {
-        for part in &script.parts {
-            part.visit_nodes(&mut |path| match path.last() {
-                Some(ASTNode::Expr(Expr::FnCall(call, place))) => self.inspect_call(script, call, *place),
-                // A call that is a whole statement has its own node type.
-                Some(ASTNode::Stmt(Stmt::FnCall(call, place))) => self.inspect_call(script, call, *place),
-                Some(ASTNode::Expr(Expr::MethodCall(call, place))) => {
-                    let receiver = find_receiver(path);
-                    self.inspect_method(script, receiver, call, *place);
-                    if let (true, Some(rest)) = (receiver.is_some_and(|it| script.is_cluster(it)), rest_of_chain(path))
-                    {
-                        self.inspect_field(script, &call.name, rest);
-                    }
+/// A call with the types of its arguments.
+pub(super) struct CallSite<'a> {
+    pub(super) name: &'a str,
+    /// For a method, they begin with its receiver.
+    pub(super) args: Vec<TypedExpr<'a>>,
+    pub(super) is_method: bool,
+    pub(super) place: Position,
+}
+
+impl CallSite<'_> {
+    fn types(&self) -> Vec<&ScriptType> {
+        self.args.iter().map(|arg| &arg.value).collect()
+    }
+
+    /// Returns the number of arguments in parentheses.
+    fn count(&self) -> usize {
+        self.args.len() - usize::from(self.is_method)
+    }
+}
+
+fn describe_count(name: &str, count: usize) -> String {
+    format!("{name} does not take {count} {}", if count == 1 { "argument" } else { "arguments" })
+}
+
+/// Functions of the script and of its imports.
+impl<'a> FlowChecker<'a> {
+    /// Walks a call that is not written as a method.
+    pub(super) fn walk_call(&mut self, call: &'a FnCallExpr, place: Position) -> ScriptType {
+        let is_own = self.script.find_functions(&call.name).any(|function| function.params.len() == call.args.len());
+        match (call.namespace.path.as_slice(), call.args.first()) {
+            // `!in` is a call of `contains` that has kept its token.
+            _ if call.op_token.is_some() && call.name != "contains" => return self.walk_operator(call, place),
+            ([], Some(first)) if !is_own => return self.walk_chain_to_call(first, Some((call, place)), None),
+            _ => {}
+        }
+        let args = call.args.iter().map(|expr| TypedExpr { expr, value: self.read_value(expr) }).collect();
+        let site = CallSite { name: &call.name, args, is_method: false, place };
+        match call.namespace.path.as_slice() {
+            [] => self.call_function(&site).0,
+            [module] => self.call_module_function(module, &site),
+            _ => ScriptType::Any,
+        }
+    }
+
+    pub(super) fn call_function(&mut self, site: &CallSite<'a>) -> StepResult {
+        let receiver = site.args.first().filter(|_| site.is_method).map(|receiver| &receiver.value);
+        if let Some(ScriptType::Map(map)) = receiver
+            && let Some(field) = map.fields.get(site.name).filter(|field| matches!(field.value, ScriptType::Closure(_)))
+        {
+            return self.call_closure(&field.value, site.types().split_first().map_or(&[], |(_, args)| args), receiver);
+        }
+        let script = self.script;
+        let mut own = script.find_functions(site.name).filter(|function| function.params.len() == site.count());
+        match own.next() {
+            Some(function) if function.is_typed => (ScriptType::Any, Some(ScriptType::Any)),
+            Some(function) => self.call_own_function(function, site),
+            None if receiver.is_some_and(|receiver| self.may_have_closure(receiver, site.name)) => {
+                (ScriptType::Any, None)
+            }
+            None => self.call_keyword(site).unwrap_or_else(|| self.call_engine_function(site)),
+        }
+    }
+
+    /// Reports whether a value may be a map with a closure in a field of this name.
+    fn may_have_closure(&self, receiver: &ScriptType, name: &str) -> bool {
+        let is_unknown =
+            |value: &ScriptType| matches!(value, ScriptType::Any | ScriptType::Never | ScriptType::Closure(_));
+        let may_have_field = match receiver {
+            ScriptType::Map(map) => map.find_field(name).as_ref().is_some_and(is_unknown),
+            other => other.name().is_none(),
+        };
+        may_have_field && self.scripts.iter().any(|script| script.closure_fields.contains(name))
+    }
+
+    fn call_own_function(&mut self, function: &ScriptFunction, site: &CallSite<'a>) -> StepResult {
+        self.called.extend(self.is_running.then(|| address_of(function)));
+        let closure =
+            ScriptType::Closure(ClosureType { function: address_of(function), params: function.params.len() });
+        let types = site.types();
+        let (this, args) = types.split_at(usize::from(site.is_method));
+        match self.call_closure(&closure, args, this.first().copied()) {
+            (ScriptType::Nothing(_), this) => (ScriptType::Nothing(Some(site.name.into())), this),
+            result => result,
+        }
+    }
+
+    /// Passes values to the parameters of a closure, as far as it has some. Returns its result, and `this` afterwards.
+    pub(super) fn call_closure(
+        &mut self,
+        closure: &ScriptType,
+        args: &[&ScriptType],
+        this: Option<&ScriptType>,
+    ) -> StepResult {
+        let ScriptType::Closure(ClosureType { function, params }) = *closure else {
+            return (closure.derive_unknown(), None);
+        };
+        for (index, value) in args.iter().take(params).enumerate() {
+            self.store(ValueSlot::Parameter(function, index), value);
+        }
+        this.into_iter().for_each(|this| self.store(ValueSlot::This(function), this));
+        (self.load(ValueSlot::Result(function)), this.map(|_| self.load(ValueSlot::This(function))))
+    }
+
+    /// Finds an imported script, or reports that there is no such import.
+    fn find_module(&mut self, alias: &Ident) -> Option<&'a ParsedScript> {
+        let mut imports = self.script.imports.iter().filter(|import| import.alias == alias.name.as_str());
+        match (imports.next(), imports.next()) {
+            (Some(import), None) => self.scripts.get(import.module?),
+            // With two imports of the same name, the flow of the script decides which one is used.
+            (Some(_), Some(_)) => None,
+            (None, _) if alias.name == "global" => None,
+            (None, _) => {
+                let known: Vec<_> = self.script.imports.iter().map(|import| import.alias.as_str()).collect();
+                let problem = format!("there is no module named {}", alias.name);
+                self.report("unknown_module", problem, suggest_name(&alias.name, &known), alias.pos);
+                None
+            }
+        }
+    }
+
+    pub(super) fn read_module_variable(&mut self, alias: &Ident, name: &str) -> ScriptType {
+        let (declaration, known, problem): (_, Vec<_>, _) =
+            if alias.name == "global" && self.script_index + 1 == self.scripts.len() {
+                let known = self.script.variables.iter().map(String::as_str).collect();
+                (self.script.find_global(name), known, format!("there is no constant named {name}"))
+            } else {
+                let Some(module) = self.find_module(alias) else { return ScriptType::Any };
+                let own =
+                    module.exports.iter().find(|(shown, _)| shown == name).and_then(|(_, own)| module.find_global(own));
+                let known = module.exports.iter().map(|(shown, _)| shown.as_str()).collect();
+                (own, known, format!("{} exports no variable named {name}", module.source))
+            };
+        if declaration.is_none() && !known.contains(&name) {
+            self.report("unknown_variable", problem, suggest_name(name, &known), alias.pos);
+        }
+        declaration.map_or(ScriptType::Any, |declaration| self.load(ValueSlot::Variable(address_of(declaration))))
+    }
+
+    fn call_module_function(&mut self, alias: &Ident, site: &CallSite<'a>) -> ScriptType {
+        let Some(module) = self.find_module(alias) else { return ScriptType::Any };
+        let public = || module.functions.iter().filter(|function| !function.is_private && !function.is_closure());
+        let named = || public().filter(|function| function.name == site.name);
+        if let Some(function) = named().find(|function| function.params.len() == site.count()) {
+            return self.call_own_function(function, site).0;
+        }
+        if let Some(function) = named().next() {
+            let problem = describe_count(&format!("{}::{}", alias.name, site.name), site.count());
+            self.report("wrong_number_of_arguments", problem, Some(describe_definition(function)), alias.pos);
+        } else {
+            let known: Vec<_> = public().map(|function| function.name.as_str()).collect();
+            let problem = format!("{} has no function named {}", module.source, site.name);
+            self.report("unknown_function", problem, suggest_name(site.name, &known), alias.pos);
+        }
+        ScriptType::Never
+    }
+}
+
+fn describe_definition(function: &ScriptFunction) -> String {
+    format!(
+        "number of parameters in its definition: {}, {}({})",
+        function.params.len(),
+        function.name,
+        function.params.join(", ")
+    )
+}
+
+/// Functions of the engine.
+impl<'a> FlowChecker<'a> {
+    /// Handles the functions that have special rules in the engine.
+    fn call_keyword(&mut self, site: &CallSite<'a>) -> Option<StepResult> {
+        let result = match (site.name, site.types().as_slice()) {
+            ("print" | "debug", [] | [_]) => ScriptType::Nothing(Some(site.name.into())),
+            ("is_def_fn" | "is_def_var" | "is_shared", _) => BOOLEAN,
+            // The script expects several types here, and tells them apart.
+            ("type_of", [value]) => return Some((TEXT, value.name().map(|_| ScriptType::Any))),
+            ("Fn", [name]) => match name.as_literal() {
+                Some(name) if self.script.find_functions(name).next().is_none() && !self.functions.has_name(name) => {
+                    self.report_unknown_function(&CallSite {
+                        name,
+                        args: Vec::new(),
+                        is_method: false,
+                        place: site.place,
+                    })
                 }
-                Some(ASTNode::Expr(Expr::Variable(variable, ..))) => {
-                    if let ([module], name) = (variable.2.path.as_slice(), variable.1.as_str()) {
-                        self.inspect_module_member(script, &module.name, name, None, module.pos);
-                    }
+                name => name.map_or(ScriptType::Any, |name| self.point_to_function(name)),
+            },
+            ("call", [closure @ ScriptType::Closure(ClosureType { params, .. }), args @ ..]) => {
+                if *params != args.len() {
+                    let help = format!("number of parameters in its definition: {params}");
+                    self.report(
+                        "wrong_number_of_arguments",
+                        describe_count("the closure", args.len()),
+                        Some(help),
+                        site.place,
+                    );
+                }
+                match self.call_closure(closure, args, None).0 {
+                    ScriptType::Nothing(_) => ScriptType::Nothing(Some("the closure".into())),
+                    result => result,
+                }
+            }
+            ("call", [this, closure @ ScriptType::Closure(_), args @ ..]) if this.name().is_some() => {
+                return Some(self.call_closure(closure, args, Some(this)));
+            }
+            ("call" | "curry", [first, ..]) => first.derive_unknown(),
+            _ => return None,
+        };
+        Some((result, None))
+    }
+
+    fn call_engine_function(&mut self, site: &CallSite<'a>) -> StepResult {
+        let types = site.types();
+        let Some(result) = self.functions.find_result(site.name, &types) else {
+            return (self.report_wrong_call(site), None);
+        };
+        let first = types.first().copied().unwrap_or(&ScriptType::Any);
+        let operation = find_operation(site.name);
+        if let Some(entry) = operation
+            .filter(|_| *first == ScriptType::Cluster || self.functions.takes_only_cluster(site.name, types.len()))
+        {
+            self.inspect_operation(entry, site);
+            return (ScriptType::from_shape(entry.shape, site.name), None);
+        }
+        if operation.is_none() {
+            self.inspect_own_arguments(site);
+        }
+        if let Some(function) = find_outer_function(site.name) {
+            let result = match function.result {
+                Some(Kind::Text) => TEXT,
+                Some(kind) => ScriptType::from_kind(kind, site.name),
+                None => result,
+            };
+            return (result, None);
+        }
+        let refined = match (site.name, types.as_slice()) {
+            ("exit", _) => Some((ScriptType::Never, None)),
+            ("now", _) => Some((ScriptType::Text(TextType::Time), None)),
+            ("parse_size", _) => Some((ScriptType::Int(None, Some(NumberUnit::Bytes)), None)),
+            ("parse_duration", _) => Some((ScriptType::Int(None, Some(NumberUnit::Nanoseconds)), None)),
+            ("options", _) => Some((self.describe_options(site), None)),
+            ("split" | "split_rev", [ScriptType::Text(text), ..]) if *text != TextType::KeyBytes => {
+                Some((ScriptType::list_of(TEXT), None))
+            }
+            ("select" | "sort_by" | "table", [rows, columns]) if !matches!(columns, ScriptType::Closure(_)) => {
+                Some((self.choose_columns(site, rows, columns).unwrap_or(result.clone()), None))
+            }
+            (_, [ScriptType::List(item) | ScriptType::Rows(item), args @ ..]) => {
+                self.call_on_items(site, item, args, &result)
+            }
+            (_, [ScriptType::Map(map), args @ ..]) if !map.is_caught => self.call_on_map(site, map, args),
+            // The result may depend on a type that is not known yet.
+            (_, [ScriptType::Never, ..])
+                if result.name().is_none_or(|name| name == "array") && !matches!(result, ScriptType::Nothing(_)) =>
+            {
+                Some((ScriptType::Never, None))
+            }
+            _ => None,
+        };
+        let is_changed = matches!(result, ScriptType::Nothing(_)) && self.functions.changes_in_place(site.name);
+        refined.unwrap_or_else(|| (result, (is_changed || site.name == "pop").then(|| first.without_value())))
+    }
+
+    /// Returns what a function of arrays or streams makes of the type of their items.
+    fn call_on_items(
+        &mut self,
+        site: &CallSite<'a>,
+        item: &ScriptType,
+        args: &[&ScriptType],
+        result: &ScriptType,
+    ) -> Option<StepResult> {
+        let is_stream = matches!(site.args.first()?.value, ScriptType::Rows(_));
+        let collect =
+            |item: ScriptType| if is_stream { ScriptType::Rows(Rc::new(item)) } else { ScriptType::list_of(item) };
+        let (mut answer, mut changed) = (ScriptType::Any, None);
+        if let Some(closure) = args.first().filter(|first| first.name().is_none_or(|name| name == "closure")) {
+            let has_params = !matches!(closure, ScriptType::Closure(ClosureType { params: 0, .. }));
+            let sum = self.call_closure(closure, &[], None).0.join(args.get(1).copied().unwrap_or(&ScriptType::Unit));
+            let (passed, this) = match site.name {
+                "for_each" => (vec![&INTEGER], Some(item)),
+                "reduce" | "reduce_rev" => (vec![&sum, item, &INTEGER], None),
+                "sort" | "sort_by" | "order" | "order_by" | "dedup" => (vec![item, item], None),
+                "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
+                    (vec![item, &INTEGER], (!has_params).then_some(item))
+                }
+                _ => (Vec::new(), None),
+            };
+            (answer, changed) = self.call_closure(closure, &passed, this);
+            match site.name {
+                "reduce" | "reduce_rev" => return Some((sum, None)),
+                "map" => answer = self.use_value(answer, site.place),
+                "filter" | "find" | "some" | "all" | "retain" | "drain"
+                    if matches!(closure, ScriptType::Closure(_)) =>
+                {
+                    answer = self.use_value(answer, site.place);
+                    self.expect_type(
+                        &answer,
+                        &BOOLEAN,
+                        &format!("the result of the closure of {}", site.name),
+                        site.place,
+                    );
                 }
                 _ => {}
-            });
+            }
+        }
+        let result = match (site.name, args) {
+            ("map", _) => collect(answer),
+            ("filter", _) => collect(item.clone()),
+            ("get" | "first" | "pop" | "shift" | "remove" | "find", _) => item.clone(),
+            ("to_array" | "extract" | "split" | "drain" | "retain" | "order" | "order_by" | "order_desc", _)
+            | ("take", [_]) => ScriptType::list_of(item.clone()),
+            ("contains", [_]) => {
+                self.inspect_membership(site.args.get(1)?, site.args.first()?, item);
+                BOOLEAN
+            }
+            ("push" | "insert" | "set" | "pad", [.., added]) => {
+                return Some((result.clone(), Some(collect((*added).clone()))));
+            }
+            ("append" | "splice", [.., added]) => return Some((result.clone(), Some((*added).clone()))),
+            _ => result.clone(),
+        };
+        Some((result, changed.map(collect)))
+    }
+
+    fn call_on_map(&mut self, site: &CallSite<'a>, map: &MapType, args: &[&ScriptType]) -> Option<StepResult> {
+        let nothing = ScriptType::Nothing(Some(site.name.into()));
+        Some(match (site.name, args) {
+            (_, [ScriptType::Never, ..]) if !matches!(site.name, "contains" | "set" | "mixin" | "fill_with") => {
+                (ScriptType::Never, None)
+            }
+            ("keys", []) => (ScriptType::list_of(TEXT), None),
+            ("values", []) => (ScriptType::list_of(map.values().cloned().collect()), None),
+            ("get" | "remove", [key]) => {
+                let name = key.as_literal();
+                let field = name.map_or_else(|| Some(map.values().cloned().collect()), |name| map.find_field(name));
+                // A script may ask for a field that only other results have, so only a misspelling is certain.
+                let is_misspelt = |name: &&str| {
+                    let known: Vec<_> = map
+                        .fields
+                        .keys()
+                        .map(String::as_str)
+                        .filter(|known| !known.contains(name) && !name.contains(known))
+                        .collect();
+                    field.is_none() && map.function.is_some() && suggest_name(name, &known).is_some()
+                };
+                if let Some(name) = name.filter(is_misspelt) {
+                    self.report_unknown_field(map, name, site.place);
+                }
+                (field.unwrap_or(ScriptType::Unit), (site.name == "remove").then(|| map.without_field(name).into()))
+            }
+            ("set", [ScriptType::Never, _]) => (nothing, None),
+            ("set", [key, value]) => {
+                (nothing, Some(map.with_field(key.as_literal(), value, self.added_at(site.place)).into()))
+            }
+            ("mixin" | "fill_with", [other]) => (nothing, Some(merge_maps(map, other))),
+            ("clear", []) => (nothing, Some(map.without_field(None).into())),
+            ("retain" | "drain" | "filter" | "map", [_]) => (ScriptType::Any, Some(ScriptType::Any)),
+            _ => return None,
+        })
+    }
+
+    /// Checks the names for `select`, `sort_by` or `table`, and returns the result, if it has rows.
+    fn choose_columns(&mut self, site: &CallSite<'a>, rows: &ScriptType, columns: &ScriptType) -> Option<ScriptType> {
+        let row = if let ScriptType::List(item) | ScriptType::Rows(item) = rows { item } else { rows };
+        let mut chosen = MapType::default();
+        let names = if let ScriptType::List(names) = columns { names } else { columns };
+        if let (ScriptType::Text(TextType::Literals(names)), ScriptType::Map(_)) = (names, row) {
+            for name in names.iter().flat_map(|names| names.split(',')).map(|name| name.trim().trim_start_matches('-'))
+            {
+                let value = self.read_field(row, name, site.args.get(1)?.expr.start_position());
+                chosen.fields.insert(name.to_owned(), FieldType { value, origin: None });
+            }
+        }
+        let chosen = if chosen.fields.is_empty() { row.clone() } else { chosen.into() };
+        match (site.name, rows) {
+            ("table", _) => None,
+            (_, ScriptType::Never) => Some(ScriptType::Never),
+            ("sort_by", ScriptType::List(_) | ScriptType::Rows(_)) if columns.name().is_some() => {
+                Some(ScriptType::list_of(row.clone()))
+            }
+            ("select", ScriptType::List(_)) => Some(ScriptType::list_of(chosen)),
+            ("select", ScriptType::Rows(_)) => Some(ScriptType::Rows(Rc::new(chosen))),
+            ("select", _) => Some(chosen),
+            _ => Some(columns.derive_unknown()),
         }
     }
 
-    fn inspect_call(&mut self, script: &ParsedScript, call: &FnCallExpr, place: Position) {
-        let (name, count) = (call.name.as_str(), call.args.len());
-        match call.namespace.path.as_slice() {
+    /// Returns the result of `options`, whose fields the script names.
+    fn describe_options(&mut self, site: &CallSite<'a>) -> ScriptType {
+        let types = site.types();
+        let Some((ScriptType::Map(defaults), words)) = types.split_last() else {
+            return types.last().map_or(ScriptType::Any, |defaults| defaults.derive_unknown());
+        };
+        let mut options = MapType { function: Some("options".into()), ..(**defaults).clone() };
+        for field in options.fields.values_mut() {
+            field.value = match &field.value {
+                ScriptType::Unit | ScriptType::Text(_) => TEXT,
+                ScriptType::Bool(_) => BOOLEAN,
+                // The default is kept, because it shows whether the number is meant as seconds.
+                other => other.clone(),
+            };
+        }
+        let origin = self.added_at(site.place);
+        match words {
             [] => {}
-            [module] => return self.inspect_module_member(script, &module.name, name, Some(count), module.pos),
-            _ => return,
-        }
-        if call.op_token.is_some() || EngineFunctions::is_unchecked(name) || script.has_function(name, count) {
-            return;
-        }
-        if !self.functions.has_signature(name, count) {
-            return self.add_missing_function(script, name, count, place);
-        }
-        match (find_operation(name), call.args.split_first()) {
-            (Some(_), Some((cluster, args))) => {
-                if script.is_cluster(cluster) || self.functions.takes_only_cluster(name, count) {
-                    self.inspect_arguments(script, name, args, place);
+            [ScriptType::List(names)] if **names == ScriptType::Never => {}
+            [ScriptType::List(names)] if let ScriptType::Text(TextType::Literals(names)) = &**names => {
+                for name in names.iter() {
+                    let (name, value) = name
+                        .strip_suffix("...")
+                        .map_or((name.as_str(), TEXT), |name| (name, ScriptType::list_of(TEXT)));
+                    options = options.with_field(Some(name), &value, origin);
                 }
             }
-            _ => self.inspect_arguments(script, name, &call.args, place),
+            [other] => return other.derive_unknown(),
+            _ => return ScriptType::Any,
         }
+        options.into()
     }
+}
 
-    fn inspect_method(&mut self, script: &ParsedScript, receiver: Option<&Expr>, call: &FnCallExpr, place: Position) {
-        let (name, count) = (call.name.as_str(), call.args.len());
-        if EngineFunctions::is_unchecked(name) || script.has_function(name, count) {
-            return;
-        }
-        let certain = receiver.is_some_and(|receiver| script.is_cluster(receiver));
-        if certain {
-            if !self.functions.takes_cluster(name) {
-                return self.add_unknown_name(script, "operation", name, docs::find_similar_operation(name), place);
-            }
-        } else if self.may_be_closure_field(script, name) {
-            return;
-        }
-        if !self.functions.has_signature(name, count + 1) {
-            return self.add_missing_function(script, name, count, place);
-        }
-        if find_operation(name).is_some() && (certain || self.functions.takes_only_cluster(name, count + 1)) {
-            self.inspect_arguments(script, name, &call.args, place);
-        }
+/// Returns a map after the fields of another value were added.
+pub(super) fn merge_maps(map: &MapType, other: &ScriptType) -> ScriptType {
+    match other {
+        ScriptType::Map(other) => map.join(other).into(),
+        ScriptType::Never => map.clone().into(),
+        _ => MapType { others: Some(ScriptType::Any), ..map.clone() }.into(),
     }
+}
 
-    /// Reports whether a map may hold a closure in a field of this name.
-    fn may_be_closure_field(&self, script: &ParsedScript, name: &str) -> bool {
-        script.fields.contains(name) || self.modules.values().flatten().any(|module| module.fields.contains(name))
-    }
-
-    fn add_missing_function(&mut self, script: &ParsedScript, name: &str, count: usize, place: Position) {
-        let own: Vec<_> = script.functions.iter().filter(|function| function.name == name).collect();
-        if own.is_empty() && !self.functions.has_name(name) {
-            let names: Vec<String> = self.functions.callable_names().into_iter().map(str::to_owned).collect();
-            let known = names.iter().map(String::as_str);
-            let own = script.functions.iter().map(|function| function.name.as_str());
-            let known: Vec<_> = known.chain(own.filter(|name| !name.starts_with("anon$"))).collect();
-            return self.add_unknown_name(script, "function", name, find_similar_name(name, &known), place);
+/// Calls that no function takes.
+impl FlowChecker<'_> {
+    fn report_wrong_call(&mut self, site: &CallSite<'_>) -> ScriptType {
+        let (name, types) = (site.name, site.types());
+        let receiver = types.get(..usize::from(site.is_method)).unwrap_or_default();
+        let arities = self.functions.list_arities(name, receiver);
+        let own = self.script.find_functions(name).next();
+        if own.is_none() && arities.is_empty() {
+            return self.report_unknown_function(site);
         }
-        let help = if let Some(function) = own.first() {
-            format!("number of parameters in its definition: {}", function.params)
-        } else if let Some(entry) = find_operation(name) {
+        let help = if let Some(function) = own {
+            describe_definition(function)
+        } else if let Some(entry) = find_operation(name).filter(|_| {
+            !self.functions.list_arities(name, &[&ScriptType::Cluster]).is_empty()
+                && receiver.iter().all(|value| value.name().is_none_or(|name| name == "Cluster"))
+        }) {
             docs::call_usage(entry)
         } else {
             // If etcdsh replaces a function of Rhai, the versions of Rhai are not used.
             let forms = |all| docs::function_docs(&self.interpreter.engine, name, all);
-            let forms = Some(forms(false)).filter(|ours| !ours.is_empty()).unwrap_or_else(|| forms(true));
-            forms.into_iter().map(|(form, _)| form).collect::<Vec<_>>().join(", or ")
+            let forms =
+                Some(forms(false)).filter(|ours| !ours.is_empty() && !site.is_method).unwrap_or_else(|| forms(true));
+            forms
+                .into_iter()
+                .map(|(form, _)| form)
+                .filter(|form| !form.contains("Cluster,"))
+                .take(8)
+                .collect::<Vec<_>>()
+                .join(", or ")
         };
-        let arguments = if count == 1 { "argument" } else { "arguments" };
-        let problem = format!("{name} does not take {count} {arguments}");
-        self.add_finding(&script.source, "wrong_number_of_arguments", problem, Some(help), place);
-    }
-
-    fn add_unknown_name(
-        &mut self,
-        script: &ParsedScript,
-        what: &str,
-        name: &str,
-        near: Option<String>,
-        place: Position,
-    ) {
-        let help = near.map(|near| format!("did you mean {near}?"));
-        self.add_finding(&script.source, "unknown_function", format!("there is no {what} named {name}"), help, place);
-    }
-
-    /// Checks a function of an imported module, or a variable if `count` is `None`.
-    fn inspect_module_member(
-        &mut self,
-        script: &ParsedScript,
-        alias: &str,
-        name: &str,
-        count: Option<usize>,
-        place: Position,
-    ) {
-        if alias == "global" {
-            return;
+        if arities.contains(&types.len()) {
+            let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();
+            self.report(TYPE_MISMATCH, format!("{name} does not take ({})", names.join(", ")), Some(help), site.place);
+        } else {
+            self.report("wrong_number_of_arguments", describe_count(name, site.count()), Some(help), site.place);
         }
-        let mut imports = script.imports.iter().filter(|import| import.alias == alias);
-        let module = match (imports.next(), imports.next()) {
-            (None, _) => {
-                let known: Vec<_> = script.imports.iter().map(|import| import.alias.as_str()).collect();
-                let help = find_similar_name(alias, &known).map(|near| format!("did you mean {near}?"));
-                let problem = format!("there is no module named {alias}");
-                return self.add_finding(&script.source, "unknown_module", problem, help, place);
+        ScriptType::Never
+    }
+
+    fn report_unknown_function(&mut self, site: &CallSite<'_>) -> ScriptType {
+        let (name, types) = (site.name, site.types());
+        let receiver = types.get(..usize::from(site.is_method)).unwrap_or_default();
+        let own = self.script.functions.iter().filter(|function| !function.is_closure());
+        let mut known = self.functions.list_names(receiver);
+        known.extend(own.map(|function| function.name.as_str()));
+        let near = suggest_name(name, &known);
+        let as_array = !self.functions.list_arities(name, &[&ScriptType::list_of(ScriptType::Any)]).is_empty();
+        let (problem, help) = match (receiver, receiver.first().and_then(|value| value.name())) {
+            ([ScriptType::Cluster], _) => {
+                let operation = docs::find_similar_operation(name).map(|near| format!("did you mean {near}?"));
+                (format!("there is no operation named {name}"), operation.or(near))
             }
-            (Some(import), None) => import.module.clone(),
-            // With two imports of the same name, the flow of the script decides which one is used.
-            (Some(_), Some(_)) => None,
+            ([ScriptType::Rows(_)], _) if as_array => (
+                format!("Rows has no function named {name}"),
+                Some(format!("convert the rows to an array first: .to_array().{name}(…)")),
+            ),
+            ([ScriptType::Map(map)], _) if map.fields.contains_key(name) => (
+                format!("map has no function named {name}"),
+                Some(format!("this is a field: write .{name} without parentheses")),
+            ),
+            (_, Some(kind)) if self.functions.has_name(name) => (format!("{kind} has no function named {name}"), near),
+            _ => (format!("there is no function named {name}"), near),
         };
-        let Some(module) = module else { return };
-        let exists = match count {
-            Some(count) => module.functions.iter().any(|f| f.name == name && f.params == count && !f.private),
-            None => module.exports.contains(name),
-        };
-        if exists {
-            return;
-        }
-        let (code, problem) = match count {
-            Some(count) if module.functions.iter().any(|function| function.name == name && !function.private) => {
-                let arguments = if count == 1 { "argument" } else { "arguments" };
-                ("wrong_number_of_arguments", format!("{alias}::{name} does not take {count} {arguments}"))
-            }
-            Some(_) => ("unknown_function", format!("{} has no function named {name}", module.source)),
-            None => ("unknown_variable", format!("{} exports no variable named {name}", module.source)),
-        };
-        let known: Vec<_> = match count {
-            Some(_) => module.functions.iter().filter(|f| !f.private).map(|f| f.name.as_str()).collect(),
-            None => module.exports.iter().map(String::as_str).collect(),
-        };
-        let near = find_similar_name(name, &known).filter(|near| near != name);
-        self.add_finding(&script.source, code, problem, near.map(|near| format!("did you mean {near}?")), place);
-    }
-
-    /// Checks the field read from the result of an operation.
-    fn inspect_field(&mut self, script: &ParsedScript, operation: &str, rest: &Expr) {
-        let Some(CatalogueEntry { shape: ReportShape::Record(columns), .. }) = find_operation(operation) else {
-            return;
-        };
-        let Some((name, place)) = first_property(rest) else { return };
-        if columns.iter().any(|column| column.name == name) {
-            return;
-        }
-        let known: Vec<_> = columns.iter().map(|column| column.name).collect();
-        let help = match find_similar_name(name, &known) {
-            Some(near) => format!("did you mean {near}?"),
-            None => format!("available fields: {}", known.join(", ")),
-        };
-        let problem = format!("the result of {operation} has no field named {name}");
-        self.add_finding(&script.source, "unknown_field", problem, Some(help), place);
+        self.report("unknown_function", problem, help, site.place);
+        ScriptType::Never
     }
 }
 
-/// Returns the receiver of the method call at the end of the path, if it is a plain expression. Rhai nests chains to
-/// the right: `a.b().c()` is `a.(b().c())`, and `a[0].b()` is `a[0.b()]`.
-fn find_receiver<'a>(path: &'a [ASTNode<'_>]) -> Option<&'a Expr> {
-    let [before @ .., ASTNode::Expr(this)] = path else { return None };
-    let [outer @ .., ASTNode::Expr(parent @ Expr::Dot(pair, ..))] = before else { return None };
-    let (receiver, outer) = if std::ptr::eq(&pair.rhs, *this) {
-        (&pair.lhs, is_chained(outer, parent))
-    } else {
-        let [further @ .., ASTNode::Expr(parent @ Expr::Dot(pair, ..))] = outer else { return None };
-        (&pair.lhs, is_chained(further, parent))
-    };
-    (!outer).then_some(receiver)
-}
-
-/// Reports whether an expression continues the chain in which it stands.
-fn is_chained(path: &[ASTNode<'_>], link: &Expr) -> bool {
-    matches!(path.last(), Some(ASTNode::Expr(Expr::Dot(pair, ..) | Expr::Index(pair, ..))) if std::ptr::eq(&pair.rhs, link))
-}
-
-/// Returns the part of a chain after a method call.
-fn rest_of_chain<'a>(path: &'a [ASTNode<'_>]) -> Option<&'a Expr> {
-    let [.., ASTNode::Expr(Expr::Dot(pair, ..)), ASTNode::Expr(this)] = path else { return None };
-    std::ptr::eq(&pair.lhs, *this).then_some(&pair.rhs)
-}
-
-fn first_property(expr: &Expr) -> Option<(&str, Position)> {
+/// Returns the items of an array that is written in the script, or else the expression itself.
+pub(super) fn list_written_items(expr: &Expr) -> Vec<&Expr> {
     match expr {
-        Expr::Property(property, place) => Some((property.2.as_str(), *place)),
-        Expr::Dot(pair, ..) | Expr::Index(pair, ..) => first_property(&pair.lhs),
-        _ => None,
+        Expr::Array(items, _) => items.iter().collect(),
+        other => vec![other],
     }
 }

@@ -1,28 +1,31 @@
-//! Finds mistakes in scripts without running them. Only certain mistakes are reported. Anything that depends on a value
-//! not written in the script is skipped.
+//! Finds mistakes in scripts without running them. `flow` follows the `types` of values through a script, beginning with the cards
+//! of the operations. Only a mistake that is certain for the types that it knows is reported.
 
 mod arguments;
 mod calls;
+mod chains;
+mod flow;
 mod functions;
+mod operators;
 mod script;
+mod types;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 
-use etcdsh_core::error::{Error, find_similar_name};
 use etcdsh_core::text_file::read_text;
-use rhai::{EvalAltResult, OptimizationLevel, Position};
+use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
 
-use self::functions::EngineFunctions;
+#[cfg(test)]
+pub(crate) use self::operators::ERROR_CODES;
 use self::script::{ParsedScript, ScriptImport};
 use crate::engine::{Interpreter, ScriptFailure};
-use crate::predefined::PREDEFINED_VARIABLES;
 use crate::report::wrong_character_help;
 use crate::resolver::{ScriptModuleResolver, missing_module_message};
-use crate::syntax::translate_text;
 
+/// Code of a call that needs a grant which the session lacks.
+pub const NOT_ALLOWED: &str = "not_allowed";
 /// Code of a syntax error.
 pub const SYNTAX: &str = "syntax";
 
@@ -41,15 +44,17 @@ pub struct ScriptFinding {
     pub place: Position,
 }
 
+/// Prepares an engine for [`lint_script`]. The optimizer would remove unreachable code together with its mistakes.
+pub fn keep_all_code(engine: &mut Engine) {
+    engine.set_optimization_level(OptimizationLevel::None);
+}
+
 /// Finds mistakes in a script and its imports. Nothing is run or connected.
-pub fn lint_script(interpreter: &mut Interpreter, source: &str, text: &str) -> Vec<ScriptFinding> {
-    // The optimizer would remove unreachable code together with its mistakes.
-    interpreter.engine.set_optimization_level(OptimizationLevel::None);
+pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<ScriptFinding> {
     let script = Some(source).filter(|source| interpreter.session.setup.places.cwd.join(source).is_file());
     let resolver =
         ScriptModuleResolver::for_script(&interpreter.session.setup, script, Arc::clone(&interpreter.sources));
-    let mut checker = ScriptChecker {
-        functions: EngineFunctions::from_engine(&interpreter.engine),
+    let mut loader = ScriptLoader {
         interpreter,
         resolver,
         modules: HashMap::new(),
@@ -57,12 +62,9 @@ pub fn lint_script(interpreter: &mut Interpreter, source: &str, text: &str) -> V
         scripts: Vec::new(),
         findings: Vec::new(),
     };
-    checker.load_script(source, text);
-    for script in std::mem::take(&mut checker.scripts) {
-        checker.inspect_script(&script);
-    }
-    let mut findings = checker.findings;
-    // Nested closures report the same captured variable several times.
+    loader.load_script(source, text);
+    let mut findings = loader.findings;
+    findings.extend(flow::find_mistakes(interpreter, &loader.scripts));
     findings.sort_by_key(|found| {
         (found.source != source, found.source.clone(), found.place.line(), found.place.position())
     });
@@ -70,21 +72,21 @@ pub fn lint_script(interpreter: &mut Interpreter, source: &str, text: &str) -> V
     findings
 }
 
-struct ScriptChecker<'a> {
+/// Loads a script with its imports.
+struct ScriptLoader<'a> {
     interpreter: &'a Interpreter,
-    functions: EngineFunctions,
     resolver: ScriptModuleResolver,
-    /// Imported modules by path; `None` if the module has a syntax error or could not be read.
-    modules: HashMap<PathBuf, Option<Rc<ParsedScript>>>,
+    /// Indices of imported modules by path; `None` if the module has a syntax error or could not be read.
+    modules: HashMap<PathBuf, Option<usize>>,
     /// Modules being loaded, outermost first.
     loading: Vec<PathBuf>,
-    scripts: Vec<Rc<ParsedScript>>,
+    scripts: Vec<ParsedScript>,
     findings: Vec<ScriptFinding>,
 }
 
-impl ScriptChecker<'_> {
-    /// Loads a script and its imports.
-    fn load_script(&mut self, source: &str, text: &str) -> Option<Rc<ParsedScript>> {
+impl ScriptLoader<'_> {
+    /// Loads a script after its imports, and returns its index.
+    fn load_script(&mut self, source: &str, text: &str) -> Option<usize> {
         let ast = match self.interpreter.compile(source, text) {
             Ok(ast) => ast,
             Err(ScriptFailure::Syntax { error, .. }) => {
@@ -94,19 +96,18 @@ impl ScriptChecker<'_> {
             }
             Err(_) => return None,
         };
-        let mut script = ParsedScript::from_ast(source, ast);
+        let mut script = ParsedScript::from_ast(source, &ast);
         for at in 0..script.imports.len() {
             let module = script.imports.get(at).and_then(|import| self.load_import(source, import));
             if let Some(import) = script.imports.get_mut(at) {
                 import.module = module;
             }
         }
-        let script = Rc::new(script);
-        self.scripts.push(Rc::clone(&script));
-        Some(script)
+        self.scripts.push(script);
+        Some(self.scripts.len() - 1)
     }
 
-    fn load_import(&mut self, source: &str, import: &ScriptImport) -> Option<Rc<ParsedScript>> {
+    fn load_import(&mut self, source: &str, import: &ScriptImport) -> Option<usize> {
         let path = import.path.as_deref()?;
         let (file, name) = match self.resolver.find_module(Some(source), path, import.place) {
             Ok(found) => found,
@@ -120,7 +121,7 @@ impl ScriptChecker<'_> {
             }
         };
         if let Some(known) = self.modules.get(&file) {
-            return known.clone();
+            return *known;
         }
         if self.loading.contains(&file) {
             // An import inside a function runs after loading, so it is not circular.
@@ -133,17 +134,11 @@ impl ScriptChecker<'_> {
         self.loading.push(file.clone());
         let module = self.load_script_file(source, import, &file, &name);
         self.loading.pop();
-        self.modules.insert(file, module.clone());
+        self.modules.insert(file, module);
         module
     }
 
-    fn load_script_file(
-        &mut self,
-        source: &str,
-        import: &ScriptImport,
-        file: &Path,
-        name: &str,
-    ) -> Option<Rc<ParsedScript>> {
+    fn load_script_file(&mut self, source: &str, import: &ScriptImport, file: &Path, name: &str) -> Option<usize> {
         match read_text(file) {
             Ok(text) => self.load_script(name, &text),
             Err(error) => {
@@ -151,35 +146,6 @@ impl ScriptChecker<'_> {
                 None
             }
         }
-    }
-
-    /// Checks the variables and calls of a script.
-    fn inspect_script(&mut self, script: &ParsedScript) {
-        for (name, place) in script.unknown_variables() {
-            let mut known: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
-            known.extend(script.declared.keys().map(String::as_str));
-            let help = match find_similar_name(&name, &known).filter(|near| *near != name) {
-                Some(near) => Some(format!("did you mean {near}?")),
-                None if script.declared.contains_key(&name) => {
-                    Some("it is defined outside this scope; a function sees only its parameters".to_owned())
-                }
-                None => None,
-            };
-            self.add_finding(
-                &script.source,
-                "unknown_variable",
-                format!("there is no variable named {name}"),
-                help,
-                place,
-            );
-        }
-        self.inspect_calls(script);
-    }
-
-    fn add_argument_error(&mut self, script: &ParsedScript, bad: impl Into<Error>, place: Position) {
-        let bad = bad.into();
-        let help = bad.help().map(|help| translate_text(&help));
-        self.add_finding(&script.source, bad.code(), translate_text(&bad.to_string()), help, place);
     }
 
     fn add_finding(

@@ -3,18 +3,20 @@
 use etcdsh_core::catalogue::CATALOGUE;
 use rstest::rstest;
 
-use super::{error_report, interpreter};
-use crate::check::lint_script;
+use super::{error_report, setup, test_interpreter};
+use crate::check::{keep_all_code, lint_script};
 use crate::docs;
-use crate::engine::run_on_deep_stack;
+use crate::engine::{Interpreter, run_on_deep_stack};
 use crate::session::GrantedCapabilities;
+
+fn checking_interpreter() -> Interpreter {
+    test_interpreter(setup(GrantedCapabilities::all(), Default::default()), keep_all_code)
+}
 
 /// Returns the findings, each as `line:column code: problem`.
 fn lint_text(script: &str) -> Vec<String> {
     let script = script.to_owned();
-    let findings =
-        run_on_deep_stack(move || lint_script(&mut interpreter(GrantedCapabilities::all()).0, "test", &script))
-            .unwrap();
+    let findings = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", &script)).unwrap();
     let place = |place: rhai::Position| format!("{}:{}", place.line().unwrap(), place.position().unwrap());
     findings.into_iter().map(|found| format!("{} {}: {}", place(found.place), found.code, found.problem)).collect()
 }
@@ -29,7 +31,7 @@ fn lint_text(script: &str) -> Vec<String> {
 #[case("let c = connect(\"a\"); c.keys().lenn()", "1:32 unknown_function", "lenn")]
 #[case("[1].filtr(|x| x > 1)", "1:5 unknown_function", "filtr")]
 #[case("etcd.health(1, 2)", "1:6 wrong_number_of_arguments", "health 2")]
-#[case("let c = args[0]; c.member_list(1, 2)", "1:20 wrong_number_of_arguments", "member_list 2")]
+#[case("let c = parse_json(args[0]); c.member_list(1, 2)", "1:20 wrong_number_of_arguments", "member_list 2")]
 #[case("fn f(a) { a } f(1, 2)", "1:15 wrong_number_of_arguments", "f 2")]
 #[case("options()", "1:1 wrong_number_of_arguments", "options 0")]
 #[case("sleep()", "1:1 wrong_number_of_arguments", "sleep 0")]
@@ -70,8 +72,7 @@ fn a_mistake_is_found(#[case] script: &str, #[case] place_and_code: &str, #[case
 #[case("fn f(a) { a } f(1, 2)", "parameters in its definition: 1")]
 #[case("let x = 1; fn f() { x }", "sees only its parameters")]
 fn a_mistake_has_help(#[case] script: &'static str, #[case] help: &str) {
-    let found =
-        run_on_deep_stack(move || lint_script(&mut interpreter(GrantedCapabilities::all()).0, "test", script)).unwrap();
+    let found = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", script)).unwrap();
     assert!(
         matches!(found.as_slice(), [only] if only.help.as_ref().is_some_and(|text| text.contains(help))),
         "{found:#?}"
@@ -94,12 +95,14 @@ fn mistakes_are_sorted_by_position() {
 #[case("fn f(x) { x } let p = Fn(\"f\"); p.call(1); let q = f; q.call(1); [1].map(f); [1].map(Fn(\"f\"))")]
 #[case("fn f(c) { c.health(1, 2) } let m = #{ health: |a, b| a }; f(m)")]
 #[case("fn f(c) { c.get(1); c.keys() }")]
-#[case("let o = #{ wait: \"1s\" }; etcd.member_remove(\"a\", o); etcd.member_remove(o)")]
+#[case(
+    "let o = #{ wait: \"1s\" }; etcd.member_remove(\"a\", o); o.member = \"a\"; let p = parse_json(args[0]); etcd.member_remove(p)"
+)]
 #[case(
     "let how = args[0]; etcd.sandbox_break(\"a\", #{ how: how }); etcd.member_add(args[0], #{ peer_urls: [opts.url] })"
 )]
 #[case("fn f() { x } let x = 1; f!()")]
-#[case("fn f(a) { a } let b = 1; f(1).filter(|row| row.name == b); let g = |c| c == b;")]
+#[case("fn f(a) { a } let b = 1; f(etcd.health()).filter(|row| row.latency == b); let g = |c| c == b;")]
 #[case("if is_def_var(\"x\") { x }")]
 #[case("let etcd = 5; etcd.abs(); { let args = #{}; args.whole = 1; }")]
 #[case("let c = connect(\"a\"); c = #{ my: || 1 }; c.my()")]
@@ -109,9 +112,9 @@ fn mistakes_are_sorted_by_position() {
 #[case("import args[0] as m; m::f(1); m::X")]
 #[case("etcd.test_each([\"a\"], |row| etcd.test_echo(row.item).text).values; etcd.test_count(3).take(2).len()")]
 #[case("sleep(0.5); sleep(2); sleep(\"1s\"); exit(3); exit(args.len()); run([args[0]], #{ timeout: opts.t })")]
-#[case("let s = etcd.to_string(); type_of(etcd); etcd.type_of(); \"a\".len(); [1, 2].chunk_by")]
+#[case("let s = etcd.to_string(); type_of(etcd); etcd.type_of(); \"a\".len(); [1, 2].len")]
 #[case(
-    "let given = options([\"a\", \"b...\"], #{ dry_run: false, keep: () }); given.a; options(#{}).dry_run; options(args[0])"
+    "let given = options([\"a\", \"b...\"], #{ dry_run: false, keep: () }); given.a; options(parse_json(args[0])).dry_run"
 )]
 #[case("while true { break 1; } do { let a = 1; } until a_is(); fn a_is() { true }")]
 fn code_that_may_be_valid_is_not_reported(#[case] script: &str) {
@@ -135,8 +138,6 @@ fn unquoted_strings_get_help(#[case] script: &str) {
     let quotes = "double quotes";
     assert!(error_report(script).contains(quotes), "{}", error_report(script));
     let script = script.to_owned();
-    let findings =
-        run_on_deep_stack(move || lint_script(&mut interpreter(GrantedCapabilities::all()).0, "test", &script))
-            .unwrap();
+    let findings = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", &script)).unwrap();
     assert!(findings[0].help.as_ref().is_some_and(|help| help.contains(quotes)), "{findings:?}");
 }

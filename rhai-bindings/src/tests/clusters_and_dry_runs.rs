@@ -39,9 +39,7 @@ fn changes_fail_if_the_script_ignores_dry_run(#[case] call: &str, #[case] expect
             args,
             ..setup(GrantedCapabilities::read_only_and(&[Capability::Maintain, Capability::Exec]), Arc::default())
         };
-        let mut interpreter = Interpreter::new(ScriptSession::new(setup, Arc::new(InterruptState::default())));
-        crate::operations::register_operations(&mut interpreter.engine, super::ops::ENTRIES, false);
-        interpreter.run("test", &script).map(|value| format!("{value:?}"))
+        super::test_interpreter(setup, |_| {}).run("test", &script).map(|value| format!("{value:?}"))
     });
     assert_eq!(done.unwrap().unwrap(), expected);
 }

@@ -1,9 +1,12 @@
 //! Tests of the bindings with their own operations, which need no cluster.
 
 mod check;
+mod check_types;
 mod clusters_and_dry_runs;
 mod ops;
 mod options;
+mod procedures;
+mod quantities;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -27,10 +30,15 @@ use crate::stop_reason::StopReason;
 fn interpreter(grants: GrantedCapabilities) -> (Interpreter, Arc<Mutex<Vec<String>>>) {
     let printed = Arc::new(Mutex::new(Vec::new()));
     let setup = setup(grants, Arc::clone(&printed));
-    let mut interpreter =
-        Interpreter::with_documentation(ScriptSession::new(setup, Arc::new(InterruptState::default())));
-    crate::operations::register_operations(&mut interpreter.engine, ops::ENTRIES, true);
-    (interpreter, printed)
+    (test_interpreter(setup, |_| {}), printed)
+}
+
+/// Creates an interpreter that has the operations of these tests.
+fn test_interpreter(setup: SessionSetup, set_up: fn(&mut rhai::Engine)) -> Interpreter {
+    Interpreter::with_setup(ScriptSession::new(setup, Arc::default()), |engine| {
+        crate::operations::register_operations(engine, ops::ENTRIES, true);
+        set_up(engine);
+    })
 }
 
 fn setup(grants: GrantedCapabilities, printed: Arc<Mutex<Vec<String>>>) -> SessionSetup {
@@ -289,7 +297,7 @@ fn operations_need_their_capability() {
 #[case("18446744073709551615", "18446744073709551615 does not fit")]
 #[case("etcd.health", "etcd.health() -> array")]
 #[case("[#{ a: 1 }].a", ".a of each item")]
-#[case("etcd.test_count(3).filter(|row| true)", ".to_array().filter(…)")]
+#[case("etcd.test_count(3).some(|row| true)", ".to_array().some(…)")]
 #[case("sleep(-1)", "= code: invalid_argument")]
 #[case("sleep(-0.5)", "= code: invalid_argument")]
 #[case("sleep(1e300)", "= code: invalid_argument")]
@@ -375,21 +383,23 @@ fn script_errors_have_position_code_and_help() {
 
 #[test]
 fn all_functions_are_listed_and_documented() {
-    let (interpreter, _) = interpreter(GrantedCapabilities::all());
-    let json = interpreter.engine.gen_fn_metadata_to_json(false).unwrap();
+    let session = ScriptSession::new(setup(GrantedCapabilities::all(), Arc::default()), Arc::default());
+    let json = Interpreter::with_documentation(session).engine.gen_fn_metadata_to_json(false).unwrap();
     let functions: serde_json::Value = serde_json::from_str(&json).unwrap();
     let mut names: Vec<&str> = Vec::new();
     for function in functions["functions"].as_array().unwrap() {
         let name = function["name"].as_str().unwrap();
-        if !matches!(name, "to_string" | "to_debug") {
+        if !matches!(name, "to_string" | "to_debug" | "get$len") && name.starts_with(char::is_alphabetic) {
             assert!(!function["docComments"].as_array().unwrap().is_empty(), "{name} is not documented");
             names.push(name);
         }
     }
     let echo = "test_echo(cluster: Cluster, text: string, size: size, options: map) -> map";
     let signature = |function: &serde_json::Value| function["signature"] == echo;
-    assert!(functions["functions"].as_array().unwrap().iter().any(signature), "{json}");
-    let cards: Vec<String> = CATALOGUE.iter().chain(ops::ENTRIES).map(|entry| entry.card.to_identifier()).collect();
+    let own = interpreter(GrantedCapabilities::all()).0.engine.gen_fn_metadata_to_json(false).unwrap();
+    let own: serde_json::Value = serde_json::from_str(&own).unwrap();
+    assert!(own["functions"].as_array().unwrap().iter().any(signature), "{own}");
+    let cards: Vec<String> = CATALOGUE.iter().map(|entry| entry.card.to_identifier()).collect();
     let by_hand = HAND_WRITTEN.iter().filter_map(|(name, _)| name.strip_prefix("rhai: "));
     let mut expected: Vec<&str> = cards.iter().map(String::as_str).chain(by_hand).collect();
     for names in [&mut names, &mut expected] {

@@ -13,9 +13,11 @@ pub fn parse_size(value: &Value) -> Option<i64> {
                 "k" | "kb" => 1e3,
                 "m" | "mb" => 1e6,
                 "g" | "gb" => 1e9,
+                "t" | "tb" => 1e12,
                 "ki" | "kib" => 1024.0,
                 "mi" | "mib" => 1024.0 * 1024.0,
                 "gi" | "gib" => 1024.0 * 1024.0 * 1024.0,
+                "ti" | "tib" => 1024.0 * 1024.0 * 1024.0 * 1024.0,
                 _ => return None,
             };
             round_to_integer(number * factor)
@@ -29,7 +31,8 @@ pub fn parse_elapsed(value: &Value) -> Option<i64> {
     match value {
         Value::Elapsed(nanoseconds) => Some(*nanoseconds).filter(|span| *span >= 0),
         Value::Int(seconds) => seconds.checked_mul(1_000_000_000).filter(|span| *span >= 0),
-        Value::Float(seconds) => round_to_integer(seconds * 1e9),
+        // A float of more than a hundred days is a number of nanoseconds by mistake.
+        Value::Float(seconds) => round_to_integer(seconds * 1e9).filter(|span| *span <= 1 << 53),
         Value::Text(text) => {
             let (mut sum, mut rest) = (0.0, text.as_str());
             loop {
@@ -82,8 +85,8 @@ fn split_unit(text: &str) -> Option<(f64, &str)> {
 }
 
 fn round_to_integer(number: f64) -> Option<i64> {
-    // 2^53 is the limit up to which a float represents every integer. Sizes and durations in practice are far smaller.
-    if !(0.0..=9_007_199_254_740_992.0).contains(&number) {
+    // As nanoseconds, this is more than a hundred years.
+    if !(0.0..=4e18).contains(&number) {
         return None;
     }
     #[expect(clippy::cast_possible_truncation, reason = "the range is checked above")]
@@ -105,6 +108,7 @@ mod tests {
     #[case("1h0m.5s", Some(3_600_500_000_000))]
     #[case("1min 30sec", Some(90_000_000_000))]
     #[case("3\u{3bc}s", Some(3_000))]
+    #[case("365d", Some(31_536_000_000_000_000))]
     #[case("1m30", None)]
     #[case("1m-30s", None)]
     #[case("30", None)]
@@ -145,7 +149,8 @@ mod tests {
     #[case("1MiB", Some(1_048_576))]
     #[case("10 MB", Some(10_000_000))]
     #[case("512", Some(512))]
-    #[case("1TB", None)]
+    #[case("1TB", Some(1_000_000_000_000))]
+    #[case("1PB", None)]
     #[case("", None)]
     fn size_is_parsed(#[case] text: &str, #[case] expected: Option<i64>) {
         assert_eq!(parse_size(&text.into()), expected);

@@ -1,0 +1,101 @@
+//! Tests of `check` on mistakes that only the types of values show.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use etcdsh_core::card::Capability;
+use etcdsh_core::catalogue::HAND_WRITTEN;
+
+use super::setup;
+use crate::check::{ERROR_CODES, keep_all_code, lint_script};
+use crate::docs;
+use crate::engine::{Interpreter, run_on_deep_stack};
+use crate::session::{GrantedCapabilities, ScriptSession};
+use crate::webhook::WebhookUrl;
+
+/// Returns the findings of each script, as `line code: problem; help`.
+fn lint_all(grants: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String>> {
+    let lint = move || {
+        let interpreter = Interpreter::with_setup(
+            ScriptSession::new(setup(grants, Default::default()), Default::default()),
+            keep_all_code,
+        );
+        let findings = scripts.iter().map(|script| lint_script(&interpreter, "test", script).into_iter());
+        let describe = |found: crate::check::ScriptFinding| {
+            format!(
+                "{} {}: {}; {}",
+                found.place.line().unwrap(),
+                found.code,
+                found.problem,
+                found.help.unwrap_or_default()
+            )
+        };
+        findings.map(|findings| findings.map(describe).collect()).collect()
+    };
+    run_on_deep_stack(lint).unwrap()
+}
+
+/// Scripts are separated by blank lines. A line with a mistake ends with `//~ CODE TEXT`, where the text is part of the finding.
+#[test]
+fn planted_mistakes_are_found_and_nothing_else() {
+    let scripts: Vec<_> = include_str!("check_cases.rhai").split("\n\n").map(str::to_owned).collect();
+    let address = WebhookUrl::parse_grant("hooks.example.com").unwrap();
+    let grants =
+        GrantedCapabilities::read_only_and(&[Capability::Maintain, Capability::Exec]).with_webhooks(vec![address]);
+    let mut wrong = Vec::new();
+    for (script, found) in scripts.iter().zip(lint_all(grants, scripts.clone())) {
+        let planted = script
+            .lines()
+            .zip(1..)
+            .filter_map(|(line, number)| Some((number, line.split_once("//~ ")?.1.split_once(' ')?)));
+        let planted: Vec<_> = planted.collect();
+        let fits = |(found, (line, (code, text))): (&String, &(usize, (&str, &str)))| {
+            found.starts_with(&format!("{line} {code}: ")) && found.contains(text)
+        };
+        if found.len() != planted.len() || !found.iter().zip(&planted).all(fits) {
+            wrong.push(format!("{script}\n=> {found:#?}"));
+        }
+    }
+    assert!(scripts.len() > 50 && wrong.is_empty(), "{}", wrong.join("\n\n"));
+}
+
+#[test]
+fn examples_of_functions_and_pages_have_no_mistakes() {
+    let engine =
+        Interpreter::new(ScriptSession::new(setup(GrantedCapabilities::all(), Default::default()), Default::default()))
+            .engine;
+    let functions = HAND_WRITTEN.iter().filter_map(|(name, _)| name.strip_prefix("rhai: "));
+    let mut pages: Vec<_> =
+        functions.flat_map(|name| docs::function_docs(&engine, name, false)).map(|(_, page)| page).collect();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let files = std::fs::read_dir(root.join("docs"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .chain([root.join("README.md")]);
+    // The examples of scripts.md build on each other, and have a test of their own.
+    pages.extend(
+        files
+            .filter(|file| file.is_file() && !file.ends_with("scripts.md"))
+            .map(|file| std::fs::read_to_string(file).unwrap()),
+    );
+    let blocks =
+        pages.iter().flat_map(|page| page.split("```rhai\n").skip(1)).filter_map(|rest| rest.split("```").next());
+    let blocks: Vec<_> = blocks.filter(|block| !block.contains("import ")).map(str::to_owned).collect();
+    assert!(blocks.len() > 20);
+    for (block, found) in blocks.iter().zip(lint_all(GrantedCapabilities::all(), blocks.clone())) {
+        assert_eq!(found, [""; 0], "{block}");
+    }
+}
+
+/// The test of docs/errors.md shows that the page has every declared code. This one shows that `check` reads all of its rows.
+#[test]
+fn check_knows_every_code_of_the_page() {
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/errors.md")).unwrap();
+    let cells = page.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
+    let codes: BTreeSet<_> =
+        cells.map(|cell| cell.trim_matches([' ', '`'])).filter(|cell| !matches!(*cell, "code" | "---")).collect();
+    assert!(
+        codes.len() > 200 && codes.is_superset(&["no_quorum", "not_allowed", "backup_old", "invalid_argument"].into())
+    );
+    assert_eq!(ERROR_CODES.iter().copied().collect::<BTreeSet<_>>(), codes);
+}
