@@ -4,19 +4,10 @@
 //! When: first, whenever something is wrong, and in scheduled checks.
 //! Use: etcdsh run --profile NAME scripts/health.rhai
 
-/// Joins URLs with blanks, as in the runbook.
-fn join_urls(urls) {
-    let text = "";
-    for url in urls {
-        text += if text.is_empty() { url } else { " " + url };
-    }
-    text
-}
-
 options(#{});
 let urls = #{};
 for member in etcd.member_list() {
-    urls[member.member_id] = member.client_urls;
+    urls[member.member_id] = member.client_urls.join(" ");
 }
 
 let healthy = true;
@@ -27,7 +18,7 @@ for row in etcd.health() {
         "healthy" => `member ${id} is healthy: got healthy result from ${row.endpoint}`,
         "degraded" => `member ${id} is unhealthy: got unhealthy result from ${row.endpoint}: ${row.error}`,
         "unstarted" => `member ${id} is unreachable: no available published client urls`,
-        _ => `member ${id} is unreachable: [${join_urls(urls.get(id) ?? [])}] are all unreachable`,
+        _ => `member ${id} is unreachable: [${urls.get(id) ?? ""}] are all unreachable`,
     });
 }
 

@@ -19,8 +19,7 @@ if params.dry_run {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
     if !report.ok {
-        let reasons = report.refusals.map(|refusal| refusal.message);
-        throw "it would be refused: " + reasons.reduce(|all, reason| if all == () { reason } else { `${all}; ${reason}` });
+        throw "it would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
     }
     print("dry run: nothing was changed");
     exit(0);

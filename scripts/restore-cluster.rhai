@@ -45,10 +45,7 @@ if backups != () {
         }
     }
     if newest.len() > 1 {
-        let ids = "";
-        for row in newest {
-            ids += "\n" + `--cluster ${row.cluster_id}: newest backup from ${row.time}, revision ${row.revision}`;
-        }
+        let ids = newest.map(|row| "\n" + `--cluster ${row.cluster_id}: newest backup from ${row.time}, revision ${row.revision}`).join("");
         throw `${file} has backups of several clusters; pass one with --cluster. A restored cluster has a new ID, so its newest backups are under that ID:${ids}`;
     }
     newest = newest[0];

@@ -21,7 +21,7 @@ fn reboot(command, member) {
         word.replace("{member_id}", member.member_id);
         word
     });
-    print(words.reduce(|line, word| if line == () { word } else { line + " " + word }));
+    print(words.join(" "));
     let result = run(words);
     if !result.success {
         throw `${words[0]} ended with ${result.status}: ${result.stderr}`;
@@ -43,8 +43,7 @@ if params.dry_run {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
     if !report.ok {
-        let reasons = report.refusals.map(|refusal| refusal.message);
-        throw "it would be refused: " + reasons.reduce(|all, reason| if all == () { reason } else { `${all}; ${reason}` });
+        throw "it would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
     }
     print("dry run: nothing was changed");
     exit(0);
