@@ -11,6 +11,7 @@ use rstest::{fixture, rstest};
 mod check;
 mod early_exit;
 mod failure_events;
+mod procedures;
 
 fn start_cluster(members: usize) -> TestCluster {
     TestCluster::start("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() }).expect("etcd 3.6")
