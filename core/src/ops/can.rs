@@ -9,8 +9,8 @@ use crate::change::observe::compare_statuses;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::member::MemberRef;
 use crate::ops::defrag;
-use crate::ops::leader::transfer::{Args as MoveArgs, LeaderMove};
-use crate::ops::member::{add, promote, remove, replace};
+use crate::ops::leader::{Args as MoveArgs, LeaderMove};
+use crate::ops::member::{self, replace};
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::plan_member_steps;
 
@@ -141,15 +141,17 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
         CheckedChange::Add => {
             let is_free = |name: &String| view.members.iter().all(|m| m.member.name != *name);
             let name = (0..).map(|number| format!("new-{number}")).find(is_free).unwrap_or_default();
-            let args = add::Args { name, peer_urls: vec![member.0.clone()], voter: false };
+            let args = member::MemberAddArgs { name, peer_urls: vec![member.0.clone()], voter: false };
             // `can` takes the URL in the argument `member`, so the error names that argument.
-            add::MemberAdd::plan(view, args).map_err(|error| {
+            member::MemberAdd::plan(view, args).map_err(|error| {
                 let help = error.help().unwrap_or_default();
                 BadArgument::invalid("member", format!("is not a peer URL: {error}"), help).into()
             })
         }
-        CheckedChange::Remove => remove::MemberRemove::plan(view, remove::Args { member: member.clone() }),
-        CheckedChange::Promote => promote::MemberPromote::plan(view, promote::Args { member: member.clone() }),
+        CheckedChange::Remove => member::MemberRemove::plan(view, member::MemberRemoveArgs { member: member.clone() }),
+        CheckedChange::Promote => {
+            member::MemberPromote::plan(view, member::MemberPromoteArgs { member: member.clone() })
+        }
         CheckedChange::Replace => replace::MemberReplace::plan(view, to_replace_args(member)),
         CheckedChange::Defrag => {
             let args = defrag::Args { members: Some(vec![member.clone()]), rule: None, quota: None, restart: false };

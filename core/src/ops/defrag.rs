@@ -10,7 +10,7 @@ use crate::change::view::MemberView;
 use crate::change::{HostClosures, HostRequirements};
 use crate::host::defragment_flag;
 use crate::member::MemberRef;
-use crate::ops::alarm::disarm::check_quota;
+use crate::ops::alarm::check_quota;
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 use crate::rule::{MemberVariables, Rule};

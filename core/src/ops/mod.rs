@@ -1,19 +1,16 @@
-//! All operations, one per file. Folders and files are named after the words of the command.
+//! All operations. A file is named after the command, or after the first word of the commands that share it.
 
 pub mod alarm;
 pub mod auth;
 pub mod backup;
 pub mod can;
 pub mod change;
-pub mod cluster;
 pub mod compact;
 pub mod defrag;
 pub mod delete;
 pub mod doctor;
 pub mod downgrade;
-pub mod get;
 pub mod hash;
-pub mod health;
 pub mod history;
 pub mod keys;
 pub mod kube;
@@ -23,7 +20,6 @@ pub mod member;
 mod prelude;
 pub mod profile;
 pub mod put;
-pub mod quorum;
 pub mod role;
 pub mod rolling_restart;
 pub mod sandbox;
@@ -31,6 +27,7 @@ pub mod snapshot;
 pub mod space;
 pub mod status;
 pub mod undelete;
+pub mod upgrade_check;
 pub mod usage;
 pub mod user;
 pub mod wal;

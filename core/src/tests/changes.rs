@@ -14,8 +14,8 @@ use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{CallInterrupted, Error, SendState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::MemberRef;
-use crate::ops::leader::transfer::{Args as Move, LeaderMove};
-use crate::ops::member::{add, promote, update};
+use crate::ops::leader::{Args as Move, LeaderMove};
+use crate::ops::member;
 use crate::rpc::{Alarm, AlarmKind};
 
 fn voters(states: &[TestMemberState]) -> ClusterView {
@@ -179,13 +179,15 @@ fn invalid_arguments_of_changes() {
     let wanted = |name: &str| MemberRef(name.to_owned());
     let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
     let added = |name: &str, given: &[&str]| {
-        let args = add::Args { name: name.to_owned(), peer_urls: urls(given), voter: false };
-        add::MemberAdd::plan(&alone, args).map(drop).unwrap_err()
+        let args = member::MemberAddArgs { name: name.to_owned(), peer_urls: urls(given), voter: false };
+        member::MemberAdd::plan(&alone, args).map(drop).unwrap_err()
     };
     let errors = [
         LeaderMove::plan(&alone, Move { member: None }).map(drop).unwrap_err(),
-        promote::MemberPromote::plan(&alone, promote::Args { member: wanted("infra1") }).map(drop).unwrap_err(),
-        update::MemberUpdate::plan(&alone, update::Args { member: wanted("infra1"), peer_urls: urls(&[]) })
+        member::MemberPromote::plan(&alone, member::MemberPromoteArgs { member: wanted("infra1") })
+            .map(drop)
+            .unwrap_err(),
+        member::MemberUpdate::plan(&alone, member::MemberUpdateArgs { member: wanted("infra1"), peer_urls: urls(&[]) })
             .map(drop)
             .unwrap_err(),
         added("infra 4", &["http://a:1"]),

@@ -16,7 +16,7 @@ use crate::change::{ChangeAction, ChangeOptions, PlanStep};
 use crate::context::ResumeState;
 use crate::error::Result;
 use crate::event::StepOutcome;
-use crate::ops::change::resume::restore_arguments;
+use crate::ops::change::restore_arguments;
 use crate::units::{ClosureId, ElapsedTime};
 use crate::value::Record;
 use cases::{

@@ -12,7 +12,7 @@ use crate::id::MemberId;
 use crate::ops::compact::{self, CompactOperation};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::rolling_restart::{self, RollingRestart};
-use crate::ops::space::recover::{self, SpaceRecover};
+use crate::ops::space::{self, SpaceRecover};
 use crate::tests::{format_errors, summarize_errors};
 use crate::units::{ByteSize, ElapsedTime};
 
@@ -232,7 +232,7 @@ fn interrupted_restart_is_finished_first() {
 fn invalid_numbers_are_refused() {
     let view = three_members();
     let recover = |keep, revision, quota: i64| {
-        let args = recover::Args { keep, quota: Some(ByteSize(quota)), snapshot: None, revision, at: None };
+        let args = space::Args { keep, quota: Some(ByteSize(quota)), snapshot: None, revision, at: None };
         SpaceRecover::plan(&view, args).map(drop).unwrap_err()
     };
     let compact = |revision| {

@@ -11,9 +11,9 @@ use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::change::{ChangeAction, ClusterChange};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
-use crate::ops::member::remove::{self, MemberRemove};
 use crate::ops::member::replace::{Args, MemberReplace};
-use crate::ops::space::recover::{Args as Space, SpaceRecover};
+use crate::ops::member::{self, MemberRemove};
+use crate::ops::space::{Args as Space, SpaceRecover};
 use crate::rpc::{Alarm, AlarmKind};
 use crate::units::ByteSize;
 
@@ -257,7 +257,7 @@ fn only_member_can_move() {
 #[test]
 fn alarms_are_disarmed_with_their_member() {
     let view = with_alarm(view(healthy(), vec![]), 2, AlarmKind::NoSpace);
-    let plan = MemberRemove::plan(&view, remove::Args { member: args("infra2").member }).unwrap();
+    let plan = MemberRemove::plan(&view, member::MemberRemoveArgs { member: args("infra2").member }).unwrap();
     assert_eq!(step_words(&plan), "remove_member disarm_alarm");
     // An alarm of an unknown member does not end with the removal of another one.
     let zero = with_alarm(

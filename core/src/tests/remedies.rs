@@ -106,13 +106,13 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
     let plan = match command.entry.unwrap().card.name {
         "rolling-restart" => plan_from_record::<ops::rolling_restart::RollingRestart>,
         "defrag" => plan_from_record::<ops::defrag::DefragOperation>,
-        "alarm disarm" => plan_from_record::<ops::alarm::disarm::AlarmDisarm>,
-        "space recover" => plan_from_record::<ops::space::recover::SpaceRecover>,
-        "member add" => plan_from_record::<ops::member::add::MemberAdd>,
-        "member promote" => plan_from_record::<ops::member::promote::MemberPromote>,
-        "member remove" => plan_from_record::<ops::member::remove::MemberRemove>,
+        "alarm disarm" => plan_from_record::<ops::alarm::AlarmDisarm>,
+        "space recover" => plan_from_record::<ops::space::SpaceRecover>,
+        "member add" => plan_from_record::<ops::member::MemberAdd>,
+        "member promote" => plan_from_record::<ops::member::MemberPromote>,
+        "member remove" => plan_from_record::<ops::member::MemberRemove>,
         "member replace" => plan_from_record::<ops::member::replace::MemberReplace>,
-        "downgrade cancel" => plan_from_record::<ops::downgrade::cancel::DowngradeCancel>,
+        "downgrade cancel" => plan_from_record::<ops::downgrade::DowngradeCancel>,
         other => panic!("add {other} to this list"),
     };
     let given = command.arguments.into_iter().map(|argument| (argument.param.name, argument.value)).collect();

@@ -1,12 +1,304 @@
-//! Operations on recorded changes.
+//! The operations on recorded changes: `change list`, `change show` and `change resume`.
 
-pub mod list;
-pub mod resume;
-pub mod show;
 pub mod undo;
 
-use crate::units::UtcTimestamp;
-use crate::value::Value;
+use std::marker::PhantomData;
+
+use super::prelude::*;
+use crate::args::Kind;
+use crate::change::actions::check_space::SpaceNotFreed;
+use crate::change::engine::journal::{
+    RunName, RunRecord, RunState, find_last_resume, find_run, list_runs, list_unreadable,
+};
+use crate::change::guard::RefusalCode;
+use crate::change::report::to_i64;
+use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
+use crate::context::ResumeState;
+use crate::error::{Error, ErrorInfo, SendState};
+use crate::event::OperationEvent;
+use crate::id::ClusterId;
+use crate::operation::{CatalogueEntry, OperationList};
+use crate::report::{ForwardedReport, OperationOutput};
+use crate::units::{ClosureId, UtcTimestamp};
+use crate::value::{Record, Value};
+
+record! {
+    /// A run of a change.
+    pub struct ChangeRunRow {
+        /// Run ID. `change show` and `change resume` accept it or a unique prefix.
+        id: String,
+        /// State: running, done, stopped (it reported an error), interrupted (the program or its machine crashed), or resumed by a
+        /// later run.
+        state: RunState,
+        /// Number of completed steps.
+        done: i64,
+        /// Number of planned steps.
+        steps: i64,
+        /// Operation.
+        operation: String,
+        /// Start time.
+        started: UtcTimestamp,
+        /// Cluster ID in hex.
+        cluster_id: ClusterId,
+    }
+}
+
+pub struct ChangeList;
+
+impl Operation for ChangeList {
+    const CARD: OperationCard = OperationCard {
+        name: "change list",
+        summary: "List changes made from this machine, newest first.",
+        details: "Every change writes a journal before its first step, and this command reads the journals. Other \
+                  users and other machines have their own.",
+        search: &["audit", "history", "journal", "log", "interrupted"],
+        target: OperationTarget::Nothing,
+        examples: &[example!("List the changes")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = Vec<ChangeRunRow>;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ChangeRunRow>> {
+        let row = |run: crate::change::engine::journal::RunRecord| ChangeRunRow {
+            started: parse_journal_time(&run.started),
+            done: to_i64(run.count_finished_steps()),
+            steps: to_i64(run.planned.len()),
+            id: run.id,
+            operation: run.operation,
+            state: run.state,
+            cluster_id: run.cluster_id,
+        };
+        let state = &ctx.caller_dirs().state;
+        let damaged = list_unreadable(state);
+        if !damaged.is_empty() {
+            ctx.send_event(&OperationEvent::Warning { message: describe_unreadable(&damaged) });
+        }
+        Ok(list_runs(state).into_iter().map(row).collect())
+    }
+}
+
+/// Returns the warning about journals that cannot be read.
+fn describe_unreadable(damaged: &[String]) -> String {
+    let names = damaged.iter().map(|name| crate::units::escape_word(name)).collect::<Vec<_>>().join(", ");
+    format!("journals that cannot be read: {names}")
+}
+
+args! {
+    pub struct ChangeShowArgs(
+        /// Run ID from `change list`, or a unique prefix.
+        id: RunName,
+    ) {}
+}
+
+record! {
+    /// A step that was started or had nothing to do.
+    pub struct RecordedStep {
+        /// Position in the plan.
+        number: i64,
+        /// Action.
+        step: String,
+        /// Outcome; null if the run ended before it was known.
+        outcome: Option<String>,
+        /// Time of the outcome, or else of the start.
+        time: UtcTimestamp,
+        /// Details.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        detail: String,
+        /// Action with all its parameters.
+        action: Value,
+        /// Results that later steps use.
+        result: Value,
+    }
+}
+
+record! {
+    /// A run of a change, read from its journal.
+    pub struct RecordedRun {
+        /// Run ID.
+        id: String,
+        /// Start time.
+        started: UtcTimestamp,
+        /// Operation.
+        operation: String,
+        /// State: running, done, stopped, interrupted or resumed.
+        state: RunState,
+        /// Cluster ID in hex.
+        cluster_id: ClusterId,
+        /// Number of planned steps.
+        planned: i64,
+        /// Steps that were started or had nothing to do.
+        steps: Vec<RecordedStep>,
+        /// Refusals that `--allow` overrode.
+        allow: Vec<String>,
+        /// Arguments that a resumed run uses.
+        args: Value,
+        /// ID of the run that this run resumed.
+        resumes: Option<String>,
+    }
+}
+
+pub struct ChangeShow;
+
+impl Operation for ChangeShow {
+    const CARD: OperationCard = OperationCard {
+        name: "change show",
+        summary: "Show the steps of a change.",
+        details: "A step without an outcome was in progress when the program or its machine crashed. Only the \
+                  cluster shows whether it was applied.",
+        search: &["audit", "history", "journal", "log"],
+        target: OperationTarget::Nothing,
+        examples: &[example!("Show a change by the beginning of its name", id = "20261126T031500Z-member-replace")],
+        ..READS
+    };
+    type Args = ChangeShowArgs;
+    type Report = RecordedRun;
+
+    async fn run(ctx: &CallContext<'_>, ChangeShowArgs { id }: ChangeShowArgs) -> Result<RecordedRun> {
+        let run = find_run(&ctx.caller_dirs().state, &id.0)?;
+        let step = |step: crate::change::engine::journal::StepRecord| {
+            let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
+            RecordedStep {
+                number: step.number,
+                step: word.to_owned(),
+                outcome: step.outcome,
+                time: parse_journal_time(&step.time),
+                detail: step.detail,
+                action: convert_json(step.action),
+                result: convert_json(step.result),
+            }
+        };
+        Ok(RecordedRun {
+            id: run.id,
+            started: parse_journal_time(&run.started),
+            operation: run.operation,
+            state: run.state,
+            cluster_id: run.cluster_id,
+            planned: to_i64(run.planned.len()),
+            steps: run.steps.into_iter().map(step).collect(),
+            allow: run.allow,
+            args: convert_json(serde_json::Value::Object(run.resume_args)),
+            resumes: run.resumes,
+        })
+    }
+}
+
+args! {
+    pub struct ChangeResumeArgs(
+        /// Run ID from `change list`, or a unique prefix.
+        id: RunName<true>,
+        /// Closure that was passed to the run, if any. The journal does not store it.
+        closure: Option<ClosureId>,
+    ) {}
+}
+
+/// `L` has the operations of the runs.
+pub struct ChangeResume<L>(PhantomData<L>);
+
+impl<L: OperationList> Operation for ChangeResume<L> {
+    const CARD: OperationCard = OperationCard {
+        name: "change resume",
+        summary: "Resume an interrupted change.",
+        details: "The change is planned again from the current state of the cluster, with its original arguments. \
+                  Completed steps are skipped. The journal shows those that the cluster does not, such as a restart. \
+                  From another machine, which has no journal, run the original command again. Refusals that were \
+                  overridden stay overridden.",
+        search: &["continue", "retry", "crash", "interrupted", "recover"],
+        examples: &[
+            example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
+            example!("Resume a change", id = "20261126T031500Z-member-replace"),
+        ],
+        ..destroys(Capability::Membership)
+    };
+    type Args = ChangeArgs<ChangeResumeArgs>;
+    type Report = ForwardedReport<ChangeReport>;
+
+    async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<Self::Report> {
+        let state = &ctx.caller_dirs().state;
+        let run = find_last_resume(state, find_run(state, &args.id.0)?);
+        if !run.state.is_resumable() {
+            return Err(RunNotResumable { id: run.id, state: run.state }.into());
+        }
+        // The run had already taken all steps that free space.
+        if run.stopped_by.as_deref() == Some(SpaceNotFreed::CODE) {
+            return Err(SpaceStillExhausted { id: run.id, operation: run.operation }.into());
+        }
+        let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change());
+        let entry =
+            entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
+        let record = restore_arguments(entry, &run, args.closure, &options)?;
+        let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
+        match Box::pin(entry.run(&resumed, record)).await? {
+            OperationOutput::Value(report) => Ok(Self::Report::new(report)),
+            OperationOutput::Stream(_) => Err(Error::internal("a change returned a stream")),
+        }
+    }
+}
+
+/// Returns the arguments of the first run, with the closure and the options of this one.
+pub(crate) fn restore_arguments(
+    entry: &CatalogueEntry,
+    run: &RunRecord,
+    closure: Option<ClosureId>,
+    options: &ChangeOptions,
+) -> Result<Record> {
+    let mut record: Record =
+        run.resume_args.clone().into_iter().map(|(name, field)| (name, convert_json(field))).collect();
+    let hook = entry.all_params().find(|param| param.kind == Kind::Closure);
+    match (hook, closure) {
+        (Some(param), Some(ClosureId(number))) => {
+            record.insert(param.name, Value::Closure(usize::try_from(number).map_err(Error::internal)?));
+        }
+        (Some(_), None) if run.by_closure => return Err(MissingRunClosure { id: run.id.clone() }.into()),
+        _ => {}
+    }
+    let allowed = run.allow.iter().filter_map(|word| RefusalCode::ALL.iter().copied().find(|code| code.word() == word));
+    let allow = options.allow.iter().copied().chain(allowed).map(|code| Value::from(code.word())).collect();
+    record.insert("allow", Value::List(allow));
+    record.insert("dry_run", options.dry_run);
+    // The time limit of the first run is the minimum.
+    let first_wait = record.get("wait").and_then(crate::value::parse_elapsed).unwrap_or_default();
+    record.insert("wait", Value::Elapsed(options.wait.0.max(first_wait)));
+    Ok(record)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {id} is {state} and cannot be resumed")]
+#[info(
+    code = if *state == RunState::Running { "run_running" } else { "run_over" }, argument = "id",
+    sent = SendState::Never
+)]
+#[help("run `change show {id}` to see its steps")]
+struct RunNotResumable {
+    id: String,
+    state: RunState,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {id} took all steps that free space, but did not free enough")]
+#[info(code = "run_over", argument = "id", sent = SendState::Never)]
+#[help("delete keys or raise the quota, then run `{operation}` again, which also compacts these deletions")]
+struct SpaceStillExhausted {
+    id: String,
+    operation: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {id} used the operation {operation:?}, which this version of etcdsh does not have")]
+#[info(code = "run_foreign")]
+#[help("resume it with the version of etcdsh that started it, or check the cluster with `health` and `member list`")]
+struct UnknownRunOperation {
+    id: String,
+    operation: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {id} used a closure, and none was passed")]
+#[info(code = "missing_argument", argument = "closure")]
+#[help("pass the same closure again, after the run ID")]
+struct MissingRunClosure {
+    id: String,
+}
 
 /// Parses a time in a journal. An invalid time becomes the Unix epoch.
 fn parse_journal_time(text: &str) -> UtcTimestamp {
@@ -39,4 +331,38 @@ fn convert_field(name: String, json: serde_json::Value) -> (String, Value) {
         (_, value) => value,
     };
     (name, value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::describe_unreadable;
+    use super::*;
+    use crate::tests::summarize_errors;
+
+    #[test]
+    fn unreadable_journals_are_named() {
+        let warning = describe_unreadable(&["20261126T031500Z-defrag-1111".to_owned(), "b".to_owned()]);
+        assert!(warning.ends_with(": 20261126T031500Z-defrag-1111, b"), "{warning}");
+    }
+
+    #[test]
+    fn runs_that_cannot_be_resumed() {
+        let id = || "20261126T031500Z-member-replace-87b8".to_owned();
+        let errors: [Error; 4] = [
+            RunNotResumable { id: id(), state: RunState::Done }.into(),
+            RunNotResumable { id: id(), state: RunState::Running }.into(),
+            UnknownRunOperation { id: id(), operation: "teleport".to_owned() }.into(),
+            MissingRunClosure { id: id() }.into(),
+        ];
+        insta::assert_snapshot!(summarize_errors(errors), @r#"
+        run_over (id): 20261126T031500Z-member-replace-87b8
+          help: `change show 20261126T031500Z-member-replace-87b8`
+        run_running (id): 20261126T031500Z-member-replace-87b8
+          help: `change show 20261126T031500Z-member-replace-87b8`
+        run_foreign: "teleport" 20261126T031500Z-member-replace-87b8
+          help: `health` `member list`
+        missing_argument (closure): 20261126T031500Z-member-replace-87b8
+          help:
+        "#);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::scope::ScopeRequest;
+use super::ScopeRequest;
 use crate::change::keys::{KeySelection, ValueSource, label_key};
 use crate::change::observe_keys::suggest_for_encrypted;
 use crate::change::revision_samples::resolve_revision;

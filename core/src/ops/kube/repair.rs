@@ -1,6 +1,6 @@
 //! The operation `kube repair`.
 
-use super::scope::ScopeRequest;
+use super::ScopeRequest;
 use crate::change::actions::{CheckObject, DeleteKeys, PutKey, SaveSnapshot};
 use crate::change::keys::{KeySelection, NewValue, ObservedKeys, ValueSource, read_stored_key};
 use crate::change::observe_keys::{observe_keys, select_keys, suggest_for_encrypted};

@@ -1,8 +1,285 @@
-//! Operations on members.
+//! The operations `member list`, `add`, `promote`, `remove` and `update`.
 
-pub mod add;
-pub mod list;
-pub mod promote;
-pub mod remove;
 pub mod replace;
-pub mod update;
+
+use super::prelude::*;
+use crate::change::actions::disarm_alarm::plan_disarming;
+use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
+use crate::endpoint::parse_peer_urls;
+use crate::format::schema::ClusterRecords;
+use crate::id::MemberId;
+use crate::member::{Member, MemberRef, check_member_name};
+use crate::offline;
+
+choice! {
+    /// Start state of a member.
+    pub enum StartState {
+        /// Started at least once.
+        Started = "started",
+        /// Added, but never started.
+        Unstarted = "unstarted",
+    }
+}
+
+record! {
+    /// A member in the membership list.
+    pub struct MemberListRow {
+        /// Member name; null until the first start.
+        name: Option<String>,
+        /// Member ID in hex.
+        member_id: MemberId,
+        /// Start state: started, or unstarted if the member was added but never ran.
+        status: StartState,
+        /// True for the leader. Always false for a file, which does not store the leader.
+        is_leader: bool,
+        /// True for a learner.
+        is_learner: bool,
+        /// Peer URLs.
+        peer_urls: Vec<String>,
+        /// Client URLs.
+        client_urls: Vec<String>,
+    }
+}
+
+pub struct MemberList;
+
+impl Operation for MemberList {
+    const CARD: OperationCard = OperationCard {
+        name: "member list",
+        summary: "List members.",
+        details: "A quorum confirms the list. Without a quorum, it is the list that one member last knew; `quorum` \
+                  shows whether there is one. For a file, it is the list stored in the file.",
+        search: &["etcdctl", "peers", "nodes", "urls"],
+        target: OperationTarget::ClusterOrFile,
+        examples: &[example!("List the members"), example!("List the members in a snapshot", db = "backup.db")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = Vec<MemberListRow>;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<MemberListRow>> {
+        let mut promoted = Vec::new();
+        let (leader, members) = match ctx.read_source()? {
+            ReadSource::File(path) => {
+                let mut records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
+                records.members.sort_by(Member::compare_by_name);
+                promoted = records.promoted;
+                (None, records.members)
+            }
+            ReadSource::Cluster(cluster) => {
+                let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+                let leader = view.find_leader().map(|leader| leader.member.id);
+                (leader, view.members.into_iter().map(|view| view.member).collect::<Vec<_>>())
+            }
+        };
+        let clean = |urls: &[String]| urls.iter().map(|url| crate::units::escape_word(url)).collect();
+        let row = |m: &Member| MemberListRow {
+            member_id: m.id,
+            name: m.has_started().then(|| m.display_name()),
+            // A promoted member has run, even if no name is stored.
+            status: if m.has_started() || promoted.contains(&m.id) {
+                StartState::Started
+            } else {
+                StartState::Unstarted
+            },
+            is_leader: leader == Some(m.id),
+            is_learner: m.is_learner,
+            peer_urls: clean(&m.peer_urls),
+            client_urls: clean(&m.client_urls),
+        };
+        Ok(members.iter().map(row).collect())
+    }
+}
+
+args! {
+    pub struct MemberAddArgs(
+        /// Name of the new member.
+        name: String,
+    ) {
+        /// Peer URLs of the new member, for example https://10.0.0.4:2380. Required.
+        peer_urls: Vec<String>,
+        /// Add the member as a voter at once, instead of a learner to promote later.
+        voter: bool,
+    }
+}
+
+pub struct MemberAdd;
+
+impl ClusterChange for MemberAdd {
+    const CARD: OperationCard = OperationCard {
+        name: "member add",
+        summary: "Add a member as a learner.",
+        details: "The command only adds the member to the membership list. Start the member next, with an empty data \
+                  dir and the settings that the report returns in the column start: ETCD_NAME, ETCD_INITIAL_CLUSTER, \
+                  ETCD_INITIAL_ADVERTISE_PEER_URLS and ETCD_INITIAL_CLUSTER_STATE. A learner has no vote and cannot \
+                  cost the cluster its quorum. Promote it with `member promote` when it has caught up. Adding the \
+                  same peer URLs again before the member has started changes nothing and returns the same settings.",
+        search: &["etcdctl", "join", "grow", "scale"],
+        examples: &[
+            example!(
+                "Show what adding a learner would do",
+                name = "infra4",
+                peer_urls = &["https://10.0.0.4:2380"],
+                dry_run = true
+            ),
+            example!("Add a learner", name = "infra4", peer_urls = &["https://10.0.0.4:2380"]),
+        ],
+        ..changes(Capability::Membership)
+    };
+    type Args = MemberAddArgs;
+
+    fn plan(view: &ClusterView, args: MemberAddArgs) -> Result<ChangePlan> {
+        let MemberAddArgs { name, peer_urls: given, voter } = args;
+        let name = check_member_name(name)?;
+        let reason = if voter {
+            "`--voter` was given"
+        } else {
+            "a learner has no vote and cannot cost the cluster its quorum while it catches up"
+        };
+        let peer_urls = parse_peer_urls(&given)?;
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
+    }
+}
+
+args! {
+    pub struct MemberPromoteArgs(
+        /// Learner to promote: name, ID in hex, or URL.
+        member: MemberRef,
+    ) {}
+}
+
+pub struct MemberPromote;
+
+impl ClusterChange for MemberPromote {
+    const CARD: OperationCard = OperationCard {
+        name: "member promote",
+        summary: "Promote a learner to a voter.",
+        details: "The learner may be at most 100 raft entries behind. The command waits for that, for as long as \
+                  `--wait` says. `can`, and the command with `--dry-run`, report the lag instead. etcd itself \
+                  promotes a learner that has nine tenths of the leader's log, which can leave millions of entries \
+                  missing. A learner that does not answer is refused. A member that is already a voter is refused \
+                  too, because that is usually a mistake.",
+        search: &["etcdctl", "voter", "learner", "vote"],
+        examples: &[example!("Promote a learner", member = "infra4")],
+        ..changes(Capability::Membership)
+    };
+    type Args = MemberPromoteArgs;
+
+    fn plan(view: &ClusterView, MemberPromoteArgs { member }: MemberPromoteArgs) -> Result<ChangePlan> {
+        let target = view.select_member(&member)?;
+        if !target.member.is_learner {
+            let problem = format!("names {}, which is already a voter", target.member.display_name());
+            return Err(BadArgument::invalid("member", problem, "run `member list` to find the learners").into());
+        }
+        Ok(ChangePlan::new(Self::CARD.name, view)
+            .with_resume_argument("member", target.member.id.to_string())
+            .with_step(PromoteMember { who: target.member.id.into() }, "requested"))
+    }
+}
+
+args! {
+    pub struct MemberRemoveArgs(
+        /// Member name, ID in hex, or URL.
+        member: MemberRef,
+    ) {}
+}
+
+pub struct MemberRemove;
+
+impl ClusterChange for MemberRemove {
+    const CARD: OperationCard = OperationCard {
+        name: "member remove",
+        summary: "Remove a member.",
+        details: "The member ID is never reused. To bring the machine back, add it as a new member with an empty \
+                  data dir. If the member is the leader, leadership is transferred first. Alarms of removed members \
+                  are disarmed. The removal is refused if the remaining voters would have no quorum.",
+        search: &["etcdctl", "evict", "shrink", "delete"],
+        examples: &[
+            example!("Show what the removal would do", member = "infra2", dry_run = true),
+            example!("Remove a member", member = "infra2"),
+        ],
+        ..destroys(Capability::Membership)
+    };
+    type Args = MemberRemoveArgs;
+
+    fn plan(view: &ClusterView, MemberRemoveArgs { member }: MemberRemoveArgs) -> Result<ChangePlan> {
+        // An interrupted run may have removed the member and left its alarms.
+        let id = view.select_alarm_owner(&member)?;
+        // The ID is stored, because another member may get the name.
+        let mut plan = ChangePlan::new(Self::CARD.name, view).with_resume_argument("member", id.to_string());
+        let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
+        if let Some(next) = view.choose_transferee().filter(|_| leads) {
+            let reason = "transfer leadership before the leader is removed, which avoids an election";
+            plan = plan.with_step(MoveLeader { to: next.member.id, from: Some(id) }, reason);
+        }
+        plan = plan.with_step(RemoveMember { id }, "requested");
+        plan.steps.extend(plan_disarming(view, Some(id)));
+        Ok(plan)
+    }
+}
+
+args! {
+    pub struct MemberUpdateArgs(
+        /// Member name, ID in hex, or URL.
+        member: MemberRef,
+    ) {
+        /// New peer URLs. Required.
+        peer_urls: Vec<String>,
+    }
+}
+
+pub struct MemberUpdate;
+
+impl ClusterChange for MemberUpdate {
+    const CARD: OperationCard = OperationCard {
+        name: "member update",
+        summary: "Change a member's peer URLs.",
+        details: "The member must also listen on the new URLs: change its own configuration too. The checks assume \
+                  that the member may drop out. The other voters, if there are any, must have a quorum without it.",
+        search: &["etcdctl", "address", "rename", "host"],
+        examples: &[example!(
+            "Show what a new peer URL would do",
+            member = "infra2",
+            peer_urls = &["https://10.0.0.5:2380"],
+            dry_run = true
+        )],
+        ..changes(Capability::Membership)
+    };
+    type Args = MemberUpdateArgs;
+
+    fn plan(view: &ClusterView, MemberUpdateArgs { member, peer_urls: given }: MemberUpdateArgs) -> Result<ChangePlan> {
+        let id = view.select_member(&member)?.member.id;
+        let action = UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
+        Ok(ChangePlan::new(Self::CARD.name, view)
+            .with_resume_argument("member", id.to_string())
+            .with_step(action, "requested"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_storage::fixtures::write_temp_database;
+
+    use super::*;
+    use crate::blocking::OperationRunner;
+    use crate::caller_dirs::CallerDirs;
+    use crate::context::CancelToken;
+    use crate::data_source::DbFile;
+    use crate::format::bolt::fixture;
+
+    #[test]
+    fn promoted_member_without_name_counts_as_started() {
+        let row = |key: &str, value: &str| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        let member = |id: u8| format!(r#"{{"id":{id},"peerURLs":["http://{id}:2380"],"isLearner":true}}"#);
+        let members = vec![row("1", &member(1)), row("2", &member(2))];
+        let meta = vec![row("confState", r#"{"voters":[1],"learners":[2]}"#)];
+        let buckets = [("key", vec![]), ("members", members), ("meta", meta)];
+        let file = write_temp_database(&fixture::with_hash(fixture::database_file(&buckets)));
+        let (places, cancel) = (CallerDirs::from_env("/".into(), |_| None), CancelToken::new());
+        let mut ctx = CallContext::without_cluster(&places, &|_| {}, &cancel);
+        ctx.file = Some(DbFile { path: file.path.clone(), skip_hash_check: false });
+        let rows = OperationRunner::new().unwrap().block_on(MemberList::run(&ctx, NoArgs {})).unwrap();
+        let rows: Vec<_> = rows.iter().map(|row| (row.member_id.0, row.status, row.is_learner)).collect();
+        assert_eq!(rows, [(1, StartState::Started, false), (2, StartState::Unstarted, true)]);
+    }
+}

@@ -1,20 +1,20 @@
 //! The operation `history`.
 
-mod range;
-mod watch;
-
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::path::Path;
 use std::sync::Arc;
 
-use self::range::{ChangeFilter, stream_changes};
-use self::watch::HistoryReader;
+use super::backup::known::suggest_backup_before;
+use super::keys::check_limit;
+use super::prelude::*;
 use crate::args::{Kind, Typed};
 use crate::caller_dirs::CallerDirs;
-use crate::change::keys::KeySelection;
+use crate::change::keys::{ChangeSink, KeyScan, KeySelection};
 use crate::change::observe_keys::select_keys;
-use crate::change::revision_samples::list_revision_times;
-use crate::error::ErrorInfo;
+use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
+use crate::error::{Error, ErrorInfo};
+use crate::event::OperationEvent;
 use crate::format::bolt::BoltFile;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
@@ -22,12 +22,13 @@ use crate::format::view::read_key_history;
 use crate::id::{LeaseId, Revision};
 use crate::kube::object::read_object;
 use crate::offline;
-use crate::ops::keys::check_limit;
-use crate::ops::prelude::*;
-use crate::rpc::{Cluster, KeyValue, Node};
+use crate::rpc::{
+    Cluster, KeyChange, KeyValue, Node, RangeQuery, ReadConsistency, WatchEvent, WatchScope, find_reader,
+};
 use crate::stream::{PageSender, RowStream};
-use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
+use crate::units::{ByteSize, KeyBytes, UtcTimestamp, format_minutes, quote_argument};
 use crate::value::Record;
+use crate::wait::MAX_PAUSE;
 
 /// Approximate size in bytes of a page of rows from a file.
 const PAGE_BYTES: usize = 1 << 20;
@@ -380,9 +381,316 @@ impl RowBuffer {
 #[help("run the command again to read the remaining versions")]
 struct CompactedDuringRead;
 
+/// The changes to show.
+struct ChangeFilter {
+    keys: KeySelection,
+    deletions_only: bool,
+    since: Option<UtcTimestamp>,
+}
+
+/// Streams the changes. If older ones are compacted, a warning says from when on the result is complete.
+async fn stream_changes(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    filter: ChangeFilter,
+    newest: RowBuffer,
+) -> Result<RowStream<HistoryRow>> {
+    let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
+    let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+    let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
+    let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
+    let from = filter.since.map_or(Ok(Revision(1)), |since| find_start(ctx, &view, since))?;
+    let compacted = node
+        .compacted_revision(filter.keys.first_key(), cluster.call_deadline())
+        .await?
+        .filter(|compacted| *compacted > from);
+    if let Some(compacted) = compacted {
+        ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted));
+    }
+    let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
+    // The puts of one key are few, and tell the causes of its deletions.
+    let skips_puts = filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_));
+    let scan = if skips_puts { scan.with_deletions_only() } else { scan };
+    let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
+    ctx.stream_rows(move |pages| async move {
+        let mut rows = HistoryPages { newest, pages: HistorySender::new(&cluster, &dirs, now, pages) };
+        scan.read_changes(&mut rows).await?;
+        rows.pages.send_page(rows.newest.into_rows()).await
+    })
+    .await
+}
+
+/// Returns the first revision after a time. If that is unknown, all stored changes are shown.
+fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) -> Result<Revision> {
+    match resolve_time(ctx, view, "since", since) {
+        Ok(recorded) => Ok(Revision(recorded.revision.0 + 1)),
+        Err(error) if error.code() == "time_unknown" => {
+            let message = format!("all stored changes are shown: {error}");
+            ctx.send_event(&OperationEvent::Warning { message });
+            Ok(Revision(1))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn warn_compacted(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    filter: &ChangeFilter,
+    compacted: Revision,
+) -> OperationEvent {
+    let time = find_time_of(ctx.caller_dirs(), view.cluster_id, compacted);
+    let before = filter.since.or(time).unwrap_or(UtcTimestamp::now());
+    let backup = suggest_backup_before(ctx, view.cluster_id, before);
+    OperationEvent::Warning { message: describe_compacted(&filter.keys, compacted, time, backup.as_deref()) }
+}
+
+fn describe_compacted(
+    keys: &KeySelection,
+    compacted: Revision,
+    time: Option<UtcTimestamp>,
+    backup: Option<&Path>,
+) -> String {
+    let time = time.map(|time| format!(", {}", format_minutes(time.0))).unwrap_or_default();
+    let file = backup.map_or_else(|| "FILE".to_owned(), |path| quote_argument(&path.to_string_lossy()));
+    let prefix = match keys {
+        KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
+        _ => keys.clone(),
+    };
+    format!(
+        "the result is complete from revision {compacted} on{time}; older changes are compacted. To find keys that are gone, compare \
+         with a backup: `snapshot diff keys {file} --live {}`",
+        prefix.to_arguments()
+    )
+}
+
+struct HistoryPages {
+    newest: RowBuffer,
+    pages: HistorySender,
+}
+
+impl ChangeSink for HistoryPages {
+    async fn accept_changes(&mut self, changes: Vec<KeyChange>) -> Result<()> {
+        for KeyChange { revision, key, put, .. } in changes {
+            self.newest.push(put.map_or_else(|| HistoryRow::from_deletion(key, revision), HistoryRow::from_put));
+        }
+        let page = self.newest.take_sendable();
+        if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
+    }
+}
+
+// The history of a key in a running cluster.
+//
+// Reads do not return deletions, so a watch from the first revision on collects the changes. If the store is compacted, the server
+// returns the compacted revision, and the watch starts again from there. It ends at the last change of the key, which a linearizable read
+// determines first. If that read finds no key, the watch ends when the server reports its progress.
+
+/// First revision of a store that was never compacted.
+const FIRST_REVISION: Revision = Revision(1);
+/// Limit for reading versions one by one. Each read is cheap for the server, but costs a round trip.
+const MAX_SINGLE_READS: usize = 100;
+
+/// Event that marks the end of a history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HistoryEnd {
+    /// The change at this revision, which produced the current version of the key.
+    Change(Revision),
+    /// A progress notification up to this revision.
+    Progress(Revision),
+    /// A change of any key at this revision. Every revision has one, but all keys must be watched for it.
+    AnyChange(Revision),
+}
+
+/// Reads the history of a key in a running cluster.
+///
+/// Reads do not return deletions, so a watch from the first revision on collects the changes. If the store is compacted, the server
+/// returns the compacted revision, and the watch starts again from there. It ends at the last change of the key, which a linearizable read
+/// determines first. If that read finds no key, the watch ends when the server reports its progress.
+struct HistoryReader {
+    cluster: Arc<Cluster>,
+    node: Arc<Node>,
+    key: Vec<u8>,
+    /// Newest revision to read.
+    revision: Revision,
+    end: HistoryEnd,
+    /// Last change that was read, and whether it was a deletion. One transaction can put a key and then delete it.
+    last: (Revision, bool),
+    newest: RowBuffer,
+    pages: HistorySender,
+}
+
+impl HistoryReader {
+    async fn open(
+        cluster: Arc<Cluster>,
+        dirs: &CallerDirs,
+        key: Vec<u8>,
+        newest: RowBuffer,
+        pages: PageSender<HistoryRow>,
+    ) -> Result<Self> {
+        let node = find_reader(&cluster, ReadConsistency::Linearizable).await?;
+        let now = node.read_range(&build_version_query(&key, 0), cluster.call_deadline()).await?;
+        let (revision, last) = (now.revision, (Revision(0), false));
+        let end =
+            now.items.first().map_or(HistoryEnd::Progress(revision), |item| HistoryEnd::Change(item.mod_revision));
+        let pages = HistorySender::new(&cluster, dirs, revision, pages);
+        let mut reading = HistoryReader { cluster, node, key, revision, end, last, newest, pages };
+        reading.choose_history_end().await?;
+        Ok(reading)
+    }
+
+    /// Waits for a change of any key instead if the server sends no progress notifications.
+    async fn choose_history_end(&mut self) -> Result<()> {
+        if let HistoryEnd::Progress(last) = self.end
+            && !self.node.supports_watch_progress(self.cluster.call_deadline()).await?
+        {
+            self.end = HistoryEnd::AnyChange(last);
+        }
+        Ok(())
+    }
+
+    /// Reads the newest versions one by one, if the limit is low and the key has enough versions. Returns true if that was sufficient.
+    async fn read_single_versions(&mut self) -> Result<bool> {
+        let (HistoryEnd::Change(_), Some(most @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
+            return Ok(false);
+        };
+        let (mut at, mut rows) = (self.revision, VecDeque::new());
+        while rows.len() < most {
+            let item =
+                match self.node.read_range(&build_version_query(&self.key, at.0), self.cluster.call_deadline()).await {
+                    Ok(page) => page.items.into_iter().next(),
+                    // The previous version was the oldest one that the compaction kept.
+                    Err(error) if error.code() == "compacted" && !rows.is_empty() => break,
+                    Err(error) => return Err(map_compacted_error(error)),
+                };
+            match item {
+                Some(item) if item.mod_revision <= at && (item.version > 1 || rows.len() + 1 == most) => {
+                    at = Revision(item.mod_revision.0 - 1);
+                    rows.push_front(HistoryRow::from_put(item));
+                }
+                // Reads do not return changes before the creation of the key.
+                _ => return Ok(false),
+            }
+        }
+        self.newest.rows = rows;
+        Ok(true)
+    }
+
+    /// Reads the whole history. After an interruption, another member continues, unless there was no progress since the last one.
+    async fn read_all(mut self) -> Result<()> {
+        if self.read_single_versions().await? {
+            return self.pages.send_page(self.newest.into_rows()).await;
+        }
+        let (mut from, mut failed_at) = (FIRST_REVISION, None);
+        loop {
+            match self.read_changes(&mut from).await {
+                Ok(None) => return self.pages.send_page(self.newest.into_rows()).await,
+                // The first watch finds the compacted revision this way.
+                Ok(Some(compacted)) if from == FIRST_REVISION && compacted <= self.revision => {
+                    if !self.read_compacted_version(compacted).await? {
+                        return self.pages.send_page(self.newest.into_rows()).await;
+                    }
+                    from = compacted;
+                }
+                Ok(Some(_)) => return Err(CompactedDuringRead.into()),
+                Err(error) if error.is_retryable() && failed_at.replace(from) != Some(from) => {
+                    self.node = find_reader(&self.cluster, ReadConsistency::Linearizable).await?;
+                    self.choose_history_end().await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Reads the version that the compaction kept. Returns true if more changes follow.
+    async fn read_compacted_version(&mut self, compacted: Revision) -> Result<bool> {
+        let left =
+            self.node.read_range(&build_version_query(&self.key, compacted.0), self.cluster.call_deadline()).await;
+        let left = left.map_err(map_compacted_error)?;
+        let is_last = match self.end {
+            HistoryEnd::Change(last) | HistoryEnd::AnyChange(last) => last <= compacted,
+            // There may be a deletion at the compacted revision itself.
+            HistoryEnd::Progress(_) => false,
+        };
+        // A change at the compacted revision itself is part of the changes that follow.
+        let item = left.items.into_iter().next().filter(|item| is_last || item.mod_revision < compacted);
+        item.map(HistoryRow::from_put).into_iter().for_each(|row| self.newest.push(row));
+        Ok(!is_last)
+    }
+
+    /// Reads the changes from a revision on and advances it. Returns the compacted revision if the changes are no longer available.
+    async fn read_changes(&mut self, from: &mut Revision) -> Result<Option<Revision>> {
+        let idle = self.cluster.profile().timeout;
+        let mut progress_end = if let HistoryEnd::Progress(last) = self.end { Some(last) } else { None };
+        let mut changes = match self.end {
+            HistoryEnd::AnyChange(last) => {
+                let changes = self.node.watch_without_progress(WatchScope::All, (&self.key, &[]), *from, idle).await?;
+                progress_end = changes.finds_progress().then_some(last);
+                changes
+            }
+            _ => self.node.watch_changes(WatchScope::Key(&self.key), *from, idle).await?,
+        };
+        loop {
+            match changes.next(progress_end.map(|_| MAX_PAUSE)).await? {
+                WatchEvent::Compacted(compacted) => return Ok(Some(compacted)),
+                WatchEvent::Progress(reached) if progress_end.is_some_and(|last| reached >= last) => {
+                    return Ok(None);
+                }
+                WatchEvent::Progress(_) => {}
+                WatchEvent::Changes { changes: some, whole } => {
+                    let upto = some.last().map_or(*from, |change| change.revision);
+                    self.keep_changes(some).await?;
+                    *from = if whole { Revision(upto.0.saturating_add(1)) } else { upto };
+                    match self.end {
+                        HistoryEnd::Change(last) if upto >= last && self.last.0 < last => {
+                            return Err(changes.missing_change(last));
+                        }
+                        HistoryEnd::Change(last) | HistoryEnd::AnyChange(last) if whole && upto >= last => {
+                            return Ok(None);
+                        }
+                        HistoryEnd::Progress(last) if upto > last => return Ok(None),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Keeps the new changes of this key, up to the newest revision to read.
+    async fn keep_changes(&mut self, changes: Vec<KeyChange>) -> Result<()> {
+        for KeyChange { revision, key, put, .. } in changes {
+            let this = (revision, put.is_none());
+            if key == self.key && revision <= self.revision && this > self.last {
+                self.last = this;
+                self.newest.push(put.map_or_else(|| HistoryRow::from_deletion(key, revision), HistoryRow::from_put));
+            }
+        }
+        let page = self.newest.take_sendable();
+        if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
+    }
+}
+
+/// Replaces the error `compacted` by one that names a compaction during the read.
+fn map_compacted_error(error: Error) -> Error {
+    if error.code() == "compacted" { CompactedDuringRead.into() } else { error }
+}
+
+/// Returns the query for a key at a revision, or at the newest if it is 0. Only the newest revision needs a linearizable read.
+fn build_version_query(key: &[u8], revision: i64) -> RangeQuery {
+    RangeQuery {
+        key: key.to_vec(),
+        end: Vec::new(),
+        revision,
+        limit: 1,
+        keys_only: revision == 0,
+        count_only: false,
+        consistency: if revision == 0 { ReadConsistency::Linearizable } else { ReadConsistency::Serializable },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::extract_data;
 
     #[test]
     fn compaction_during_the_read_can_be_retried() {
@@ -425,5 +733,14 @@ mod tests {
         };
         assert_eq!([None, Some(9)].map(read), [[1, 2, 3, 4, 5], [1, 2, 3, 4, 5]]);
         assert_eq!([Some(2), Some(1)].map(read), [vec![4, 5], vec![5]]);
+    }
+
+    #[test]
+    fn compacted_history_names_the_backup_to_compare_with() {
+        let keys = KeySelection::Prefix(KeyBytes(b"/app/".to_vec()));
+        let known = describe_compacted(&keys, Revision(70), Some(UtcTimestamp(0)), Some("/b/a.db".as_ref()));
+        assert_eq!(extract_data(&known), "00:00 1970-01-01 70 `snapshot diff keys /b/a.db --live --prefix /app/`");
+        let unknown = describe_compacted(&keys, Revision(70), None, None);
+        assert_eq!(extract_data(&unknown), "70 `snapshot diff keys FILE --live --prefix /app/`");
     }
 }

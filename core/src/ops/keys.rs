@@ -1,20 +1,85 @@
-//! The operation `keys`.
+//! The operations `get` and `keys`, and the checks of arguments that all reads of keys share.
 
 use std::sync::Arc;
 
+use super::prelude::*;
 use crate::change::revision_samples::resolve_revision;
-use crate::format::view::{self, StoredKey};
+use crate::format::view::{self, KeyQuery, KeyView, StoredKey};
 use crate::id::{LeaseId, Revision};
 use crate::offline;
-use crate::ops::prelude::*;
 use crate::rpc::{
-    KeySink, KeyValue, NO_RANGE_END, RangeQuery, ReadConsistency, name_revision_argument, prefix_end, read_keys,
+    KeySink, KeyValue, NO_RANGE_END, RangeQuery, ReadConsistency, find_reader, name_revision_argument, prefix_end,
+    read_keys,
 };
 use crate::stream::{PageSender, RowStream};
 use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
 
 args! {
-    pub struct Args() {
+    pub struct GetArgs(
+        /// Key to read.
+        key: KeyBytes,
+    ) {
+        /// Revision to read; by default the newest.
+        revision: Option<i64>,
+        /// Read from one member only. This needs no quorum, but can miss the newest writes.
+        serializable: bool,
+        /// Time to read at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        at: Option<UtcTimestamp>,
+    }
+}
+
+pub struct GetOperation;
+
+impl Operation for GetOperation {
+    const CARD: OperationCard = OperationCard {
+        name: "get",
+        summary: "Read a key.",
+        details: "A missing key is not an error: the result is null. Keys and values that are not printable text are \
+                  shown as bytes.",
+        search: &["etcdctl", "read", "value", "fetch"],
+        target: OperationTarget::ClusterOrFile,
+        examples: &[
+            example!("Read a key", key = "/config/limit"),
+            example!("Read a key at an older revision", key = "/config/limit", revision = 42),
+            example!("Read a key from a snapshot", key = "/config/limit", db = "backup.db"),
+        ],
+        ..READS
+    };
+    type Args = GetArgs;
+    type Report = Option<KeyRow>;
+
+    async fn run(
+        ctx: &CallContext<'_>,
+        GetArgs { key, revision, serializable, at }: GetArgs,
+    ) -> Result<Option<KeyRow>> {
+        let query = RangeQuery {
+            key: check_key(key)?,
+            end: Vec::new(),
+            revision: check_revision(resolve_revision(ctx, revision, at).await?)?,
+            limit: 1,
+            keys_only: false,
+            count_only: false,
+            consistency: if serializable { ReadConsistency::Serializable } else { ReadConsistency::Linearizable },
+        };
+        let cluster = match ctx.read_source()? {
+            ReadSource::Cluster(cluster) => cluster,
+            ReadSource::File(path) => {
+                let file_query =
+                    KeyQuery { end: Some([query.key.as_slice(), &[0]].concat()), ..query.to_file_query(Some(1)) };
+                let page =
+                    offline::read_file(ctx, "db", path, move |image| KeyView::new(image, file_query)?.next_page())
+                        .await?;
+                return Ok(page.unwrap_or_default().into_iter().next().map(|item| KeyRow::new(item.into(), false)));
+            }
+        };
+        let page = find_reader(cluster, query.consistency).await?.read_range(&query, cluster.call_deadline()).await;
+        let page = page.map_err(name_revision_argument)?;
+        Ok(page.items.into_iter().next().map(|item| KeyRow::new(item, false)))
+    }
+}
+
+args! {
+    pub struct KeysArgs() {
         /// Key prefix.
         prefix: Option<KeyBytes>,
         /// First key.
@@ -87,12 +152,12 @@ impl Operation for KeysOperation {
         ],
         ..READS
     };
-    type Args = Args;
+    type Args = KeysArgs;
     type Report = RowStream<KeyRow>;
 
-    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<KeyRow>> {
+    async fn run(ctx: &CallContext<'_>, args: KeysArgs) -> Result<RowStream<KeyRow>> {
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
-        let args = Args { revision, at: None, ..args };
+        let args = KeysArgs { revision, at: None, ..args };
         let limit = check_limit(args.limit)?;
         let query = build_query(&args)?.filter(|_| limit != Some(0));
         match (ctx.read_source()?, query) {
@@ -154,7 +219,7 @@ pub(crate) fn build_prefix_query(prefix: &[u8], revision: i64) -> RangeQuery {
 }
 
 /// Returns the query for the arguments, or nothing if the range is empty.
-fn build_query(args: &Args) -> Result<Option<RangeQuery>> {
+fn build_query(args: &KeysArgs) -> Result<Option<RangeQuery>> {
     let prefix = args.prefix.as_ref().map(|prefix| prefix.0.as_slice()).unwrap_or_default();
     let from = args.from.as_ref().map(|from| from.0.as_slice()).unwrap_or_default();
     let end = prefix_end(prefix);
@@ -191,8 +256,9 @@ impl KeySink for KeyRowSink {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     fn key_bytes(text: Option<&[u8]>) -> Option<KeyBytes> {
         text.map(|bytes| KeyBytes(bytes.to_vec()))
@@ -212,7 +278,7 @@ mod tests {
         #[case] from: Option<&[u8]>,
         #[case] range: Option<(&[u8], &[u8])>,
     ) {
-        let args = Args {
+        let args = KeysArgs {
             prefix: key_bytes(prefix),
             from: key_bytes(from),
             limit: None,

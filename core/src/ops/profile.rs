@@ -1,10 +1,97 @@
-//! The operation `profile env`.
+//! The operations `profile list`, `profile show` and `profile env`.
 
+use super::prelude::*;
 use crate::event::OperationEvent;
-use crate::ops::prelude::*;
-use crate::profile::Profile;
-use crate::units::ElapsedTime;
+use crate::profile::{Profile, describe_profiles};
+use crate::units::{ElapsedTime, escape_word};
 use crate::value::{Record, Value};
+
+record! {
+    /// A profile.
+    pub struct ProfileRow {
+        /// Name, for `--profile`.
+        name: String,
+        /// True if calls without settings of their own use it.
+        selected: bool,
+        /// Endpoints, or the domain that lists them.
+        endpoints: Vec<String>,
+        /// Place where it is defined: a file, the shell's configuration, or a sandbox.
+        source: String,
+        /// Problem that makes it unusable; null if there is none.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        error: Option<String>,
+    }
+}
+
+pub struct ProfileList;
+
+impl Operation for ProfileList {
+    const CARD: OperationCard = OperationCard {
+        name: "profile list",
+        summary: "List the profiles, including those of sandboxes.",
+        details: "Nothing is connected. The names are those that `--profile` accepts, so one line can visit all clusters.",
+        search: &["clusters", "fleet", "config", "context", "settings"],
+        target: OperationTarget::Settings(&[]),
+        examples: &[example!("List all profiles")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = Vec<ProfileRow>;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ProfileRow>> {
+        let settings = ctx.require_settings()?;
+        let profiles = describe_profiles(&settings.shell_profiles, ctx.caller_dirs())?;
+        let row = |profile: crate::profile::ProfileSummary| ProfileRow {
+            selected: settings.name.as_ref() == Some(&profile.name),
+            name: profile.name,
+            endpoints: profile.endpoints,
+            source: profile.source,
+            error: profile.error,
+        };
+        Ok(profiles.into_iter().map(row).collect())
+    }
+}
+
+record! {
+    /// A setting in force.
+    pub struct SettingRow {
+        /// Name of the setting.
+        setting: String,
+        /// Value; `(hidden)` for a password or token.
+        value: String,
+        /// Place that sets it: a flag, a variable, a file, a profile or the default.
+        source: String,
+    }
+}
+
+pub struct ProfileShow;
+
+impl Operation for ProfileShow {
+    const CARD: OperationCard = OperationCard {
+        name: "profile show",
+        summary: "Show the connection settings in force, and where each comes from.",
+        details: "It shows what a call with the same flags would use. Nothing is connected, and no password is shown.",
+        search: &["config", "settings", "endpoints", "environment", "debug"],
+        target: OperationTarget::Settings(&[]),
+        examples: &[
+            example!("Show which cluster a call without flags would use"),
+            example!("Show the settings of a profile", profile = "prod"),
+        ],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = Vec<SettingRow>;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<SettingRow>> {
+        let settings = ctx.require_settings()?.settings.iter();
+        let row = |setting: &crate::profile::EffectiveSetting| SettingRow {
+            setting: setting.name.clone(),
+            value: escape_word(&setting.value),
+            source: escape_word(&setting.source),
+        };
+        Ok(settings.map(row).collect())
+    }
+}
 
 args! {
     pub struct Args() {

@@ -2,8 +2,8 @@
 
 use rstest::rstest;
 
-use super::inspect::MemberInspection;
-use super::v2::V2Leftovers;
+use super::MemberInspection;
+use super::V2Leftovers;
 use super::*;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
 use crate::host::StartSetting;

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use super::prelude::*;
+use super::usage::to_signed;
 use crate::error::{Error, ErrorInfo};
 use crate::format::wal::{RecordUsage, WalSummary, summarize_wal};
 use crate::id::{ClusterId, MemberId};
-use crate::ops::prelude::*;
 use crate::units::ByteSize;
 
 args! {
@@ -190,10 +191,6 @@ fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
 }
 
 /// Converts a count or an index to a signed number. Larger values do not occur.
-fn to_signed(count: u64) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
-}
-
 fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }

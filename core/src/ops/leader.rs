@@ -1,8 +1,10 @@
-//! The operation `leader move`. `move` is a Rust keyword, so the file has another name.
+//! The operation `leader move`.
 
+use super::prelude::*;
 use crate::change::actions::MoveLeader;
 use crate::member::MemberRef;
-use crate::ops::prelude::*;
+
+// The operation `leader move`. `move` is a Rust keyword, so the file has another name.
 
 args! {
     pub struct Args(

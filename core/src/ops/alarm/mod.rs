@@ -1,4 +1,0 @@
-//! Operations on alarms.
-
-pub mod disarm;
-pub mod list;

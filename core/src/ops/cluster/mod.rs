@@ -1,3 +1,0 @@
-//! Operations on the cluster as a whole.
-
-pub mod upgrade_check;

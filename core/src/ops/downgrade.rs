@@ -1,0 +1,250 @@
+//! The operations on a downgrade by one minor version: `downgrade status`, `validate`, `enable` and `cancel`.
+
+use std::sync::Arc;
+
+use super::prelude::*;
+use super::upgrade_check::{VersionFinding, check_members, check_settings, format_minor_version, inspect_cluster};
+use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
+use crate::change::actions::{CancelDowngrade, EnableDowngrade};
+use crate::change::guard::StepRefusal;
+use crate::change::judge::facts::gather_ports_and_hosts;
+use crate::change::observe::compare_statuses;
+use crate::error::Error;
+use crate::event::OperationEvent;
+use crate::releases::ReleaseSeverity;
+use crate::releases::upgrade_steps::FIRST_WITH_DOWNGRADE;
+use crate::rpc::Node;
+use crate::units::escape_word;
+use crate::version::{Version, VersionSpec};
+
+pub struct DowngradeStatus;
+
+impl Operation for DowngradeStatus {
+    const CARD: OperationCard = OperationCard {
+        name: "downgrade status",
+        summary: "Show the state of a downgrade.",
+        details: "After `downgrade enable`, the members prepare their data for the older version. When all members \
+                  are ready, restart them with that version, one at a time. etcd supports this from 3.6 on.",
+        search: &["etcdctl", "rollback", "version", "storage", "older"],
+        examples: &[example!("Show the state of a downgrade")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = DowngradeProgress;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<DowngradeProgress> {
+        Ok(derive_progress(&observe_cluster(ctx.require_cluster()?, ObserveDepth::Status).await?))
+    }
+}
+
+args! {
+    pub struct DowngradeValidateArgs(
+        /// Target version, such as 3.5. Only the minor version of a release counts.
+        version: VersionSpec,
+    ) {}
+}
+
+record! {
+    /// Result of checking a downgrade.
+    pub struct DowngradeValidation {
+        /// True if the cluster would accept the downgrade.
+        #[role(Verdict)]
+        accepted: bool,
+        /// Cluster version; null if the downgrade was not accepted.
+        from: Option<String>,
+        /// Target version.
+        to: String,
+        /// Reason for a refusal, in the words of the server if it was queried.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        reason: Option<String>,
+        /// Remedy for a refusal.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        remedy: Option<String>,
+        /// Problems that the server does not check, such as unsupported settings; the most severe first.
+        #[role(Verdict)]
+        findings: Vec<VersionFinding>,
+    }
+}
+
+pub struct DowngradeValidate;
+
+impl Operation for DowngradeValidate {
+    const CARD: OperationCard = OperationCard {
+        name: "downgrade validate",
+        summary: "Check whether the cluster can be downgraded to a version.",
+        details: "Nothing is changed. etcd supports downgrades by one minor version, from 3.6 on. `downgrade enable` \
+                  does the same check first. If the profile configures `hosts`, the settings of the members are \
+                  checked against those of the older version.",
+        search: &["etcdctl", "rollback", "version", "older"],
+        examples: &[example!("Check a downgrade to 3.5", version = "3.5")],
+        ..READS
+    };
+    type Args = DowngradeValidateArgs;
+    type Report = DowngradeValidation;
+
+    async fn run(
+        ctx: &CallContext<'_>,
+        DowngradeValidateArgs { version }: DowngradeValidateArgs,
+    ) -> Result<DowngradeValidation> {
+        let cluster = ctx.require_cluster()?;
+        let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?;
+        let to = version.cluster_version();
+        if let Some(target) = view.downgrade_target() {
+            return Ok(refuse_second_downgrade(target, to));
+        }
+        if let Some(StepRefusal { message, remedy, .. }) = refuse_unsupported_downgrade(&view) {
+            return Ok(build_refusal(to, message, Some(remedy)));
+        }
+        let voters: Vec<_> = view.voters().filter_map(|m| m.known_status().and(m.endpoint.clone())).collect();
+        let (deadline, target) = (cluster.call_deadline(), to.to_string());
+        let ask = |node: Arc<Node>| {
+            let target = target.clone();
+            async move { split_refusal(node.validate_downgrade(&target, deadline).await) }
+        };
+        let from = match cluster.read_first(&voters, deadline, ask).await? {
+            Ok(from) => Some(escape_word(&from)),
+            Err(error) => return Ok(build_refusal(to, error.to_string(), error.help())),
+        };
+        let mut findings = check_older_settings(ctx, &view, to).await?;
+        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
+        findings.sort_by_key(|finding| finding.severity);
+        Ok(DowngradeValidation {
+            accepted: true,
+            from,
+            to: format_minor_version(to),
+            reason: None,
+            remedy: None,
+            findings,
+        })
+    }
+}
+
+/// Turns a refusal by the server into an answer instead of an error.
+fn split_refusal(answer: Result<String>) -> Result<Result<String, Error>> {
+    match answer {
+        Err(error) if matches!(error.code(), "bad_downgrade_target" | "downgrade_in_progress") => Ok(Err(error)),
+        answer => answer.map(Ok),
+    }
+}
+
+fn build_refusal(to: Version, reason: String, remedy: Option<String>) -> DowngradeValidation {
+    DowngradeValidation {
+        accepted: false,
+        from: None,
+        to: format_minor_version(to),
+        reason: Some(reason),
+        remedy,
+        findings: Vec::new(),
+    }
+}
+
+fn refuse_second_downgrade(target: &str, to: Version) -> DowngradeValidation {
+    let reason = format!("a downgrade to {} is in progress", escape_word(target));
+    let remedy = "finish it, or cancel it with `downgrade cancel`; `downgrade status` shows its state";
+    build_refusal(to, reason, Some(remedy.to_owned()))
+}
+
+args! {
+    pub struct DowngradeEnableArgs(
+        /// Target version, such as 3.5. Only the minor version of a release counts.
+        version: VersionSpec,
+    ) {}
+}
+
+pub struct DowngradeEnable;
+
+impl ClusterChange for DowngradeEnable {
+    const CARD: OperationCard = OperationCard {
+        name: "downgrade enable",
+        summary: "Start a downgrade by one minor version.",
+        details: "etcd supports this from 3.6 on. The members first prepare their data for the older version. When \
+                  `downgrade status` reports that all members are ready, restart them with the older version, one at \
+                  a time. `rolling-restart` with a closure can do that. To stop the downgrade, use `downgrade \
+                  cancel`.",
+        search: &["etcdctl", "rollback", "version", "older"],
+        examples: &[
+            example!("Check whether the downgrade would be allowed", version = "3.5", dry_run = true),
+            example!("Start a downgrade to 3.5", version = "3.5"),
+        ],
+        ..changes(Capability::Maintain)
+    };
+    type Args = DowngradeEnableArgs;
+
+    /// Warns about settings that prevent a member from starting with the older version.
+    async fn prepare_args(
+        ctx: &CallContext<'_>,
+        view: &mut ClusterView,
+        args: DowngradeEnableArgs,
+    ) -> Result<DowngradeEnableArgs> {
+        let to = args.version.cluster_version();
+        let is_next =
+            view.oldest_version().is_some_and(|from| from >= FIRST_WITH_DOWNGRADE && from.minor == to.minor + 1);
+        if !is_next || view.downgrade_target().is_some() {
+            return Ok(args);
+        }
+        let findings = check_older_settings(ctx, view, to).await?;
+        let is_checked = |severity: ReleaseSeverity| severity != ReleaseSeverity::Info;
+        for finding in findings.iter().filter(|finding| is_checked(finding.severity)) {
+            let member = finding.member.as_deref().unwrap_or_default();
+            ctx.send_event(&OperationEvent::Warning {
+                message: format!("{member}: {}; {}", finding.message, finding.remedy),
+            });
+        }
+        if findings.iter().any(|finding| !is_checked(finding.severity)) {
+            let message = format!(
+                "some settings could not be checked; `downgrade validate {}` lists those that the older version does not support",
+                args.version
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, DowngradeEnableArgs { version }: DowngradeEnableArgs) -> Result<ChangePlan> {
+        let line = version.cluster_version();
+        let version = format!("{}.{}", line.major, line.minor);
+        Ok(ChangePlan::new(Self::CARD.name, view)
+            .with_resume_argument("version", version.clone())
+            .with_step(EnableDowngrade { version }, "requested"))
+    }
+}
+
+pub struct DowngradeCancel;
+
+impl ClusterChange for DowngradeCancel {
+    const CARD: OperationCard = OperationCard {
+        name: "downgrade cancel",
+        summary: "Cancel a downgrade in progress.",
+        details: "Members that run the newer version keep it. If there is no downgrade, nothing is done.",
+        search: &["etcdctl", "rollback", "version", "abort"],
+        examples: &[example!("Cancel a downgrade")],
+        ..changes(Capability::Maintain)
+    };
+    type Args = NoArgs;
+
+    fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(CancelDowngrade, "requested"))
+    }
+}
+
+/// Checks the settings of the members against an older version. etcd does not check them, and a member with unsupported settings does not
+/// start.
+async fn check_older_settings(ctx: &CallContext<'_>, view: &ClusterView, to: Version) -> Result<Vec<VersionFinding>> {
+    let inspection = inspect_cluster(ctx, view, to).await?;
+    let mut findings = Vec::new();
+    check_settings(view, to, &inspection, &mut findings);
+    Ok(findings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_downgrade_is_refused() {
+        let answer = refuse_second_downgrade("3.5", Version::new(3, 5, 0));
+        assert_eq!((answer.accepted, answer.to.as_str()), (false, "3.5"));
+        assert!(answer.reason.unwrap().contains("3.5") && answer.remedy.unwrap().contains("`downgrade cancel`"));
+    }
+}

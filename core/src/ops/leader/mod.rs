@@ -1,3 +1,0 @@
-//! Operations on the leader.
-
-pub mod transfer;

@@ -1,4 +1,0 @@
-//! Operations on leases.
-
-pub mod list;
-pub mod revoke;

@@ -1,0 +1,612 @@
+//! The operation `cluster upgrade-check`: versions, known faults, health, settings and leftovers of the v2 API.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use ReleaseSeverity::{Error, Warning};
+use futures_util::future::{join, join_all};
+
+use super::prelude::*;
+use crate::change::judge::FindingCode as Code;
+use crate::change::judge::checks::run_checks;
+use crate::change::judge::facts::{ClusterFacts, gather_ports_and_hosts};
+use crate::change::judge::finding::ClusterFinding;
+use crate::change::observe::compare_statuses;
+use crate::change::view::MemberView;
+use crate::file::StagingDir;
+use crate::format::snap::SnapFile;
+use crate::format::storage_error::{FileLocation, StorageError};
+use crate::format::v2::V2Store;
+use crate::format::wal::{EntryKind, collect_entries, is_v2_user_request, request_name};
+use crate::host::{MemberDriver, StartSetting};
+use crate::id::MemberId;
+use crate::releases::NEWEST_KNOWN_VERSION;
+use crate::releases::release_bugs::RELEASE_BUGS;
+use crate::releases::settings::{SettingEffect, SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings};
+use crate::releases::upgrade_steps::{self, CHANGED_AUTH_ENTRIES, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES};
+use crate::rpc::Node;
+use crate::version::{Version, VersionSpec};
+
+pub use crate::releases::ReleaseSeverity;
+
+args! {
+    pub struct Args(
+        /// Target version: a minor version such as 3.6, or a release such as 3.6.16; by default the next minor version.
+        version: Option<VersionSpec>,
+    ) {}
+}
+
+record! {
+    /// Result of checking an upgrade.
+    pub struct UpgradeReport {
+        /// True if there are no errors. There may be warnings and notes.
+        #[role(Verdict)]
+        ok: bool,
+        /// Oldest version of the members; null if no member reports one.
+        from: Option<String>,
+        /// Target version.
+        to: String,
+        /// Findings, the most severe first.
+        #[role(Verdict)]
+        findings: Vec<VersionFinding>,
+    }
+}
+
+pub struct UpgradeCheck;
+
+impl Operation for UpgradeCheck {
+    const CARD: OperationCard = OperationCard {
+        name: "cluster upgrade-check",
+        summary: "Check whether the cluster can be upgraded to a version.",
+        details: "Nothing is changed. etcd supports upgrades by one minor version at a time, and some need a minimum \
+                  patch release of the old version. The rules come from the upgrade guides and changelogs of etcd, \
+                  and each finding names its source. If the profile configures `hosts`, the settings of the members \
+                  and their leftovers of the v2 API are checked too. Otherwise the findings say what was not \
+                  checked.",
+        search: &["preflight", "version", "compatible", "minor", "skew", "release"],
+        examples: &[
+            example!("Check before the next minor version"),
+            example!("Check before a certain release", version = "3.6.16"),
+        ],
+        ..READS
+    };
+    type Args = Args;
+    type Report = UpgradeReport;
+
+    async fn run(ctx: &CallContext<'_>, Args { version }: Args) -> Result<UpgradeReport> {
+        let cluster = ctx.require_cluster()?;
+        let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?.require_access()?;
+        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        let version = version.unwrap_or_else(|| {
+            let from = view.oldest_version().unwrap_or(NEWEST_KNOWN_VERSION);
+            VersionSpec { version: Version::new(from.major, from.minor.saturating_add(1), 0), exact: false }
+        });
+        let is_new_minor = view.oldest_version().is_some_and(|from| from.first_of_minor() < version.cluster_version());
+        let inspection = if is_new_minor {
+            inspect_cluster(ctx, &view, version.cluster_version()).await?
+        } else {
+            ClusterInspection::default()
+        };
+        Ok(check_upgrade(&gather_ports_and_hosts(ctx, &view).await?, version, &inspection))
+    }
+}
+
+/// Checks an upgrade against the facts about the cluster, without side effects.
+pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> UpgradeReport {
+    let (view, from) = (&facts.view, facts.view.oldest_version());
+    let mut findings = check_members(facts);
+    check_cluster(facts, &mut findings);
+    if let Some(from) = from {
+        if check_distance(view, from, to, &mut findings) {
+            check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);
+        }
+        check_faults(facts, to, &mut findings);
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    UpgradeReport {
+        ok: from.is_some() && findings.iter().all(|finding| finding.severity != ReleaseSeverity::Error),
+        from: from.map(|version| version.to_string()),
+        to: to.to_string(),
+        findings,
+    }
+}
+
+/// Checks the distance between the versions. Returns true if the target is a newer minor version.
+fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<VersionFinding>) -> bool {
+    use ReleaseSeverity::{Error, Info, Warning};
+    let versions = || view.members.iter().filter_map(MemberView::etcd_version);
+    let newest = versions().max().unwrap_or(from);
+    let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
+    if newest.first_of_minor() > to.cluster_version() {
+        let message = format!("{to} is older than {newest}, which a member runs");
+        let remedy = format!("check a downgrade with `downgrade validate {to}`");
+        findings.push(VersionFinding::new(Error, "older_version", message, remedy));
+        return false;
+    }
+    if (from.major, from.minor + 1) < (to.version.major, to.version.minor) {
+        let next = format!("{}.{}", from.major, from.minor + 1);
+        let message = format!("{to} is more than one minor version above {from}");
+        findings.push(
+            VersionFinding::new(Error, "skips_minor", message, format!("upgrade all members to {next} first"))
+                .with_source(policy),
+        );
+        return false;
+    }
+    if to.cluster_version() > NEWEST_KNOWN_VERSION {
+        let message = format!("this version of etcdsh does not know the rules for {to}");
+        findings.push(VersionFinding::new(
+            Warning,
+            "unknown_version",
+            message,
+            "use a newer etcdsh, or read the upgrade guide of etcd",
+        ));
+    }
+    let reached = |version: Version| {
+        if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
+    };
+    let upgraded: Vec<_> = view
+        .members
+        .iter()
+        .filter(|m| m.etcd_version().is_some_and(reached))
+        .map(|m| m.member.display_name())
+        .collect();
+    if upgraded.len() == view.members.len() {
+        let message = format!("all members already run {to}");
+        findings.push(VersionFinding::new(Info, "already_there", message, "there is nothing to upgrade"));
+    } else if !upgraded.is_empty() {
+        let message =
+            format!("the upgrade is in progress: {} of {} members run {to}", upgraded.len(), view.members.len());
+        findings.push(VersionFinding::new(Info, "under_way", message, "upgrade the other members, one at a time"));
+    }
+    if to.exact && newest > to.version {
+        let message = format!("{to} is an older release than {newest}, which a member runs");
+        findings.push(VersionFinding::new(
+            Warning,
+            "older_release",
+            message,
+            "choose a newer release of the same minor version",
+        ));
+    }
+    from.first_of_minor() < to.cluster_version()
+}
+
+/// Checks the rules for an upgrade to a minor version.
+fn check_minor_upgrade(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    use ReleaseSeverity::{Error, Info};
+    for required in upgrade_steps::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
+        for member in &view.members {
+            let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
+            let message =
+                format!("it runs {version}, but needs {} or later first: {}", required.minimum, required.reason);
+            let remedy = format!("upgrade it to {} or a later patch release first", required.minimum);
+            findings.push(
+                VersionFinding::new(Error, "patch_too_old", message, remedy)
+                    .for_member(member)
+                    .with_source(required.source),
+            );
+        }
+    }
+    for advice in upgrade_steps::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
+        let finding = VersionFinding::new(advice.severity, advice.code, advice.message, advice.remedy);
+        findings.push(finding.with_source(advice.source));
+    }
+    findings.extend(inspection.auth.as_ref().and_then(check_auth));
+    check_leftovers(view, to, inspection, findings);
+    check_settings(view, to, inspection, findings);
+    let back = if to >= upgrade_steps::FIRST_WITH_DOWNGRADE {
+        "a downgrade leads back"
+    } else {
+        "a restored snapshot leads back"
+    };
+    let message =
+        format!("until the last member is upgraded, the others can return to the old version; afterwards only {back}");
+    findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));
+}
+
+/// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft entries about users.
+/// Changes of users during the upgrade would make the members differ permanently.
+fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding> {
+    let (severity, message) = match auth {
+        Ok(false) => return None,
+        Ok(true) => (
+            ReleaseSeverity::Error,
+            "authentication is enabled, which prevents a rolling upgrade from 3.4 to 3.5".to_owned(),
+        ),
+        Err(why) => (
+            ReleaseSeverity::Warning,
+            format!("authentication would prevent a rolling upgrade from 3.4 to 3.5; not checked: {why}"),
+        ),
+    };
+    let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
+                  users or roles meanwhile";
+    Some(
+        VersionFinding::new(severity, "auth_enabled", message, remedy)
+            .with_source("https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/"),
+    )
+}
+
+/// Reports known bugs of the running releases and of the target release.
+fn check_faults(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+    let view = &facts.view;
+    for fault in RELEASE_BUGS.iter().filter(|fault| !fault.needs_auth || facts.is_auth_enabled != Some(false)) {
+        // Minor faults do not matter for the decision to upgrade.
+        let is_relevant = fault.severity != ReleaseSeverity::Info;
+        for member in view.members.iter().filter(|_| is_relevant) {
+            let Some(version) = member.etcd_version().filter(|version| fault.affects_release(*version)) else {
+                continue;
+            };
+            let message = format!("it runs {version}, in which {}", fault.description);
+            // A member that runs it already does not stand in the way of leaving it.
+            let severity = fault.severity.max(ReleaseSeverity::Warning);
+            let finding = VersionFinding::new(severity, fault.code, message, fault.remedy);
+            findings.push(finding.for_member(member).with_source(fault.source));
+        }
+        // Without a repaired release of that minor version there is nothing to choose.
+        let has_choice = fault.first_fix_for(to.version).is_some();
+        if to.exact && has_choice && fault.affects_release(to.version) {
+            let message = format!("in {to}, {}", fault.description);
+            let fixed = fault.fixed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let remedy = format!("choose a release with the fix: {fixed} or later");
+            findings.push(VersionFinding::new(fault.severity, fault.code, message, remedy).with_source(fault.source));
+        }
+    }
+}
+
+record! {
+    /// A problem or note for a change of the version.
+    pub struct VersionFinding {
+        /// Severity: error, warning or info.
+        #[role(Verdict)]
+        severity: ReleaseSeverity,
+        /// Stable code of the finding.
+        code: String,
+        /// Affected member; null if it concerns all members.
+        member: Option<String>,
+        /// Description.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        message: String,
+        /// Remedy.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        remedy: String,
+        /// Source of the rule, as a URL; null for general rules.
+        source: Option<String>,
+    }
+}
+
+impl VersionFinding {
+    fn new(severity: ReleaseSeverity, code: &str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        let (code, message, remedy) = (code.to_owned(), message.into(), remedy.into());
+        VersionFinding { severity, code, member: None, message, remedy, source: None }
+    }
+
+    fn for_member(self, member: &MemberView) -> Self {
+        VersionFinding { member: Some(member.member.display_name()), ..self }
+    }
+
+    fn with_source(self, source: &str) -> Self {
+        VersionFinding { source: Some(source.to_owned()), ..self }
+    }
+}
+
+/// Returns the findings about single members and the ways to them.
+pub(crate) fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
+    let weigh = |found: ClusterFinding| {
+        let (severity, code) = match found.code {
+            Code::MEMBER_UNHEALTHY | Code::MEMBER_UNSTARTED | Code::LEARNER_PENDING | Code::MEMBER_NOT_REACHED => {
+                (Error, found.code)
+            }
+            Code::DATA_DIFFERS | Code::MEMBER_WAITING => (Error, Code::MEMBER_UNHEALTHY),
+            code if found.refusal.is_some() && facts.members.len() > 1 => (found.severity, code),
+            Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
+            _ => return None,
+        };
+        Some(VersionFinding { severity, code: code.to_string(), ..convert_finding(found) })
+    };
+    run_checks(facts).into_iter().filter_map(weigh).collect()
+}
+
+/// Adds the findings about quorum, alarms, downgrades and storage versions.
+fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
+    if facts.view.voters().count() == 1 {
+        let message = "while the only voter restarts, the cluster does not answer";
+        let remedy = "plan for the interruption, or add members before the upgrade";
+        findings.push(VersionFinding::new(Warning, "no_tolerance", message, remedy));
+    }
+    let mut all = run_checks(facts);
+    all.sort_by_key(|found| found.code);
+    for (code, found) in all.into_iter().map(|found| (found.code, convert_finding(found))) {
+        match code {
+            Code::NO_QUORUM | Code::NO_TOLERANCE | Code::ALARM_RAISED => findings.push(found),
+            Code::ORPHAN_ALARM => findings.push(VersionFinding { code: Code::ALARM_RAISED.to_string(), ..found }),
+            Code::DOWNGRADE_IN_PROGRESS => {
+                let members = facts.view.members.iter();
+                let affected = members.filter(|m| m.known_status().is_some_and(|s| s.downgrade_target.is_some()));
+                findings.extend(affected.map(|m| VersionFinding { severity: Error, ..found.clone() }.for_member(m)));
+            }
+            Code::UPGRADE_UNFINISHED => {
+                let message = format!("the last upgrade is not finished: {}", found.message);
+                let behind = VersionFinding::new(Warning, "storage_version_behind", message, found.remedy);
+                findings.push(VersionFinding { member: found.member, ..behind });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn convert_finding(found: ClusterFinding) -> VersionFinding {
+    let member = found.member.or_else(|| found.member_id.map(|id| id.to_string()));
+    VersionFinding { member, ..VersionFinding::new(found.severity, found.code.word(), found.message, found.remedy) }
+}
+
+// Collection of facts that the status of the members lacks: whether authentication is enabled, and, if the profile configures `hosts`,
+// the settings of the members' processes and their leftovers of the v2 API.
+
+/// A value that was read, or the reason why it could not be read.
+pub(crate) type Inspected<T> = std::result::Result<T, String>;
+
+/// Facts for version checks that the status of the members lacks.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterInspection {
+    /// True if authentication is enabled; none if it does not matter.
+    auth: Option<Inspected<bool>>,
+    /// Facts from the machines of the members.
+    members: Vec<MemberInspection>,
+}
+
+/// Facts from the machine of a member.
+#[derive(Debug, Clone)]
+pub(crate) struct MemberInspection {
+    id: MemberId,
+    settings: Inspected<Vec<StartSetting>>,
+    /// None if they do not matter.
+    leftovers: Option<Inspected<V2Leftovers>>,
+}
+
+impl ClusterInspection {
+    /// Finds the facts from the machine of a member.
+    fn find(&self, member: &MemberView) -> Option<&MemberInspection> {
+        self.members.iter().find(|inspected| inspected.id == member.member.id)
+    }
+}
+
+/// Collects the facts about the members that do not run the target version yet.
+pub(crate) async fn inspect_cluster(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    to: Version,
+) -> Result<ClusterInspection> {
+    let left: Vec<_> =
+        view.members.iter().filter(|m| m.etcd_version().is_some_and(|from| from.first_of_minor() != to)).collect();
+    let has_old_auth = to == CHANGED_AUTH_ENTRIES
+        && left.iter().any(|m| m.etcd_version().is_some_and(|from| from < CHANGED_AUTH_ENTRIES));
+    let auth = async {
+        let cluster = ctx.require_cluster()?;
+        let ask = |node: std::sync::Arc<Node>| {
+            let deadline = cluster.call_deadline();
+            async move { node.is_auth_enabled(deadline).await }
+        };
+        cluster.read_any(cluster.call_deadline(), ask).await
+    };
+    let auth = async { if has_old_auth { Some(auth.await.map_err(|error| error.to_single_line())) } else { None } };
+    let members = join_all(left.into_iter().map(|member| inspect_member(ctx, member, to)));
+    let (auth, members) = ctx.run_cancellable(async { Ok(join(auth, members).await) }).await?;
+    Ok(ClusterInspection { auth, members })
+}
+
+async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version) -> MemberInspection {
+    let id = member.member.id;
+    let has_leftovers = [FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES].contains(&to)
+        && member.etcd_version().is_some_and(|from| from < to);
+    let host = ctx
+        .require_cluster()
+        .and_then(|cluster| MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), &member.member.name));
+    let host = match host {
+        Ok(Some(host)) => host,
+        other => {
+            let why = other
+                .err()
+                .map_or_else(|| "the profile has no `hosts` entry for it".to_owned(), |e| e.to_single_line());
+            return MemberInspection { id, settings: Err(why.clone()), leftovers: has_leftovers.then_some(Err(why)) };
+        }
+    };
+    let settings = host.start_settings(ctx).await.map_err(|error| error.to_single_line());
+    let leftovers =
+        if has_leftovers { Some(inspect_wal(ctx, &host).await.map_err(|error| error.to_single_line())) } else { None };
+    MemberInspection { id, settings, leftovers }
+}
+
+async fn inspect_wal(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<V2Leftovers> {
+    let copy = StagingDir::create_beside(&ctx.caller_dirs().state.join("upgrade-check").join(host.member_name()))?;
+    host.copy_wal(ctx, copy.path()).await?;
+    let folder = copy.path().to_owned();
+    let read = tokio::task::spawn_blocking(move || read_leftovers(&folder)).await;
+    Ok(read.map_err(crate::Error::internal)??)
+}
+
+/// Reports settings that the target version does not support. If the settings of a member are unknown, all removed settings are listed.
+pub(crate) fn check_settings(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    let mut unread = Vec::new();
+    for member in &view.members {
+        let Some((from, inspected)) = member.etcd_version().zip(inspection.find(member)) else { continue };
+        match &inspected.settings {
+            Ok(settings) => findings.extend(
+                check_member_settings(settings, from, to).into_iter().map(|finding| finding.for_member(member)),
+            ),
+            Err(why) => unread.push((member.member.display_name(), why.as_str(), from)),
+        }
+    }
+    let Some(from) = unread.iter().map(|(.., from)| *from).min() else { return };
+    let unread: Vec<_> = unread.iter().map(|(label, why, _)| format!("{label} ({why})")).collect();
+    for row in removed_settings(from, to) {
+        let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
+        let (line, names, unread) = (format_minor_version(to), names.join(", "), unread.join(", "));
+        let message = format!("{line} does not start with {names}; not checked: {unread}");
+        findings.push(
+            VersionFinding::new(ReleaseSeverity::Info, "flags_removed", message, row.remedy).with_source(row.source),
+        );
+    }
+}
+
+/// Returns the findings for the settings of a member, grouped by table row and effect.
+fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) -> Vec<VersionFinding> {
+    let mut unsupported: Vec<(UnsupportedSetting, Vec<String>)> = Vec::new();
+    for setting in settings {
+        let find = |version| find_unsupported(version, setting.origin, &setting.name, &setting.value);
+        // A setting without effect in the current version does not matter.
+        let Some(found) = find(to).filter(|_| find(from).is_none()) else { continue };
+        let name = format_setting(setting, found.value);
+        match unsupported
+            .iter_mut()
+            .find(|(known, _)| known.effect == found.effect && std::ptr::eq(known.row, found.row))
+        {
+            Some((_, names)) => names.push(name),
+            None => unsupported.push((found, vec![name])),
+        }
+    }
+    unsupported.into_iter().map(|(found, names)| build_setting_finding(found, &names.join(", "), to)).collect()
+}
+
+fn build_setting_finding(
+    UnsupportedSetting { effect, row, .. }: UnsupportedSetting,
+    names: &str,
+    to: Version,
+) -> VersionFinding {
+    let to = format_minor_version(to);
+    let finding = match effect {
+        SettingEffect::Refused => {
+            let message = format!("it uses {names}, and {to} does not start with that");
+            VersionFinding::new(ReleaseSeverity::Error, "unsupported_flag", message, row.remedy)
+        }
+        SettingEffect::Ignored => {
+            let message = format!("it uses {names}, which has no effect in {to}");
+            VersionFinding::new(ReleaseSeverity::Warning, "ignored_setting", message, row.remedy)
+        }
+    };
+    finding.with_source(row.source)
+}
+
+/// Formats a setting as a flag, variable or config entry. Only an unsupported value is included, because others may be secret.
+fn format_setting(setting: &StartSetting, value: Option<&str>) -> String {
+    let value = value.map(|value| format!("={value}")).unwrap_or_default();
+    match setting.origin {
+        SettingOrigin::Flag => format!("--{}{value}", setting.name),
+        SettingOrigin::Variable => format!("ETCD_{}{value}", setting.name.to_uppercase().replace('-', "_")),
+        SettingOrigin::File => format!("{}{value} in its config file", setting.name),
+    }
+}
+
+/// Formats a version as etcd writes a cluster version in its answers.
+pub(super) fn format_minor_version(version: Version) -> String {
+    format!("{}.{}", version.major, version.minor)
+}
+
+/// Leftovers of the v2 API in the files of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct V2Leftovers {
+    /// Number of keys, users and roles in the v2 store.
+    stored: u64,
+    /// Number of user requests in the WAL that are not in the v2 store yet.
+    requests: usize,
+    /// Number of WAL entries in the v2 format, including those that etcd wrote for itself.
+    entries: usize,
+}
+
+/// Reads the newest `.snap` file in a folder, if there is one, and the WAL entries after it.
+fn read_leftovers(folder: &Path) -> Result<V2Leftovers, StorageError> {
+    let files = std::fs::read_dir(folder.join("snap")).into_iter().flatten().flatten();
+    let snap = files.map(|file| file.path()).max().map(|path| SnapFile::read(&path)).transpose()?;
+    let store = snap.as_ref().map(|snap| V2Store::parse(&snap.store)).transpose();
+    let store = store.map_err(|error| StorageError::new(FileLocation::default(), error))?.unwrap_or_default();
+    let has_v2_form = |data: &[u8]| request_name(data).starts_with("v2");
+    let entries = collect_entries(&folder.join("wal"), snap.map_or(0, |snap| snap.index), |entry| {
+        (entry.kind == EntryKind::Normal && has_v2_form(entry.data)).then(|| is_v2_user_request(entry))
+    })?;
+    let requests = entries.iter().filter(|(_, is_of_user)| *is_of_user).count();
+    Ok(V2Leftovers { stored: store.user_nodes + store.auth_nodes, requests, entries: entries.len() })
+}
+
+/// Checks the leftovers of the v2 API against the target version.
+fn check_leftovers(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    let mut unread = Vec::new();
+    for member in &view.members {
+        match inspection.find(member).and_then(|inspected| inspected.leftovers.as_ref()) {
+            None => {}
+            Some(Err(why)) => unread.push(format!("{} ({why})", member.member.display_name())),
+            Some(Ok(left)) if to == FIRST_WITHOUT_V2_API => {
+                findings.extend(find_user_data(*left).map(|finding| finding.for_member(member)))
+            }
+            Some(Ok(left)) => findings.extend(find_etcd_entries(*left).map(|finding| finding.for_member(member))),
+        }
+    }
+    if unread.is_empty() {
+        return;
+    }
+    let unread = unread.join(", ");
+    findings.push(if to == FIRST_WITHOUT_V2_API {
+        let message = format!(
+            "3.6 does not start with data of the v2 API, which was enabled by default up to 3.3; not checked: {unread}"
+        );
+        let remedy = "run `snapshot verify DATA_DIR`, or `etcdutl check v2store --data-dir DATA_DIR` of 3.5.32 or later, on each of these \
+                      machines; or add `hosts` to the profile";
+        VersionFinding::new(ReleaseSeverity::Warning, "check_v2store", message, remedy).with_source(V2_STORE)
+    } else {
+        let message = format!(
+            "3.7 panics on WAL entries of 3.5, unless 3.6 has written a raft snapshot after them; not checked: {unread}"
+        );
+        let remedy = "when all members run 3.6, restart each once more with 3.6, and check that member/snap has a .snap file newer than \
+                      the first start with 3.6; clusters created with 3.6 have no such entries";
+        VersionFinding::new(ReleaseSeverity::Warning, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+    });
+}
+
+const V2_STORE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
+// Observed with 3.5.35, 3.6.16 and 3.7.3: a member that is upgraded from one to the next within a few entries exits with `panic: unmarshal
+// should never fail`. A restart with 3.6 prevents that, because it writes a snapshot.
+const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/etcdserver/server.go#L1978";
+
+/// Reports v2 keys, users and roles. 3.6 does not start with them in the v2 store, and panics on v2 requests in the WAL.
+fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
+    let (message, remedy) = match left {
+        V2Leftovers { requests: 1.., .. } => (
+            format!("its WAL has {} requests of the v2 API, and {FIRST_WITHOUT_V2_API} panics on them", left.requests),
+            "restart it with 3.5 and --snapshot-count=1 until member/snap has a new .snap file, then without that flag; check again",
+        ),
+        V2Leftovers { stored: 1.., .. } => (
+            format!(
+                "its v2 store has {} keys, users or roles, and {FIRST_WITHOUT_V2_API} does not start with them",
+                left.stored
+            ),
+            "delete them through the v2 API, for which 3.5 needs --enable-v2, and check again; or start 3.6.13 or later with \
+             --v2-deprecation=write-only-skip-check, which ignores them",
+        ),
+        _ => return None,
+    };
+    Some(VersionFinding::new(ReleaseSeverity::Error, "v2_data", message, remedy).with_source(V2_STORE))
+}
+
+/// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
+fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
+    let message = format!("its WAL has {} entries of 3.5, and {FIRST_WITHOUT_V2_ENTRIES} panics on them", left.entries);
+    let remedy =
+        "when all members run 3.6, restart it once more with 3.6, which writes a raft snapshot, and check again";
+    (left.entries > 0).then(|| {
+        VersionFinding::new(ReleaseSeverity::Error, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+    })
+}

@@ -1,3 +1,0 @@
-//! Operations on the write-ahead log (WAL).
-
-pub mod list;
