@@ -1,7 +1,7 @@
 //! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
 //! plugin would also end all other calls of that plugin.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -192,6 +192,22 @@ impl OperationRunner {
         let cluster = Arc::new(Cluster::new(profile)?);
         clusters.insert(identity, Arc::clone(&cluster));
         Ok(cluster)
+    }
+
+    /// Makes further calls use new connections.
+    pub fn close_connections(&self) {
+        self.clusters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .for_each(|cluster| cluster.close_connections());
+    }
+
+    /// Returns the members of all clusters whose response a call has awaited for this long.
+    pub fn list_late_members(&self, span: std::time::Duration) -> Vec<String> {
+        let clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let late: BTreeSet<_> = clusters.values().flat_map(|cluster| cluster.list_late_members(span)).collect();
+        late.into_iter().collect()
     }
 
     fn is_new_warning(&self, message: &str) -> bool {

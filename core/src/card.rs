@@ -19,6 +19,8 @@ pub struct OperationCard {
     pub target: OperationTarget,
     /// Example calls.
     pub examples: &'static [OperationExample],
+    /// For completion: parameters, each with the operation whose first column lists its values.
+    pub listed_by: &'static [(&'static str, &'static str)],
 }
 
 impl OperationCard {

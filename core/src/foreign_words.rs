@@ -53,7 +53,7 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("get", "--limit=", Same("")),
     ("get,keys", "--count-only", Lacking("`usage --prefix PREFIX --depth 0` counts keys")),
     ("get,keys", "--order= --sort-by= --min-mod-rev= --max-mod-rev= --min-create-rev= --max-create-rev=",
-        Lacking("`keys` lists keys in their own order; sort or filter its rows from -o jsonl")),
+        Lacking("`keys` takes `--sort-by` with a column, such as -mod_revision; filter its rows from -o jsonl")),
     ("watch", "--prev-kv", Same("--previous")),
     ("watch", "--progress-notify", Similar("")),
     ("put,delete", "--prev-kv", Lacking("leave it out; `history KEY` shows earlier values")),

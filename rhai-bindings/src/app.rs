@@ -195,7 +195,12 @@ impl CommandRunner {
                     self.session_setup(connection, GrantedCapabilities::all()),
                     Arc::clone(&self.interrupt),
                 );
-                let ended = repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received);
+                let run_program = |mut cli: CliArgs, settings| {
+                    cli.connection.0 = merge_settings(settings, cli.connection.0);
+                    self.run_program(cli, false)
+                };
+                let ended =
+                    repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received, &run_program);
                 ended.map_err(|error| format!("cannot use the terminal: {error}"))
             }
             None => {

@@ -185,7 +185,7 @@ impl Args for ConnectionFlags {
     fn augment_args(command: Command) -> Command {
         let options = GrammarOptions { documented: true, values: None };
         let params = OperationTarget::ClusterOrFile.source_params();
-        command.args(params.map(|param| ParamGroup::Connection.build_argument(param, &options)))
+        command.args(params.map(|param| ParamGroup::Connection.build_argument(None, param, &options)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {

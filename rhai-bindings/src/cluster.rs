@@ -63,6 +63,11 @@ impl Cluster {
         }
     }
 
+    /// Returns the settings that select this cluster or file on the command line.
+    pub fn to_settings(&self) -> Record {
+        self.0.settings.clone().unwrap_or_else(|| self.0.session.setup.flags.clone())
+    }
+
     /// Returns the cluster or file for a call with options of its own. They apply to this cluster, such as a timeout, unless they select
     /// another one.
     ///

@@ -2,7 +2,8 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
 
 use etcdsh_core::error::Error;
 use etcdsh_core::event::OperationEvent;
@@ -10,10 +11,10 @@ use etcdsh_core::progress::ProgressDisplay;
 use etcdsh_core::units::{UtcTimestamp, escape_json, format_rfc3339};
 use serde_json::{Map, Value as Json};
 
-use crate::display::{TextLayout, wrap_text};
+use crate::display::{ColourRole, TextLayout, cut_text, wrap_text};
 use crate::language::CommandLanguage;
 use crate::report::{FailureReport, format_report};
-use crate::session::{EventFn, PrintFn};
+use crate::session::{EventFn, PrintFn, ScriptSession};
 use crate::source::SourceTexts;
 
 /// Width for which texts are made at least.
@@ -21,17 +22,24 @@ const MIN_WIDTH: u16 = 20;
 /// Indentation of the further lines of a wrapped message at least.
 const MESSAGE_INDENT: usize = 4;
 
+/// Time after which the shell names a member that it waits for.
+const LATE_ANSWER: Duration = Duration::from_millis(400);
+
 /// Standard output and standard error.
 #[derive(Debug)]
 pub struct OutputStreams {
     stdout_terminal: bool,
     stderr_terminal: bool,
     /// True if `NO_COLOR` is set or the terminal is dumb.
-    plain: bool,
+    plain: AtomicBool,
     /// True if progress and errors are written as JSON.
     json_events: bool,
     /// True once an operation has told its result in a sentence.
     has_summary: AtomicBool,
+    /// The lines since `start_capture`.
+    captured: Mutex<Option<String>>,
+    /// Time of the last event on the terminal.
+    last_event: Mutex<Option<Instant>>,
     /// The progress line on standard error.
     progress: Mutex<ProgressDisplay>,
 }
@@ -43,7 +51,9 @@ impl OutputStreams {
         Arc::new(OutputStreams {
             stdout_terminal: io::stdout().is_terminal(),
             stderr_terminal,
-            plain: no_color || dumb,
+            plain: AtomicBool::new(no_color || dumb),
+            captured: Mutex::default(),
+            last_event: Mutex::default(),
             json_events,
             has_summary: AtomicBool::new(false),
             progress: Mutex::new(ProgressDisplay::new(stderr_terminal && !dumb)),
@@ -55,7 +65,7 @@ impl OutputStreams {
         TextLayout {
             width: self.stdout_terminal.then(|| terminal_width().max(MIN_WIDTH)),
             rows,
-            colour: self.stdout_terminal && !self.plain,
+            colour: self.stdout_terminal && !self.plain.load(Ordering::Relaxed),
         }
     }
 
@@ -67,13 +77,16 @@ impl OutputStreams {
 
     /// Reports whether errors are coloured.
     pub fn has_coloured_errors(&self) -> bool {
-        self.stderr_terminal && !self.plain && !self.json_events
+        self.stderr_terminal && !self.plain.load(Ordering::Relaxed) && !self.json_events
     }
 
     /// Returns the output function of `print`.
     pub fn print_function(self: &Arc<Self>) -> PrintFn {
         let out = Arc::clone(self);
         Box::new(move |text| {
+            if out.capture_line(text) {
+                return Ok(());
+            }
             out.erase_progress();
             writeln!(io::stdout().lock(), "{text}")
         })
@@ -101,7 +114,9 @@ impl OutputStreams {
             // Write errors are ignored, because they could not be reported.
             let _ = match event {
                 _ if out.json_events => out.write_line(&event.to_json(UtcTimestamp::now())),
+                _ if event.is_permanent() && out.is_capturing() => out.write_message(&event.to_line()),
                 _ if out.stderr_terminal => {
+                    *lock_value(&out.last_event) = Some(Instant::now());
                     let text = out.lock_progress().render_event(&event, terminal_width().into());
                     write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text })
                 }
@@ -158,6 +173,9 @@ impl OutputStreams {
     }
 
     fn write_line(&self, line: &str) -> io::Result<()> {
+        if self.capture_line(line) {
+            return Ok(());
+        }
         self.erase_progress();
         writeln!(io::stderr().lock(), "{line}")
     }
@@ -173,8 +191,72 @@ impl OutputStreams {
     }
 
     fn lock_progress(&self) -> MutexGuard<'_, ProgressDisplay> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_value(&self.progress)
     }
+}
+
+/// Output of the interactive shell.
+impl OutputStreams {
+    /// Switches colours on or off.
+    pub(crate) fn set_colours(&self, is_on: bool) {
+        self.plain.store(!is_on, Ordering::Relaxed);
+    }
+
+    /// Returns a text in the colour of a role, if there are colours.
+    pub(crate) fn paint(&self, role: ColourRole, text: &str) -> String {
+        if self.has_coloured_errors() { role.style().paint(text).to_string() } else { text.to_owned() }
+    }
+
+    /// Keeps all further lines, in place of writing them.
+    pub(crate) fn start_capture(&self) {
+        *lock_value(&self.captured) = Some(String::new());
+    }
+
+    /// Returns the kept lines, and writes further ones again.
+    pub(crate) fn end_capture(&self) -> String {
+        lock_value(&self.captured).take().unwrap_or_default()
+    }
+
+    pub(crate) fn is_capturing(&self) -> bool {
+        lock_value(&self.captured).is_some()
+    }
+
+    fn capture_line(&self, line: &str) -> bool {
+        lock_value(&self.captured).as_mut().map(|text| text.extend([line, "\n"])).is_some()
+    }
+
+    /// Does some work, and meanwhile shows the members whose answers are late, unless the work shows its own progress.
+    pub(crate) fn show_late_members<T>(&self, session: &ScriptSession, work: impl FnOnce() -> T) -> T {
+        let (running, ended) = mpsc::channel::<()>();
+        let watch = move || {
+            let mut is_shown = false;
+            while ended.recv_timeout(LATE_ANSWER / 2) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let has_progress = lock_value(&self.last_event).is_some_and(|time| time.elapsed() < 4 * LATE_ANSWER);
+                let late = session.driver().map(|driver| driver.list_late_members(LATE_ANSWER)).unwrap_or_default();
+                if !late.is_empty() && !has_progress {
+                    let line = cut_text(
+                        &format!("waiting for {}", late.join(", ")),
+                        usize::from(terminal_width().max(MIN_WIDTH)) - 3,
+                    );
+                    let mut progress = self.lock_progress();
+                    progress.mark_line_written();
+                    let _ = write_stderr(&format!("{}{line}", progress.erase_line()));
+                    progress.mark_line_written();
+                } else if is_shown && !has_progress {
+                    self.erase_progress();
+                }
+                is_shown = !late.is_empty();
+            }
+        };
+        std::thread::scope(|threads| {
+            let (_running, _watcher) = (running, std::thread::Builder::new().spawn_scoped(threads, watch));
+            work()
+        })
+    }
+}
+
+fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn write_stderr(text: &str) -> io::Result<()> {

@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use etcdsh_core::catalogue::{find_entry, suggest_operation};
 use etcdsh_core::error::{Error, find_similar_name};
 use etcdsh_core::units::escape_text;
-use nu_ansi_term::{Color, Style};
+use nu_ansi_term::Style;
 use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseErrorType, Position};
 use serde_json::Value as Json;
 
 use crate::check::ScriptFinding;
+use crate::display::ColourRole;
 use crate::docs;
 use crate::engine::{Interpreter, MAX_CALL_LEVELS, ScriptFailure};
 use crate::error::{ETCD_ERROR, describe_error};
@@ -162,7 +163,7 @@ impl Interpreter {
 /// Formats a report. The line of its position comes from the texts of compiled scripts.
 pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool) -> String {
     let paint = |style: Style, text: &str| if colour { style.paint(text).to_string() } else { text.to_owned() };
-    let (red, dim) = (Color::Red.bold(), Style::new().dimmed());
+    let (red, dim) = (ColourRole::Error.style(), ColourRole::Comment.style());
     let mut text = format!("{} {}", paint(red, "error:"), escape_text(&report.headline));
     let width = report.place.as_ref().map_or(0, |place| place.line.to_string().len());
     let margin = " ".repeat(width);

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -19,12 +19,18 @@ pub type ExitFn = fn(i32) -> !;
 pub struct ReceivedSignals {
     last: AtomicI32,
     terminate: AtomicI32,
+    count: AtomicUsize,
 }
 
 impl ReceivedSignals {
     /// Returns the exit code for the last signal.
     pub fn exit_code(&self) -> i32 {
         128 + self.last.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of signals so far, also of those between two evaluations.
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
     }
 
     /// Returns the exit code if a signal asked the whole process to end, not only the evaluation.
@@ -46,10 +52,11 @@ pub fn handle_signals(
     if !ignores_hangup() {
         signals.add_signal(SIGHUP)?;
     }
-    let received = Arc::new(ReceivedSignals { last: AtomicI32::new(SIGINT), terminate: AtomicI32::new(0) });
+    let received = Arc::new(ReceivedSignals { last: AtomicI32::new(SIGINT), ..ReceivedSignals::default() });
     let shared = Arc::clone(&received);
     let handle = move || {
         for signal in signals.forever() {
+            shared.count.fetch_add(1, Ordering::Relaxed);
             shared.last.store(signal, Ordering::Relaxed);
             if signal != SIGINT {
                 shared.terminate.store(signal, Ordering::Relaxed);

@@ -35,6 +35,31 @@ impl Drop for TypeaheadGuard {
     }
 }
 
+/// Gives another program the original terminal settings, until dropped.
+pub(crate) struct OriginalTerminal(());
+
+impl OriginalTerminal {
+    pub(crate) fn restore() -> Self {
+        restore_terminal();
+        OriginalTerminal(())
+    }
+}
+
+impl Drop for OriginalTerminal {
+    fn drop(&mut self) {
+        std::mem::forget(TypeaheadGuard::change_terminal());
+    }
+}
+
+/// Reports whether keys wait for the line editor.
+pub(crate) fn has_waiting_input() -> bool {
+    // The meaning of a line feed depends on the mode in which it is read.
+    let _ = crossterm::terminal::enable_raw_mode();
+    let is_waiting = crossterm::event::poll(Duration::ZERO).unwrap_or_default();
+    let _ = crossterm::terminal::disable_raw_mode();
+    is_waiting
+}
+
 /// Restores the original terminal settings.
 pub(crate) fn restore_terminal() {
     // Errors are ignored, because the terminal may be closed.

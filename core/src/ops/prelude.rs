@@ -22,6 +22,7 @@ pub(crate) const READS: OperationCard = OperationCard {
     capability: Capability::Read,
     target: OperationTarget::Cluster,
     examples: &[],
+    listed_by: &[],
 };
 
 /// The rest of the card of an operation that changes a running cluster.

@@ -10,7 +10,7 @@ use etcdsh_core::report::{Column, ColumnRole};
 use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Record;
 
-use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, QUIET};
+use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, QUIET, SORT_BY};
 use super::params::ParamGroup;
 use super::template::CommandTemplate;
 use crate::result_output::OutputFormat;
@@ -39,6 +39,10 @@ pub struct PlainCall {
     pub connection: Record,
     /// Output format.
     pub output: OutputFormat,
+    /// True if the user has named the format.
+    pub has_output: bool,
+    /// Columns to sort by, with `-` before a descending one.
+    pub sort_by: Vec<String>,
     /// True if progress and errors are written as JSON.
     pub json_events: bool,
     /// The verdict from which on the exit code is not 0.
@@ -56,7 +60,7 @@ pub struct PlainCall {
 impl PlainCall {
     /// Returns true if the result is the usual text for people, which may leave things out.
     pub fn is_for_people(&self) -> bool {
-        self.output == OutputFormat::Table && self.columns.is_none() && !self.no_header
+        self.output == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
     }
 
     /// Reads the call of an operation. Returns `None` for a command of `etcdsh` itself.
@@ -85,6 +89,8 @@ impl PlainCall {
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
             connection,
             output,
+            has_output: matches.value_source(OUTPUT) == Some(clap::parser::ValueSource::CommandLine),
+            sort_by: matches.try_get_many(SORT_BY).ok().flatten().into_iter().flatten().cloned().collect(),
             // Columns are static. A call leaks a few, once.
             columns: (!chosen.is_empty()).then(|| &*chosen.leak()),
             no_header: is_on(NO_HEADER),

@@ -39,7 +39,7 @@ pub fn answer_request(
     let typed = words.clone();
     let grammar = move || {
         let (session, typed) = (session(), typed_settings(&typed));
-        let values: ValueSource = Arc::new(move |kind, begun| match kind {
+        let values: ValueSource = Arc::new(move |wanted, begun| match wanted.kind {
             Kind::KeyBytes => {
                 list_keys(&session, session.resolve_with_environment(typed.clone()).ok(), begun).unwrap_or_default()
             }
@@ -61,7 +61,7 @@ pub fn write_script(shell: &str, out: &mut dyn io::Write) -> io::Result<()> {
 }
 
 /// Returns the connection settings among typed words.
-fn typed_settings(words: &[OsString]) -> Record {
+pub(crate) fn typed_settings(words: &[OsString]) -> Record {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     let mut settings = Record::new();
     for param in OperationTarget::ClusterOrFile.source_params() {
@@ -98,11 +98,12 @@ pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Ve
 }
 
 /// Returns the next level of the keys of a cluster. Keys with special characters are left out: a shell would run them.
-pub fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -> Option<Vec<SuggestedValue>> {
+fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -> Option<Vec<SuggestedValue>> {
     let DataSource::Cluster(profile) = source? else { return None };
     let driver = session.driver().ok()?;
     let cluster = driver.get_or_connect(profile).ok()?;
-    let keys = driver.block_on(list_next_level(&cluster, begun.as_bytes(), Instant::now() + LOOKUP_TIMEOUT));
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
     let is_plain =
         |key: &String| !key.starts_with('-') && key.chars().all(|c| c.is_alphanumeric() || "/-_.:@+,".contains(c));
     Some(keys.into_iter().flat_map(String::from_utf8).filter(is_plain).map(|key| (key, String::new())).collect())

@@ -1,5 +1,6 @@
 //! Runs a plain command, and writes its result.
 
+use std::cmp::Ordering;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
@@ -18,6 +19,7 @@ use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
 
 use super::call::{FailLevel, PlainCall};
+use crate::display::TextLayout;
 use crate::language::CommandLanguage;
 use crate::output::OutputStreams;
 use crate::plain_syntax::translate_text;
@@ -116,11 +118,26 @@ impl PlainRunner<'_> {
     /// # Errors
     /// A stream failed, the output cannot be written, or the result does not fit the format.
     pub fn write(&self, call: &PlainCall, answer: OperationOutput) -> std::result::Result<i32, PlainFailure> {
+        let mut out: Box<dyn Write> =
+            if call.streams.writes_output { Box::new(io::stderr()) } else { Box::new(io::stdout().lock()) };
+        self.write_data(call, call.sort_answer(answer)?, self.output.text_layout(usize::MAX), &mut out)
+    }
+
+    /// The same for a result that is sorted, and for any output.
+    ///
+    /// # Errors
+    /// A stream failed, the output cannot be written, or the result does not fit the format.
+    pub fn write_data(
+        &self,
+        call: &PlainCall,
+        data: ResultData<Error>,
+        mut layout: TextLayout,
+        out: &mut dyn Write,
+    ) -> std::result::Result<i32, PlainFailure> {
         let (chosen, is_table) = (call.columns, matches!(call.output, OutputFormat::Table | OutputFormat::Wide));
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
-        let mut layout = self.output.text_layout(usize::MAX);
-        let (data, code) = match answer {
-            OperationOutput::Value(value) => {
+        let (data, code) = match data {
+            ResultData::Value(value) => {
                 let code = choose_exit_code(call.entry.shape, &value, call.fail_on);
                 if call.quiet && code < EXIT_WARNING {
                     return Ok(code);
@@ -140,8 +157,8 @@ impl PlainRunner<'_> {
                 };
                 (ResultData::Value(value), code)
             }
-            OperationOutput::Stream(rows) if rows.is_live() => (ResultData::LiveRows(Box::new(rows.map(select))), 0),
-            OperationOutput::Stream(rows) => {
+            ResultData::LiveRows(rows) => (ResultData::LiveRows(Box::new(rows.map(select))), 0),
+            ResultData::Rows(rows) => {
                 let mut rows = rows.map(select).peekable();
                 if is_table && rows.peek().is_none() {
                     self.report_nothing();
@@ -163,8 +180,6 @@ impl PlainRunner<'_> {
             columns: chosen.or(Some(call.entry.shape.columns())),
             language: CommandLanguage::Plain,
         };
-        let out: Box<dyn Write> =
-            if call.streams.writes_output { Box::new(io::stderr()) } else { Box::new(io::stdout().lock()) };
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
@@ -180,7 +195,7 @@ impl PlainRunner<'_> {
 
     /// Writes the rows of a table that are known although its operation failed.
     pub fn write_known_rows(&self, call: &PlainCall, error: &Error) {
-        if let (ReportShape::Table(_), Some(rows @ Value::List(_))) = (call.entry.shape, error.partial_report()) {
+        if let Some(rows) = call.find_known_rows(error) {
             // The operation's error matters more than one of the output.
             let _ = self.write(call, OperationOutput::Value(rows));
         }
@@ -194,13 +209,81 @@ impl PlainRunner<'_> {
     }
 }
 
+impl PlainCall {
+    /// Returns a result in the order of `--sort-by`.
+    ///
+    /// # Errors
+    /// The stream failed, or has no end.
+    pub fn sort_answer(&self, answer: OperationOutput) -> std::result::Result<ResultData<Error>, PlainFailure> {
+        let mut rows = match (answer, self.sort_by.is_empty()) {
+            (OperationOutput::Value(Value::List(rows)), _) => rows,
+            (OperationOutput::Value(value), _) => return Ok(ResultData::Value(value)),
+            (OperationOutput::Stream(rows), true) if rows.is_live() => return Ok(ResultData::LiveRows(Box::new(rows))),
+            (OperationOutput::Stream(rows), true) => return Ok(ResultData::Rows(Box::new(rows))),
+            (OperationOutput::Stream(rows), false) if rows.is_live() => {
+                return Err(PlainFailure::Unsuitable(
+                    "these rows have no end, so they cannot be sorted; remove --sort-by",
+                ));
+            }
+            (OperationOutput::Stream(rows), false) => {
+                let mut rows: Vec<_> = rows.collect::<Result<_>>().map_err(PlainFailure::Operation)?;
+                sort_rows(&mut rows, &self.sort_by);
+                return Ok(ResultData::Rows(Box::new(rows.into_iter().map(Ok))));
+            }
+        };
+        sort_rows(&mut rows, &self.sort_by);
+        Ok(ResultData::Value(Value::List(rows)))
+    }
+
+    /// Returns a result with the columns of `--columns`.
+    pub fn select_columns(&self, value: Value) -> Value {
+        select_columns(value, self.columns)
+    }
+
+    /// Returns the rows of a table that are known although the operation failed.
+    pub fn find_known_rows(&self, error: &Error) -> Option<Value> {
+        error
+            .partial_report()
+            .filter(|rows| matches!((self.entry.shape, rows), (ReportShape::Table(_), Value::List(_))))
+    }
+}
+
+/// Sorts rows by columns. Empty cells come last in both directions.
+fn sort_rows(rows: &mut [Value], columns: &[String]) {
+    for column in columns.iter().rev() {
+        let (name, is_descending) = column.strip_prefix('-').map_or((column.as_str(), false), |name| (name, true));
+        rows.sort_by(|a, b| match [a, b].map(|row| row.as_record()?.get(name).filter(|cell| **cell != Value::Null)) {
+            [Some(a), Some(b)] if is_descending => compare_cells(b, a),
+            [Some(a), Some(b)] => compare_cells(a, b),
+            [a, b] => a.is_none().cmp(&b.is_none()),
+        });
+    }
+}
+
+fn compare_cells(a: &Value, b: &Value) -> Ordering {
+    fn to_key(cell: &Value) -> (i64, &[u8]) {
+        match cell {
+            Value::Int(number) | Value::Size(number) | Value::Elapsed(number) | Value::Time(number) => (*number, &[]),
+            Value::Bool(flag) => (i64::from(*flag), &[]),
+            Value::List(items) => (i64::try_from(items.len()).unwrap_or(i64::MAX), &[]),
+            Value::Text(text) | Value::Message(text) => (0, text.as_bytes()),
+            Value::Blob(bytes) => (0, bytes),
+            _ => (0, &[]),
+        }
+    }
+    match (a, b) {
+        (Value::Float(a), Value::Float(b)) => a.total_cmp(b),
+        _ => to_key(a).cmp(&to_key(b)),
+    }
+}
+
 /// Leaves out the first line of an output, if asked to.
-struct HeaderFilter {
-    out: Box<dyn Write>,
+struct HeaderFilter<'w> {
+    out: &'w mut dyn Write,
     skips_line: bool,
 }
 
-impl Write for HeaderFilter {
+impl Write for HeaderFilter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.skips_line {
             return self.out.write(bytes);

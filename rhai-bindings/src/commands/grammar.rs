@@ -1,6 +1,6 @@
 //! The grammar of the command line: the commands of `etcdsh` itself, and those of all operations.
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
@@ -18,6 +18,7 @@ pub(super) const OUTPUT: &str = "output";
 pub(super) const EVENTS: &str = "events";
 /// IDs of the options that leave out parts of a result.
 pub(super) const COLUMNS: &str = "columns";
+pub(super) const SORT_BY: &str = "sort-by";
 pub(super) const NO_HEADER: &str = "no-header";
 pub(super) const QUIET: &str = "quiet";
 /// ID of the option of operations whose result is a verdict.
@@ -54,9 +55,9 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
 }
 
 fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &GrammarOptions) -> Command {
-    let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(param, options));
+    let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.card), param, options));
     let source = entry.card.target.source_params();
-    let source = source.map(|param| ParamGroup::Connection.build_argument(param, options));
+    let source = source.map(|param| ParamGroup::Connection.build_argument(None, param, options));
     let has_verdict = entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict);
     let fail_on = has_verdict.then(build_fail_option);
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
@@ -109,6 +110,14 @@ fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
         options.push(columns.value_delimiter(',').value_parser(names).hide_possible_values(true));
         options
             .push(option(NO_HEADER, "Leave out the names of the columns in a table or CSV").action(ArgAction::SetTrue));
+    }
+    if let ReportShape::Table(columns) | ReportShape::Stream(columns) = shape {
+        let descending = columns.iter().map(|column| PossibleValue::new(format!("-{}", column.name)).hide(true));
+        let names = PossibleValuesParser::new(columns.iter().map(|column| column.name.into()).chain(descending));
+        let sort =
+            option(SORT_BY, "Sort the rows by these columns; with -NAME, the largest come first").value_name("NAME,…");
+        options
+            .push(sort.value_delimiter(',').allow_hyphen_values(true).value_parser(names).hide_possible_values(true));
     }
     if !matches!(shape, ReportShape::Stream(_)) {
         options.push(option(QUIET, "Write nothing unless something is wrong").short('q').action(ArgAction::SetTrue));

@@ -8,6 +8,7 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
+use etcdsh_core::card::OperationCard;
 use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
@@ -17,7 +18,26 @@ use crate::plain_syntax::translate_text;
 pub type SuggestedValue = (String, String);
 
 /// Suggests the values of a kind, such as the members of the cluster. It also gets what is typed so far.
-pub type ValueSource = Arc<dyn Fn(Kind, &str) -> Vec<SuggestedValue> + Send + Sync>;
+pub type ValueSource = Arc<dyn Fn(WantedValue, &str) -> Vec<SuggestedValue> + Send + Sync>;
+
+/// What a parameter takes, or each item of it.
+#[derive(Debug, Clone, Copy)]
+pub struct WantedValue {
+    /// Type of the value.
+    pub kind: Kind,
+    /// The operation that lists the possible values, if there is one.
+    pub listed_by: Option<&'static str>,
+}
+
+impl WantedValue {
+    /// Returns what a parameter takes, unless nothing can be suggested for it.
+    pub fn for_param(card: Option<&OperationCard>, param: &Param) -> Option<Self> {
+        let kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
+        let listed = card.and_then(|card| card.listed_by.iter().find(|(name, _)| *name == param.name));
+        (kind != Kind::Bool && param.name != "value")
+            .then(|| WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation) })
+    }
+}
 
 /// Parts of the grammar that only help and completion need. Building them takes longer than many commands run.
 #[derive(Clone, Default)]
@@ -47,7 +67,7 @@ impl ParamGroup {
     }
 
     /// Builds the argument of a parameter.
-    pub fn build_argument(self, param: &'static Param, options: &GrammarOptions) -> Arg {
+    pub fn build_argument(self, card: Option<&OperationCard>, param: &'static Param, options: &GrammarOptions) -> Arg {
         let arg = Arg::new(self.argument_id(param)).value_name(placeholder(param));
         let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")) };
         let arg = match param.kind {
@@ -60,8 +80,8 @@ impl ParamGroup {
             ParamGroup::Connection => arg.help_heading("Connection"),
         };
         let arg = if options.documented { arg.help(describe(param)) } else { arg };
-        match &options.values {
-            Some(values) if param.kind != Kind::Bool && param.name != "value" => add_completer(arg, param.kind, values),
+        match (&options.values, WantedValue::for_param(card, param)) {
+            (Some(values), Some(wanted)) => add_completer(arg, param.kind, wanted, values),
             _ => arg,
         }
     }
@@ -163,28 +183,23 @@ fn describe(param: &Param) -> String {
     }
 }
 
-fn add_completer(arg: Arg, kind: Kind, values: &ValueSource) -> Arg {
+fn add_completer(arg: Arg, kind: Kind, wanted: WantedValue, values: &ValueSource) -> Arg {
     if matches!(kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) {
         return arg.add(ArgValueCompleter::new(PathCompleter::any()));
     }
     let values = Arc::clone(values);
-    arg.add(ArgValueCompleter::new(move |begun: &OsStr| complete_list(kind, begun, &values)))
+    arg.add(ArgValueCompleter::new(move |begun: &OsStr| complete_list(kind, wanted, begun, &values)))
 }
 
 /// Completes a value, or the last item of a list such as `infra1,in`.
-fn complete_list(kind: Kind, begun: &OsStr, values: &ValueSource) -> Vec<CompletionCandidate> {
+fn complete_list(kind: Kind, wanted: WantedValue, begun: &OsStr, values: &ValueSource) -> Vec<CompletionCandidate> {
     let Some(begun) = begun.to_str() else { return Vec::new() };
-    let (kind, before, item) = match kind {
-        Kind::List(inner) => {
-            let at = begun.rfind(',').map_or(0, |comma| comma + 1);
-            let (before, item) = begun.split_at(at);
-            (*inner, before, item)
-        }
-        kind => (kind, "", begun),
-    };
-    let suggested = match kind {
+    // A comma can be part of a key.
+    let is_list = matches!(kind, Kind::List(item) if *item != Kind::KeyBytes);
+    let (before, item) = begun.split_at(begun.rfind(',').filter(|_| is_list).map_or(0, |comma| comma + 1));
+    let suggested = match wanted.kind {
         Kind::Choice(words) => words.iter().map(|word| ((*word).to_owned(), String::new())).collect(),
-        kind => values(kind, item),
+        _ => values(wanted, item),
     };
     let fitting = suggested.into_iter().filter(|(value, _)| value.starts_with(item));
     let candidate = |(value, about): SuggestedValue| {

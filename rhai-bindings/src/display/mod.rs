@@ -4,6 +4,7 @@
 mod cell;
 mod columns;
 mod live_rows;
+mod palette;
 mod record;
 mod table;
 mod text;
@@ -11,8 +12,9 @@ mod text;
 pub(crate) use cell::format_cell;
 pub(crate) use columns::{ShownColumn, find_columns, list_columns, record_types};
 pub(crate) use live_rows::LiveRows;
+pub(crate) use palette::{ColourRole, parse_style};
 pub(crate) use table::TextTable;
-pub(crate) use text::wrap_text;
+pub(crate) use text::{cut_text, wrap_text};
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::Column;

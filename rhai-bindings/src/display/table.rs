@@ -5,11 +5,11 @@ use etcdsh_core::args::Kind;
 use etcdsh_core::judgement::Judgement;
 use etcdsh_core::report::ColumnRole;
 use etcdsh_core::value::{Record, Value};
-use nu_ansi_term::{Color, Style};
+use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;
 use super::text::{count_columns, cut_text, wrap_text};
-use super::{TextLayout, format_cell};
+use super::{ColourRole, TextLayout, format_cell};
 
 /// Space between two columns.
 const GUTTER: usize = 2;
@@ -182,9 +182,9 @@ impl TextTable {
 /// Returns the colour of a judgement.
 pub(super) fn judgement_style(judgement: Judgement) -> Style {
     match judgement {
-        Judgement::Good => Color::Green.normal(),
-        Judgement::Warning => Color::Yellow.bold(),
-        Judgement::Error => Color::Red.bold(),
+        Judgement::Good => ColourRole::Good.style(),
+        Judgement::Warning => ColourRole::Warning.style(),
+        Judgement::Error => ColourRole::Error.style(),
     }
 }
 

@@ -38,7 +38,7 @@ fn join_commands(line: &str) -> String {
 }
 
 /// Cuts a text to a number of columns, and marks the cut with `…`.
-pub(super) fn cut_text(text: &str, width: usize) -> String {
+pub(crate) fn cut_text(text: &str, width: usize) -> String {
     if count_columns(text) <= width {
         return text.to_owned();
     }

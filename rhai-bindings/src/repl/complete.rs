@@ -1,28 +1,30 @@
-//! Completes functions, options, members, profiles and variables at the cursor.
+//! Completes what stands at the cursor: functions, options, variables, fields, and the values of parameters.
 
 use std::any::TypeId;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::card::OperationTarget;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{Column, ReportShape};
+use etcdsh_core::units::{escape_json, escape_word};
 use etcdsh_core::value::Record;
 use reedline::{Completer, CompletionResult, CompletionStatus, Span, Suggestion};
-use rhai::{Array, Dynamic, Map, Scope};
+use rhai::{AST, Scope};
 
 use super::complete_plain::operation_words;
-use super::member_lookup::{DescribedName, LookupResult, MemberLookup};
+use super::fields::{FormFinder, ValueForm};
+use super::input::{Destination, InputParser, ShellInput};
+use super::lookup::{ClusterLookup, FoundNames, LookupQuestion, LookupTarget};
 use super::tokens::{ArgumentContext, ArgumentKey, CursorContext, cursor_context};
 use crate::cluster::Cluster;
 use crate::commands::complete::list_values;
+use crate::commands::params::{SuggestedValue, WantedValue};
 use crate::docs;
 use crate::engine::Interpreter;
 use crate::functions::find_parameters;
 use crate::predefined::PREDEFINED_VARIABLES;
-use crate::stream::Rows;
 use crate::syntax::translate_text;
 
 const KEYWORDS: &[&str] = &[
@@ -34,84 +36,34 @@ const KEYWORDS: &[&str] = &[
 const GLOBAL_FUNCTIONS: &[&str] =
     &["connect", "debug", "exit", "now", "parse_json", "print", "range", "run", "sleep", "timestamp", "type_of"];
 
-const DOT_COMMANDS: &[(&str, &str)] = &[
-    (".use", "switch to another cluster, or list the profiles"),
-    (".help", "list all functions, or show the help of one"),
-    (".vars", "list the variables"),
-    (".clear", "clear the screen"),
-    (".quit", "exit the shell"),
-];
-
-/// Variables and functions defined in the shell.
+/// What the shell has defined so far.
 #[derive(Default)]
-pub(super) struct ShellSnapshot {
+struct ShellSnapshot {
     variables: Vec<ShellVariable>,
-    functions: Vec<DescribedName>,
+    functions: Vec<SuggestedValue>,
+    /// After an input, variables may hold other clusters, and clusters may have other members and keys.
+    lookup: Arc<ClusterLookup>,
 }
 
 struct ShellVariable {
     name: String,
     about: String,
-    kind: TypeId,
-    /// Field names, if the value is a map.
-    fields: Vec<String>,
+    form: ValueForm,
     cluster: Option<Cluster>,
 }
 
-/// State shared by the completer and the shell.
+/// State shared by the editor and the shell.
 pub(super) struct CompletionState {
     pub(super) interpreter: Arc<Interpreter>,
     snapshot: Mutex<ShellSnapshot>,
-    pub(super) members: MemberLookup,
     /// Functions by receiver type, collected on first use.
-    methods: OnceLock<Vec<(TypeId, DescribedName)>>,
-}
-
-impl CompletionState {
-    /// Creates the state.
-    ///
-    /// # Errors
-    /// The thread for member lists could not be started.
-    pub(super) fn new(interpreter: Arc<Interpreter>) -> std::io::Result<Arc<Self>> {
-        let (snapshot, methods) = Default::default();
-        Ok(Arc::new(CompletionState { interpreter, snapshot, members: MemberLookup::start_thread()?, methods }))
-    }
-
-    /// Stores the variables and functions that exist after an evaluation.
-    pub(super) fn update_snapshot(&self, scope: &Scope<'_>, functions: impl Iterator<Item = DescribedName>) {
-        let mut variables: Vec<ShellVariable> = Vec::new();
-        for (name, _, value) in scope.iter_raw() {
-            // The last definition of a name comes first and hides earlier ones.
-            if !variables.iter().any(|known| known.name == name) {
-                variables.push(ShellVariable::new(name, value));
-            }
-        }
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) =
-            ShellSnapshot { variables, functions: functions.collect() };
-        self.members.clear_cache();
-    }
-}
-
-impl ShellVariable {
-    fn new(name: &str, value: &Dynamic) -> Self {
-        let map = value.read_lock::<Map>();
-        let fields =
-            map.as_ref().map(|map| map.keys().take(200).map(ToString::to_string).collect()).unwrap_or_default();
-        drop(map);
-        ShellVariable {
-            name: name.to_owned(),
-            about: value.type_name().rsplit("::").next().unwrap_or_default().to_owned(),
-            kind: value.type_id(),
-            fields,
-            cluster: value.read_lock::<Cluster>().map(|cluster| cluster.clone()),
-        }
-    }
+    methods: OnceLock<Vec<(TypeId, SuggestedValue)>>,
 }
 
 /// The completer of the line editor.
 pub(super) struct ShellCompleter {
     shared: Arc<CompletionState>,
-    /// True while completions depend on an outstanding member list.
+    /// True while completions depend on an answer of the cluster.
     waiting: bool,
 }
 
@@ -125,22 +77,24 @@ impl ShellCompleter {
 impl Completer for ShellCompleter {
     fn complete(&mut self, line: &str, pos: usize) -> CompletionResult {
         let typed = line.get(..pos).unwrap_or(line);
-        self.waiting = false;
-        let Some((start, words)) = self.shared.complete_text(typed) else {
-            self.waiting = true;
-            return CompletionResult::Pending;
+        let found = self.shared.complete_block(typed);
+        self.waiting = found.is_none();
+        let Some(Completion { length, items }) = found else { return CompletionResult::Pending };
+        let span = Span { start: typed.len().saturating_sub(length), end: typed.len() };
+        let to_suggestion = |item: CompletionItem| Suggestion {
+            value: item.text,
+            display_override: item.label,
+            description: Some(escape_word(&item.about)).filter(|about| !about.is_empty()),
+            span,
+            ..Suggestion::default()
         };
-        let prefix = typed.get(start..).unwrap_or_default();
-        let bare = prefix.to_lowercase();
-        let fits = |word: &&CompletionItem| word.text.trim_start_matches('"').to_lowercase().starts_with(&bare);
-        let found: Vec<Suggestion> = words.iter().filter(fits).map(|word| word.suggestion(start, pos)).collect();
-        CompletionResult::fresh(found)
+        CompletionResult::fresh(items.into_iter().map(to_suggestion).collect::<Vec<_>>())
     }
 
     fn poll_completion(&mut self) -> CompletionStatus {
         if !self.waiting {
             CompletionStatus::Idle
-        } else if self.shared.members.is_waiting() {
+        } else if self.shared.lock_snapshot().lookup.is_waiting() {
             CompletionStatus::Pending
         } else {
             self.waiting = false;
@@ -149,37 +103,74 @@ impl Completer for ShellCompleter {
     }
 }
 
+/// Texts that can replace the end of a line.
+#[derive(Default)]
+pub(super) struct Completion {
+    /// Length of that end.
+    pub(super) length: usize,
+    pub(super) items: Vec<CompletionItem>,
+}
+
+impl Completion {
+    /// Keeps the items that begin with what is typed, in any case.
+    pub(super) fn fitting(begun: &str, items: impl IntoIterator<Item = CompletionItem>) -> Self {
+        let lower = begun.to_lowercase();
+        let fits = |item: &CompletionItem| item.text.trim_start_matches('"').to_lowercase().starts_with(&lower);
+        Completion { length: begun.len(), items: items.into_iter().filter(fits).collect() }
+    }
+}
+
 pub(super) struct CompletionItem {
     pub(super) text: String,
+    /// What the menu shows in place of the text.
+    label: Option<String>,
     about: String,
 }
 
 impl CompletionItem {
     pub(super) fn new(text: impl Into<String>, about: impl Into<String>) -> Self {
-        CompletionItem { text: text.into(), about: about.into() }
+        CompletionItem { text: text.into(), label: None, about: about.into() }
     }
 
-    fn suggestion(&self, start: usize, end: usize) -> Suggestion {
-        Suggestion {
-            value: self.text.clone(),
-            description: Some(self.about.clone()).filter(|about| !about.is_empty()),
-            span: Span { start, end },
-            ..Suggestion::default()
+    /// Returns the values that begin with `begun`, which was written as `typed`. `write` quotes a value, if that is possible.
+    pub(super) fn from_found(
+        found: FoundNames,
+        begun: &[u8],
+        typed: &str,
+        write: impl Fn(&[u8]) -> Option<String>,
+    ) -> Vec<Self> {
+        let fitting = found.names.into_iter().filter(|(name, _)| name.starts_with(begun));
+        let mut items: Vec<_> =
+            fitting.filter_map(|(name, about)| Some(CompletionItem::new(write(&name)?, about))).collect();
+        if found.is_partial && !items.is_empty() {
+            // It also keeps the editor from inserting what only the known values have in common.
+            items.push(CompletionItem {
+                text: typed.to_owned(),
+                label: Some("…".to_owned()),
+                about: "there are more".to_owned(),
+            });
         }
+        items
     }
 }
 
-fn to_items(words: &[DescribedName]) -> impl Iterator<Item = CompletionItem> + '_ {
-    words.iter().map(|(text, about)| CompletionItem::new(text, about))
+/// A request for the values of a parameter.
+pub(super) struct ValueCompletion<'v> {
+    pub(super) wanted: WantedValue,
+    /// The variable with the cluster.
+    pub(super) receiver: Option<&'v str>,
+    /// The connection options of a command.
+    pub(super) options: Record,
+    pub(super) begun: &'v [u8],
+}
+
+fn to_items(words: Vec<SuggestedValue>) -> impl Iterator<Item = CompletionItem> {
+    words.into_iter().map(|(text, about)| CompletionItem::new(text, about))
 }
 
 fn operation_item(entry: &CatalogueEntry) -> CompletionItem {
     let summary = translate_text(entry.card.summary);
     CompletionItem::new(entry.card.to_identifier(), format!("{summary}  {}", docs::call_usage(entry)))
-}
-
-fn column_item(column: &Column) -> CompletionItem {
-    CompletionItem::new(column.name, translate_text(column.doc.trim()))
 }
 
 fn option_item(param: &Param) -> CompletionItem {
@@ -191,68 +182,146 @@ fn option_item(param: &Param) -> CompletionItem {
 }
 
 impl CompletionState {
-    /// Returns completions for the end of a text, and the start of the completed word. Returns `None` while a member
-    /// list is loading.
-    fn complete_text(self: &Arc<Self>, typed: &str) -> Option<(usize, Vec<CompletionItem>)> {
-        if typed.starts_with('.') && !typed.contains(' ') {
-            return Some((0, DOT_COMMANDS.iter().map(|(name, about)| CompletionItem::new(*name, *about)).collect()));
-        }
-        if let Some(topic) = typed.strip_prefix('?') {
-            return Some((typed.len() - topic.len(), CATALOGUE.iter().map(operation_item).collect()));
-        }
-        if let Some(name) = typed.strip_prefix(".use ") {
-            return Some((typed.len() - name.len(), self.list_items(Kind::Profile)));
-        }
-        if let Some(completed) = self.complete_plain_words(typed) {
-            return completed;
-        }
-        Some(match cursor_context(typed) {
-            CursorContext::Nowhere => (typed.len(), Vec::new()),
-            CursorContext::CallResult { start, function, item } => (start, self.result_items(function, item)),
-            CursorContext::Method { start, receiver } => (start, self.receiver_methods(receiver)),
-            CursorContext::Option { start, function } => (start, named_parameters(function).map(option_item).collect()),
-            CursorContext::Text { start, argument } => {
-                (start, self.argument_values(argument, typed.get(start..).unwrap_or_default())?)
-            }
-            CursorContext::Word { start, argument } => {
-                let quoted = |word: CompletionItem| CompletionItem::new(format!("{:?}", word.text), word.about);
-                let mut words: Vec<_> = self.argument_values(argument, "")?.into_iter().map(quoted).collect();
-                words.extend(self.visible_names());
-                if start == 0 {
-                    words.extend(operation_words());
-                }
-                (start, words)
-            }
-        })
+    pub(super) fn new(interpreter: Arc<Interpreter>) -> Arc<Self> {
+        Arc::new(CompletionState { interpreter, snapshot: Mutex::default(), methods: OnceLock::new() })
     }
 
-    /// Returns the possible values of an argument. `begun` is the part typed so far.
-    fn argument_values(&self, argument: Option<ArgumentContext<'_>>, begun: &str) -> Option<Vec<CompletionItem>> {
-        let Some(mut kind) = argument.as_ref().and_then(argument_kind) else { return Some(Vec::new()) };
-        while let Kind::List(item) = kind {
-            kind = *item;
+    /// Stores the variables and functions that exist after an input.
+    pub(super) fn update_snapshot(&self, scope: &Scope<'_>, functions: &AST) {
+        let mut variables: Vec<ShellVariable> = Vec::new();
+        for (name, _, value) in scope.iter_raw() {
+            // The last definition of a name comes first and hides earlier ones.
+            if !variables.iter().any(|known| known.name == name) {
+                variables.push(ShellVariable {
+                    name: name.to_owned(),
+                    about: self.interpreter.engine.map_type_name(value.type_name()).to_owned(),
+                    form: ValueForm::of_value(value),
+                    cluster: value.read_lock::<Cluster>().map(|cluster| cluster.clone()),
+                });
+            }
         }
-        Some(match kind {
-            Kind::Choice(words) => words.iter().map(|word| CompletionItem::new(*word, "")).collect(),
-            Kind::Path | Kind::SecretFile => self.matching_files(begun),
-            Kind::Member => match self.find_cluster(argument.and_then(|argument| argument.receiver)) {
-                Some((variable, cluster)) => match self.members.get_or_request(&variable, &cluster) {
-                    LookupResult::Names(names) => to_items(&names).collect(),
-                    LookupResult::Pending => return None,
-                },
-                None => Vec::new(),
+        let named = functions.iter_functions().filter(|function| !function.name.contains('$'));
+        let functions = named.map(|function| (function.name.to_owned(), function.to_string())).collect();
+        *self.lock_snapshot() = ShellSnapshot { variables, functions, lookup: Arc::default() };
+    }
+
+    fn lock_snapshot(&self) -> MutexGuard<'_, ShellSnapshot> {
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes the last input of a text. Like the functions below, it returns `None` while the cluster may still answer.
+    fn complete_block(&self, mut typed: &str) -> Option<Completion> {
+        let parser = InputParser { engine: &self.interpreter.engine, scope: &self.variable_names() };
+        loop {
+            match parser.split_first(typed) {
+                (first, rest) if first.len() < typed.len() => typed = rest,
+                _ => return self.complete_input(typed),
+            }
+        }
+    }
+
+    pub(super) fn complete_input(&self, typed: &str) -> Option<Completion> {
+        let typed = typed.trim_start();
+        let parser = InputParser { engine: &self.interpreter.engine, scope: &self.variable_names() };
+        match parser.parse(typed) {
+            _ if typed.starts_with('.') => self.complete_dot_command(typed),
+            _ if typed.starts_with('?') => {
+                Some(Completion::fitting(typed.split_at(1).1, CATALOGUE.iter().map(operation_item)))
+            }
+            ShellInput::Program(_) => Some(self.complete_path(typed.split_at(1).1)),
+            ShellInput::Rhai(code, Destination::Pipe(_) | Destination::File { .. }) => {
+                Some(self.complete_path(typed.split_at(code.len()).1))
+            }
+            ShellInput::Command(command, _) => match typed.rfind(command).map(|at| typed.split_at(at).1) {
+                Some(command) if command.contains([' ', '|', '>']) => self.complete_command(command),
+                _ => self.complete_rhai(typed),
             },
-            kind => self.list_items(kind),
-        })
+            _ => self.complete_rhai(typed),
+        }
+    }
+
+    fn complete_rhai(&self, typed: &str) -> Option<Completion> {
+        let (start, items) = match cursor_context(typed) {
+            CursorContext::Nowhere => return Some(Completion::default()),
+            CursorContext::Text { start, argument } => return self.complete_text(typed.split_at(start), argument),
+            CursorContext::CallResult { start, .. } => (start, self.list_members(typed.split_at(start).0, None)),
+            CursorContext::Method { start, receiver } => (start, self.list_members(typed.split_at(start).0, receiver)),
+            CursorContext::Option { start, function } => (start, named_parameters(function).map(option_item).collect()),
+            CursorContext::Word { start, argument } => {
+                let mut items = Vec::new();
+                // A path or a key is completed part by part, inside of its quotes.
+                if let Some(wanted) = argument.and_then(find_wanted).filter(|wanted| wanted.kind != Kind::KeyBytes) {
+                    let receiver = argument.and_then(|argument| argument.receiver);
+                    let found =
+                        self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun: b"" })?;
+                    items = CompletionItem::from_found(found, b"", "", |value| {
+                        Some(format!("\"{}\"", escape_string(value)?))
+                    });
+                }
+                items.extend(self.visible_names());
+                if matches!(typed.split_at(start).0.trim_end().chars().last(), None | Some('=')) {
+                    items.extend(operation_words());
+                }
+                (start, items)
+            }
+        };
+        Some(Completion::fitting(typed.split_at(start).1, items))
+    }
+
+    /// Completes the content of a string: the value of a parameter, or a column of the rows that have this method.
+    fn complete_text(
+        &self,
+        (before, typed): (&str, &str),
+        argument: Option<ArgumentContext<'_>>,
+    ) -> Option<Completion> {
+        if let Some(row) = self.find_form(before, |finder| finder.find_rows()) {
+            return Some(Completion::fitting(typed.trim_start_matches('-'), to_items(row.list_fields())));
+        }
+        let begun = serde_json::from_str::<String>(&format!("\"{typed}\"")).ok().filter(|_| before.ends_with('"'));
+        let (Some(wanted), Some(begun)) = (argument.and_then(find_wanted), begun) else {
+            return Some(Completion::default());
+        };
+        let (receiver, begun) = (argument.and_then(|argument| argument.receiver), begun.as_bytes());
+        let found = self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun })?;
+        Some(Completion { length: typed.len(), items: CompletionItem::from_found(found, begun, typed, escape_string) })
+    }
+
+    /// Returns the possible values of a parameter.
+    pub(super) fn list_values(&self, request: ValueCompletion<'_>) -> Option<FoundNames> {
+        let ValueCompletion { wanted, receiver, options, begun } = request;
+        let from_list = |values: Vec<SuggestedValue>| {
+            let names = values.into_iter().map(|(name, about)| (name.into_bytes(), about));
+            Some(FoundNames { names: names.collect(), is_partial: false })
+        };
+        let question = match (wanted.listed_by, wanted.kind) {
+            (Some(operation), _) => LookupQuestion::Listed(operation),
+            (_, Kind::Member) => LookupQuestion::Members,
+            (_, Kind::KeyBytes) => LookupQuestion::Keys(begun.to_vec()),
+            (_, Kind::Choice(words)) => {
+                return from_list(words.iter().map(|word| ((*word).to_owned(), String::new())).collect());
+            }
+            (_, Kind::Path | Kind::SecretFile) => {
+                return from_list(
+                    self.list_files(&String::from_utf8_lossy(begun))
+                        .into_iter()
+                        .map(|path| (path, String::new()))
+                        .collect(),
+                );
+            }
+            (_, kind) => return from_list(self.list_local_values(kind)),
+        };
+        let Some((variable, cluster)) = receiver.zip(self.find_cluster(receiver)) else { return from_list(Vec::new()) };
+        let lookup = Arc::clone(&self.lock_snapshot().lookup);
+        lookup.find_answer(LookupTarget { variable, cluster, options }, question)
     }
 
     /// Returns the values of a kind that need no cluster.
-    fn list_items(&self, kind: Kind) -> Vec<CompletionItem> {
-        to_items(&list_values(&self.interpreter.session, kind, &Record::new())).collect()
+    pub(super) fn list_local_values(&self, kind: Kind) -> Vec<SuggestedValue> {
+        list_values(&self.interpreter.session, kind, &Record::new())
     }
 
     /// Returns the files in the folder of a partly typed path. Hidden files are listed only after a typed dot.
-    fn matching_files(&self, begun: &str) -> Vec<CompletionItem> {
+    pub(super) fn list_files(&self, begun: &str) -> Vec<String> {
         let (folder, name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
         let listed = std::fs::read_dir(self.interpreter.session.setup.places.absolute_path(folder));
         let path = |entry: std::fs::DirEntry| {
@@ -263,68 +332,56 @@ impl CompletionState {
         let mut paths: Vec<_> =
             paths.filter(|(hidden, _)| !hidden || name.starts_with('.')).map(|(_, path)| path).collect();
         paths.sort();
-        paths.into_iter().map(|path| CompletionItem::new(path, "")).collect()
+        paths
     }
 
     /// Returns a scope with the names of all variables.
     pub(super) fn variable_names(&self) -> Scope<'static> {
         let mut scope = Scope::new();
-        for variable in &self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).variables {
+        for variable in &self.lock_snapshot().variables {
             scope.push(variable.name.clone(), ());
         }
         scope
     }
 
     /// Returns the cluster in a variable.
-    pub(super) fn find_cluster(&self, receiver: Option<&str>) -> Option<(String, Cluster)> {
-        let name = receiver?;
-        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        let cluster = match snapshot.variables.iter().find(|variable| variable.name == name) {
-            Some(variable) => variable.cluster.clone()?,
-            None if name == "etcd" => self.interpreter.current_cluster()?,
-            None => return None,
-        };
-        Some((name.to_owned(), cluster))
+    fn find_cluster(&self, receiver: Option<&str>) -> Option<Cluster> {
+        match self.lock_snapshot().variables.iter().find(|variable| Some(variable.name.as_str()) == receiver) {
+            Some(variable) => variable.cluster.clone(),
+            None => self.interpreter.current_cluster().filter(|_| receiver == Some("etcd")),
+        }
     }
 
-    fn receiver_methods(&self, receiver: Option<&str>) -> Vec<CompletionItem> {
-        if let Some((_, cluster)) = self.find_cluster(receiver) {
+    pub(super) fn find_form(&self, text: &str, find: fn(&FormFinder<'_>) -> Option<ValueForm>) -> Option<ValueForm> {
+        let snapshot = self.lock_snapshot();
+        let find_variable =
+            |name: &str| Some(snapshot.variables.iter().find(|variable| variable.name == name)?.form.clone());
+        find(&FormFinder { text, find_variable: &find_variable })
+    }
+
+    /// Returns what can follow the dot at the end of a text: operations of a cluster, or else fields and methods.
+    fn list_members(&self, text: &str, receiver: Option<&str>) -> Vec<CompletionItem> {
+        if let Some(cluster) = self.find_cluster(receiver) {
             let is_file = matches!(cluster.resolve_subject(), Ok(DataSource::File(_)));
             let fits = |entry: &&CatalogueEntry| !is_file || entry.card.target == OperationTarget::ClusterOrFile;
             return CATALOGUE.iter().filter(fits).map(operation_item).collect();
         }
-        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(variable) = snapshot.variables.iter().find(|variable| Some(variable.name.as_str()) == receiver) else {
-            return Vec::new();
-        };
-        let fields = variable.fields.iter().map(|field| CompletionItem::new(field, "field"));
-        fields.chain(self.type_methods(variable.kind)).collect()
-    }
-
-    /// Returns completions for the result of an operation: columns, or functions for a list.
-    fn result_items(&self, function: &str, item: bool) -> Vec<CompletionItem> {
-        let Some(entry) = docs::find_operation(function) else { return Vec::new() };
-        match (entry.shape, item) {
-            (ReportShape::Record(columns) | ReportShape::Maybe(columns), false)
-            | (ReportShape::Table(columns), true) => columns.iter().map(column_item).collect(),
-            (ReportShape::Table(_), false) => self.type_methods(TypeId::of::<Array>()).collect(),
-            (ReportShape::Stream(_), false) => self.type_methods(TypeId::of::<Rows>()).collect(),
-            _ => Vec::new(),
+        let Some(form) = self.find_form(text, |finder| finder.find_receiver()) else { return Vec::new() };
+        let mut members = form.list_fields();
+        // The methods of maps would bury the fields of a row.
+        if members.is_empty() || receiver.is_some_and(|name| self.variable_names().contains(name)) {
+            let methods = self.methods.get_or_init(|| collect_methods(&self.interpreter));
+            members.extend(
+                methods.iter().filter(|(kind, _)| *kind == form.method_type()).map(|(_, method)| method.clone()),
+            );
         }
-    }
-
-    fn type_methods(&self, kind: TypeId) -> impl Iterator<Item = CompletionItem> + '_ {
-        let methods = self.methods.get_or_init(|| collect_methods(&self.interpreter));
-        methods
-            .iter()
-            .filter(move |(known, _)| *known == kind)
-            .map(|(_, (name, about))| CompletionItem::new(name, about))
+        to_items(members).collect()
     }
 
     fn visible_names(&self) -> Vec<CompletionItem> {
-        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let snapshot = self.lock_snapshot();
         let variables = snapshot.variables.iter().map(|variable| CompletionItem::new(&variable.name, &variable.about));
-        let mut words: Vec<_> = variables.chain(to_items(&snapshot.functions)).collect();
+        let mut words: Vec<_> = variables.chain(to_items(snapshot.functions.clone())).collect();
         words.extend(PREDEFINED_VARIABLES.iter().map(|(name, about)| CompletionItem::new(*name, *about)));
         words.extend(GLOBAL_FUNCTIONS.iter().map(|name| CompletionItem::new(*name, "function")));
         words.extend(KEYWORDS.iter().map(|name| CompletionItem::new(*name, "keyword")));
@@ -336,17 +393,25 @@ fn named_parameters(function: &str) -> impl Iterator<Item = &'static Param> + us
     find_parameters(function).into_iter().flat_map(|(_, takes)| takes.all_params()).filter(|param| !param.positional)
 }
 
-fn argument_kind(argument: &ArgumentContext<'_>) -> Option<Kind> {
+fn find_wanted(argument: ArgumentContext<'_>) -> Option<WantedValue> {
     let (_, takes) = find_parameters(argument.function)?;
     let param = match argument.which {
-        ArgumentKey::Place(0) if argument.function == "connect" => return Some(Kind::Profile),
+        ArgumentKey::Place(0) if argument.function == "connect" => {
+            return Some(WantedValue { kind: Kind::Profile, listed_by: None });
+        }
         ArgumentKey::Place(place) => takes.positional_params().nth(place),
         ArgumentKey::Named(name) => takes.all_params().find(|param| param.name == name),
     };
-    param.map(|param| param.kind)
+    WantedValue::for_param(docs::find_operation(argument.function).map(|entry| &entry.card), param?)
 }
 
-fn collect_methods(interpreter: &Interpreter) -> Vec<(TypeId, DescribedName)> {
+/// Writes a value as the content of a string of Rhai, if it is text.
+fn escape_string(value: &[u8]) -> Option<String> {
+    let text = std::str::from_utf8(value).ok()?.replace('\\', "\\\\").replace('"', "\\\"");
+    Some(escape_json(&text.replace('\n', "\\n").replace('\t', "\\t")))
+}
+
+fn collect_methods(interpreter: &Interpreter) -> Vec<(TypeId, SuggestedValue)> {
     let mut methods = interpreter.engine.collect_fn_metadata(
         None,
         |info| {

@@ -3,23 +3,31 @@
 use etcdsh_core::card::OperationCard;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
-use nu_ansi_term::{Color, Style};
+use nu_ansi_term::Style;
 use rhai::Engine;
 
-use crate::display::{TextLayout, wrap_text};
+use super::dot_commands::find_dot_command;
+use crate::display::{ColourRole, TextLayout, wrap_text};
 use crate::docs;
 use crate::predefined::PREDEFINED_VARIABLES;
 use crate::syntax::translate_text;
 
 const OVERVIEW: &str = "\
-health, member list     run an operation; `member add --help` shows its options
-etcd.health()           the same in Rhai; `ans` is the last result
+health, member list     run a command; `member add --help` shows its options
+keys --columns key      choose columns; `--sort-by -version` sorts the rows
+etcd.health()           the same in Rhai; also `health.len()`, `let x = health`
+ans, ans1, ans2         the last results; `$m` puts a variable into a command
+health | jq .           a pipe; `keys > file`, `>> file`; `!ls` runs a program
+.every 2s health        repeat a line, and mark what has changed
 .use NAME               switch to another cluster; alone, list the profiles
-?name, ?topic           show the help of a function, an operation or a topic
+.run FILE  .edit        run a file; edit the last input (Ctrl-O: this line)
+.time  .format json     show durations; set the format of all results
+.keys vi  .bind .colour settings, which ~/.config/etcdsh/init.rhai can keep
 .vars  .clear  .quit    list the variables; clear the screen; exit (or Ctrl-D)
+?name, ?topic, ?.every  show the help of a command, a function or a topic
 
-Tab completes. Enter runs complete input, and Alt-Enter starts a new line. Ctrl-C interrupts. Lines that start with a space or \
-may contain a password are not saved in the history.";
+Tab completes, → takes the suggestion, Ctrl-R searches, Alt-Enter adds a line.
+Lines that begin with a space or may hold a password are not saved.";
 
 /// Indentation of the descriptions above.
 const OVERVIEW_INDENT: usize = 24;
@@ -31,6 +39,13 @@ pub(super) fn help_text(engine: &Engine, topic: &str, canvas: TextLayout) -> Str
         let line = |line: &str| wrap_text(line, canvas.width, if line.contains("  ") { OVERVIEW_INDENT } else { 0 });
         let about: Vec<_> = OVERVIEW.lines().map(line).collect();
         return format!("{}\n\n{}", about.join("\n"), list_names(canvas));
+    }
+    if let Some((name, arguments, about)) = find_dot_command(topic) {
+        return format!(
+            "{}\n\n{}",
+            bold_text(&format!("{name} {arguments}"), canvas),
+            wrap_text(about, canvas.width, 0)
+        );
     }
     if let Some(entry) = docs::find_operation(topic).or_else(|| find_entry(topic)) {
         return format!(
@@ -64,25 +79,16 @@ fn matches_topic(card: &OperationCard, topic: &str) -> bool {
     words.chain(card.search.iter().copied()).any(|word| word.to_lowercase() == topic)
 }
 
-/// Lists the names of all operations: first the single ones, then the groups. A name is never broken.
+/// Lists the first words of all commands. `?word` lists the commands of a group.
 fn list_names(canvas: TextLayout) -> String {
-    let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
+    let mut names: Vec<String> = Vec::new();
     for name in CATALOGUE.iter().map(|entry| entry.card.name) {
-        let (group, rest) = name.split_once(' ').unwrap_or((name, ""));
-        match groups.iter_mut().find(|(known, _)| *known == group) {
-            Some((_, names)) => names.push(rest),
-            None => groups.push((group, vec![rest])),
+        let name = name.split_once(' ').map_or_else(|| name.to_owned(), |(group, _)| format!("{group}…"));
+        if !names.contains(&name) {
+            names.push(name);
         }
     }
-    let (groups, single): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(_, names)| names.len() > 1);
-    let list = |groups: Vec<(&str, Vec<&str>)>| {
-        // No name has an underscore.
-        let name =
-            |(group, names): &(&str, Vec<&str>)| format!("{group} {}", names.join("|")).trim_end().replace(' ', "_");
-        let names: Vec<_> = groups.iter().map(name).collect();
-        wrap_text(&names.join(", "), canvas.width, 0).replace('_', " ")
-    };
-    format!("{}\n{}", list(single), list(groups))
+    wrap_text(&names.join(" "), canvas.width, 0)
 }
 
 fn list_operations(canvas: TextLayout, wanted: impl Fn(&CatalogueEntry) -> bool) -> String {
@@ -108,7 +114,7 @@ fn format_markdown(page: &str, canvas: TextLayout) -> String {
             in_code = !in_code;
         } else if in_code {
             let line = format!("  {line}");
-            lines.push(if canvas.colour { Color::Cyan.paint(line).to_string() } else { line });
+            lines.push(if canvas.colour { ColourRole::Command.style().paint(line).to_string() } else { line });
         } else if let Some(title) = line.strip_prefix("# ") {
             lines.push(bold_text(title, canvas));
         } else {

@@ -197,7 +197,7 @@ fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken]) -> Option<(&'a 
 }
 
 /// Returns the tokens before the brackets at the end of a text.
-fn before_brackets(pieces: &[ScannedToken]) -> Option<&[ScannedToken]> {
+pub(super) fn before_brackets(pieces: &[ScannedToken]) -> Option<&[ScannedToken]> {
     let mut open = 0_usize;
     for (at, piece) in pieces.iter().enumerate().rev() {
         match piece.kind {

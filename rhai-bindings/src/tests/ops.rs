@@ -34,6 +34,7 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         capability,
         target: OperationTarget::Nothing,
         examples: &[],
+        listed_by: &[],
     }
 }
 

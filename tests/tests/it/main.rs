@@ -65,6 +65,7 @@ mod releases;
 mod remedies;
 mod remembered_members;
 mod repl;
+mod repl_session;
 mod repl_words;
 mod restart_after_reboot;
 mod restore_data_dirs;

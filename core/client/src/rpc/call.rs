@@ -52,6 +52,7 @@ impl Node {
     {
         let bound = deadline.saturating_duration_since(Instant::now());
         let mut entry = CallLogEntry::start_entry(method, self);
+        let _open = self.note_open_call();
         // Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
         let done = Box::pin(self.call_with_retries(method, kind, deadline, bound, once)).instrument(entry.span()).await;
         entry.set_outcome(&done);

@@ -87,6 +87,21 @@ impl Cluster {
         self.context.token.drop_tokens();
     }
 
+    /// Makes further calls use new connections. Open calls continue, and tokens are kept.
+    pub fn close_connections(&self) {
+        self.list_nodes().iter().for_each(|node| node.link.close_connection());
+    }
+
+    /// Returns the members, or else the endpoints, whose response a call has awaited for this long.
+    pub fn list_late_members(&self, span: Duration) -> Vec<String> {
+        let late = self.list_nodes().into_iter().filter(|node| node.is_late(span));
+        late.map(|node| node.member_label().unwrap_or_else(|| node.endpoint().to_address())).collect()
+    }
+
+    fn list_nodes(&self) -> Vec<Arc<Node>> {
+        self.context.nodes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
     /// Returns the connection settings.
     pub fn profile(&self) -> &Profile {
         &self.context.profile

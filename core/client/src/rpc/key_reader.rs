@@ -44,8 +44,14 @@ pub async fn find_reader(cluster: &Arc<Cluster>, consistency: ReadConsistency) -
     cluster.read_any(deadline, serves).await
 }
 
-/// Returns the keys that begin with a text, each up to its next slash, for completion. It returns what it has at the deadline.
-pub async fn list_next_level(cluster: &Cluster, begun: &[u8], deadline: Instant) -> Vec<Vec<u8>> {
+/// Returns the keys that begin with a text, each up to its next slash, for completion.
+/// No page is requested after `last_page`. The flag is true if keys may be missing.
+pub async fn list_next_level(
+    cluster: &Cluster,
+    begun: &[u8],
+    last_page: Instant,
+    deadline: Instant,
+) -> (Vec<Vec<u8>>, bool) {
     let consistency = ReadConsistency::Serializable;
     let (key, end) = (begun.max(&[0]).to_vec(), prefix_end(begun));
     let mut query = RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
@@ -61,11 +67,11 @@ pub async fn list_next_level(cluster: &Cluster, begun: &[u8], deadline: Instant)
             found.push(key);
         }
         found.dedup();
-        if !page.more || Instant::now() >= deadline {
-            break;
+        if !page.more || Instant::now() >= last_page {
+            return (found, page.more);
         }
     }
-    found
+    (found, true)
 }
 
 /// Destination of the keys that are read.

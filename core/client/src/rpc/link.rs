@@ -101,6 +101,11 @@ impl EndpointChannel {
         self.connecting.get_or_make(|| self.reusable_connection(Instant::now()), make).await
     }
 
+    /// Makes further calls use a new connection. Open calls continue.
+    pub(super) fn close_connection(&self) {
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// Drops a connection that no longer responds. Calls on it may continue, and new calls use another one.
     pub(super) fn drop_connection(&self, connection: &Http2Connection) {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,8 +1,8 @@
 //! Client for one endpoint, with its read-only calls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbMember, PbMemberListResponse, PbResponseHeader, PbStatusResponse};
 use etcd_client::{AlarmAction, AlarmType, DowngradeOptions, GetOptions};
@@ -47,6 +47,8 @@ pub struct Node {
     lists_linearizably: OnceLock<bool>,
     /// ID of the member that responded last; 0 before the first response.
     member: AtomicU64,
+    /// Start times of the calls that wait for their first response.
+    open_calls: Mutex<Vec<Weak<Instant>>>,
 }
 
 impl Node {
@@ -63,6 +65,7 @@ impl Node {
             identity,
             lists_linearizably: OnceLock::new(),
             member: AtomicU64::new(0),
+            open_calls: Mutex::default(),
         })
     }
 
@@ -76,6 +79,21 @@ impl Node {
         let answered = Some(MemberId(self.member.load(Ordering::Relaxed))).filter(|id| id.0 != 0);
         let listed = self.cluster.upgrade().and_then(|cluster| cluster.find_member_label(answered, self.endpoint()));
         listed.or_else(|| answered.map(|id| id.to_string()))
+    }
+
+    /// Counts a call as open until the result is dropped.
+    pub(super) fn note_open_call(&self) -> Arc<Instant> {
+        let (start, mut calls) =
+            (Arc::new(Instant::now()), self.open_calls.lock().unwrap_or_else(PoisonError::into_inner));
+        calls.retain(|call| call.strong_count() > 0);
+        calls.push(Arc::downgrade(&start));
+        start
+    }
+
+    /// Reports whether a call has waited for this long.
+    pub(super) fn is_late(&self, span: Duration) -> bool {
+        let calls = self.open_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.iter().filter_map(Weak::upgrade).any(|start| start.elapsed() >= span)
     }
 
     /// Returns the member's status.

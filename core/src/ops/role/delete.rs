@@ -24,6 +24,7 @@ impl ClusterChange for RoleDelete {
             example!("Show which users would lose the role", role = "reader", dry_run = true),
             example!("Delete a role", role = "reader"),
         ],
+        listed_by: &[("role", "role list")],
         ..destroys(Capability::Auth)
     };
     type Args = Args;

@@ -40,6 +40,7 @@ impl ClusterChange for RoleGrant {
             example!("Let a role read all keys with a prefix", role = "reader", access = "read", prefix = "/config/"),
             example!("Let a role read and write all keys", role = "writer", access = "readwrite", all = true),
         ],
+        listed_by: &[("role", "role list")],
         ..changes(Capability::Auth)
     };
     type Args = Args;

@@ -34,6 +34,7 @@ impl ClusterChange for RoleRevoke {
         details: "It revokes one permission as `role list` shows it. Other permissions of the role may cover the same keys.",
         search: &["etcdctl", "revoke-permission", "auth", "permission", "rbac", "remove"],
         examples: &[example!("Revoke the access to all keys with a prefix", role = "reader", prefix = "/config/")],
+        listed_by: &[("role", "role list")],
         ..changes(Capability::Auth)
     };
     type Args = Args;

@@ -21,6 +21,7 @@ impl ClusterChange for UserDelete {
                   root, which etcd needs for authentication.",
         search: &["etcdctl", "auth", "account", "remove", "rbac"],
         examples: &[example!("Delete a user", name = "ann")],
+        listed_by: &[("name", "user list")],
         ..destroys(Capability::Auth)
     };
     type Args = Args;

@@ -21,6 +21,7 @@ impl ClusterChange for UserGrant {
         summary: "Grant a role to a user.",
         search: &["etcdctl", "grant-role", "auth", "permission", "rbac", "add"],
         examples: &[example!("Grant a role to a user", name = "ann", role = "reader")],
+        listed_by: &[("name", "user list"), ("role", "role list")],
         ..changes(Capability::Auth)
     };
     type Args = Args;

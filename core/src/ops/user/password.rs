@@ -29,6 +29,7 @@ impl ClusterChange for UserPassword {
             example!("Enter a new password", name = "ann"),
             example!("Set the password in a file", name = "ann", new_password_file = "ann.password"),
         ],
+        listed_by: &[("name", "user list")],
         ..changes(Capability::Auth)
     };
     type Args = Args;

@@ -22,6 +22,7 @@ impl ClusterChange for UserRevoke {
         details: "The user keeps the permissions of its other roles.",
         search: &["etcdctl", "revoke-role", "auth", "permission", "rbac", "remove"],
         examples: &[example!("Revoke a role from a user", name = "ann", role = "reader")],
+        listed_by: &[("name", "user list"), ("role", "role list")],
         ..changes(Capability::Auth)
     };
     type Args = Args;

@@ -1,0 +1,169 @@
+//! `.every 2s health`: runs a line again and again, redraws its output in place, and marks what has changed.
+
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use crossterm::event::{Event, KeyCode, KeyModifiers};
+use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_word, format_rfc3339};
+use etcdsh_core::value::{Value, parse_elapsed};
+
+use super::input::ShellInput;
+use super::{InputResult, InputStop, InteractiveShell};
+use crate::display::{ColourRole, cut_text};
+
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Reverse video, which is no colour and suits any background.
+const MARK: (&str, &str) = ("\x1b[7m", "\x1b[27m");
+/// A line that wraps would spoil the count of lines.
+const NO_WRAP: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
+const CELL_GAP: &str = "  ";
+
+impl InteractiveShell<'_> {
+    pub(super) fn repeat_line(&mut self, interval: &str, line: &str) -> InputResult {
+        let interval = if interval.parse::<f64>().is_ok() { format!("{interval}s") } else { interval.to_owned() };
+        let interval = parse_elapsed(&Value::from(interval)).map(|span| ElapsedTime(span).to_duration());
+        let interval = interval.filter(|interval| *interval >= MIN_INTERVAL);
+        let input = self.parser().parse(line);
+        let (Some(interval), ShellInput::Command(..) | ShellInput::Rhai(..) | ShellInput::Program(_)) =
+            (interval, input)
+        else {
+            return self.fail("use a duration of at least 100ms and a command, as in `.every 2s health`");
+        };
+        if input.names_change() {
+            return self.fail(
+                "this line makes changes, so it is not repeated\n  = help: to repeat a change, write a loop in Rhai",
+            );
+        }
+        let (signals, mut before, mut drawn) = (self.received.count(), None::<String>, (0, None));
+        loop {
+            let start = Instant::now();
+            self.renew_connections();
+            self.output.start_capture();
+            let done = self.run_input(input);
+            let text = self.output.end_capture();
+            if self.received.count() != signals || matches!(done, Err(InputStop::Exit(_))) {
+                self.output.note_echoed_keys();
+                return done.and(Err(InputStop::Failed));
+            }
+            // Other failures are shown and tried again, because a cluster that is away may come back.
+            if done == Err(InputStop::Misused) {
+                self.print_text(text.trim_end());
+                return done;
+            }
+            let marked = before.as_deref().map_or_else(|| text.clone(), |before| mark_changes(before, &text));
+            drawn = self.draw_picture(&describe_round(interval, line), &marked, drawn);
+            before = Some(text);
+            if !self.wait_for_round(start, interval, signals).unwrap_or(false) {
+                return Err(InputStop::Failed);
+            }
+        }
+    }
+
+    /// Draws a text over the last one. `drawn` is the number of its lines, and the size of the terminal at that time.
+    fn draw_picture(&self, title: &str, text: &str, drawn: (usize, Option<(u16, u16)>)) -> (usize, Option<(u16, u16)>) {
+        let size = crossterm::terminal::size().ok();
+        let width = self.output.text_layout(0).width.map_or(usize::MAX, usize::from);
+        let mut lines = vec![self.output.paint(ColourRole::Comment, &cut_text(title, width))];
+        lines.extend(text.lines().map(str::to_owned));
+        let room = self.output.terminal_height().saturating_sub(2).max(2);
+        if lines.len() > room {
+            let hidden = lines.drain(room - 1..).count();
+            lines.push(format!("\x1b[0m… and {hidden} more lines"));
+        }
+        let start = match drawn {
+            (0, _) => String::new(),
+            (count, known) if known == size => format!("\x1b[{count}A"),
+            // The terminal has wrapped the old lines in its own way.
+            _ => "\x1b[H".to_owned(),
+        };
+        let picture: String = lines.iter().map(|line| format!("\x1b[2K{line}\n")).collect();
+        let _ = write!(io::stdout(), "\r{start}{}{picture}{}\x1b[J", NO_WRAP.0, NO_WRAP.1)
+            .and_then(|()| io::stdout().flush());
+        (lines.len(), size)
+    }
+
+    /// Waits until the next round is due. Returns false if the user ends the repetition.
+    fn wait_for_round(&self, start: Instant, interval: Duration, signals: usize) -> io::Result<bool> {
+        crossterm::terminal::enable_raw_mode()?;
+        let wait = || loop {
+            let left = interval.saturating_sub(start.elapsed());
+            if !crossterm::event::poll(left.min(MIN_INTERVAL))? {
+                if left.is_zero() || self.received.count() != signals {
+                    return Ok(self.received.count() == signals);
+                }
+                continue;
+            }
+            match crossterm::event::read()? {
+                Event::Resize(..) => return Ok(true),
+                Event::Key(key) if matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) => return Ok(false),
+                Event::Key(key)
+                    if key.modifiers == KeyModifiers::CONTROL && matches!(key.code, KeyCode::Char('c' | 'd')) =>
+                {
+                    return Ok(false);
+                }
+                _ => {}
+            }
+        };
+        let goes_on = wait();
+        crossterm::terminal::disable_raw_mode()?;
+        goes_on
+    }
+}
+
+fn describe_round(interval: Duration, line: &str) -> String {
+    let now = UtcTimestamp::now().0;
+    let time = format_rfc3339(now - now % 1_000_000_000);
+    let time = time.split_once('T').map_or(time.as_str(), |(_, time)| time.trim_end_matches('Z'));
+    format!("{time} UTC, every {} until q: {}", ElapsedTime::from(interval).to_words(), escape_word(line))
+}
+
+/// Marks the cells that are new. Rows may change their order, so a line is compared with the one that begins with the same cell.
+fn mark_changes(before: &str, now: &str) -> String {
+    let old: Vec<Vec<&str>> = before.lines().map(list_cells).collect();
+    let mut lines: Vec<String> = Vec::new();
+    for (at, line) in now.lines().enumerate() {
+        let cells = list_cells(line);
+        let is_same_row = |row: &&Vec<&str>| row.first() == cells.first();
+        let known = old
+            .iter()
+            .find(|row| **row == cells)
+            .or(old.get(at).filter(is_same_row))
+            .or_else(|| old.iter().find(is_same_row));
+        let parts = line.split(CELL_GAP).map(|part| match part.trim() {
+            cell if cell.is_empty() || known.is_some_and(|known| known.contains(&cell)) => part.to_owned(),
+            // The end of a colour ends the mark too.
+            cell => part.replacen(
+                cell,
+                &format!("{}{}{}", MARK.0, cell.replace("\x1b[0m", &format!("\x1b[0m{}", MARK.0)), MARK.1),
+                1,
+            ),
+        });
+        lines.push(parts.collect::<Vec<_>>().join(CELL_GAP));
+    }
+    if let Some(gone) = old.len().checked_sub(lines.len()).filter(|gone| *gone > 0) {
+        lines.push(format!("{}{gone} {} fewer{}", MARK.0, if gone == 1 { "line" } else { "lines" }, MARK.1));
+    }
+    lines.join("\n")
+}
+
+fn list_cells(line: &str) -> Vec<&str> {
+    line.split(CELL_GAP).map(str::trim).filter(|cell| !cell.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_cells_are_marked_also_if_rows_move() {
+        let mark = |before: &str, now: &str| mark_changes(before, now).replace(MARK.0, "[").replace(MARK.1, "]");
+        let before = "name  verdict  lag\na1    healthy    0\na2    healthy    0";
+        let now = "name  verdict   lag\na2    degraded    0\na1    healthy    12\na3    down";
+        assert_eq!(
+            mark(before, now),
+            "name  verdict   lag\na2    [degraded]    0\na1    healthy    [12]\n[a3]    [down]"
+        );
+        assert_eq!(mark(before, before), before);
+        assert_eq!(mark("a\nb", "a"), "a\n[1 line fewer]");
+    }
+}

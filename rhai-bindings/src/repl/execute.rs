@@ -1,0 +1,379 @@
+//! Runs Rhai and plain commands, and hands their results on.
+
+use std::ffi::OsString;
+
+use clap::FromArgMatches;
+use clap::error::ErrorKind;
+use etcdsh_core::error::{Error, ErrorInfo};
+use etcdsh_core::report::OperationOutput;
+use etcdsh_core::units::escape_text;
+use etcdsh_core::value::Value;
+use rhai::{AST, Blob, Dynamic};
+
+use super::input::Destination;
+use super::plain_line::{SCRIPT_COMMANDS, expand_words, split_name};
+use super::programs::ResultTarget;
+use super::tokens::{ScannedToken, TokenKind, tokenize};
+use super::{InputResult, InputStop, InteractiveShell};
+use crate::cli::CliArgs;
+use crate::cluster::Cluster;
+use crate::commands::PROGRAM;
+use crate::commands::call::{PlainCall, check_dry_run};
+use crate::commands::execute::{PlainFailure, PlainRunner};
+use crate::commands::parse::parse_words;
+use crate::engine::ScriptFailure;
+use crate::language::CommandLanguage;
+use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
+use crate::stop_reason::StopReason;
+use crate::stream::Rows;
+use crate::value::{from_dynamic, to_dynamic};
+
+/// Source name of all input. Its lines are numbered across inputs.
+const SHELL_SOURCE: &str = "repl";
+/// Limit for the rows of a stream on the screen and in `ans`.
+const MAX_STREAM_ROWS: usize = 1_000;
+/// Rhai stores line numbers in 16 bits.
+const MAX_LINE_NUMBER: usize = 60_000;
+/// The variables for results, the last one first.
+const RESULT_NAMES: [&str; 3] = ["ans", "ans1", "ans2"];
+const ENDLESS_RESULT: &str = "this command writes rows until Ctrl-C, so it cannot be repeated";
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the variable `etcd` is not a cluster")]
+#[info(code = "ambiguous_cluster")]
+#[help("choose a cluster with .use PROFILE")]
+struct EtcdNotCluster;
+
+/// Rhai.
+impl InteractiveShell<'_> {
+    pub(super) fn run_rhai(&mut self, code: &str, destination: Destination<'_>) -> InputResult {
+        let target = self.open_target(destination)?;
+        let code = self.parser().insert_calls(code);
+        let compiled = self.interpreter.compile(SHELL_SOURCE, &self.place_below_typed(&code));
+        self.add_typed(&code);
+        let value =
+            compiled.and_then(|script| self.evaluate(script)).or_else(|failure| self.report_failure(failure))?;
+        if is_import(&code) {
+            self.imports.push_str(code.trim().trim_end_matches(';'));
+            self.imports.push_str("; ");
+        }
+        if self.typed.lines().count() > MAX_LINE_NUMBER {
+            self.typed.clear();
+        }
+        if let Destination::File { path, .. } = destination
+            && is_comparison(&value, path)
+        {
+            let help = format!("to write a file, begin its name with ./ as in > ./{path}");
+            return self.fail(&format!("there is no variable named {}\n  = help: {help}", split_name(path).0));
+        }
+        self.deliver_value(value, destination, target, code.trim() != "ans")
+    }
+
+    /// Writes a value of Rhai. If it is new, it becomes `ans`.
+    pub(super) fn deliver_value(
+        &mut self,
+        value: Dynamic,
+        destination: Destination<'_>,
+        mut target: ResultTarget,
+        is_new: bool,
+    ) -> InputResult {
+        if value.is_unit() {
+            return if destination == Destination::Screen {
+                Ok(())
+            } else {
+                self.fail("there is no result to hand on")
+            };
+        }
+        let kept = self.write_value(value, destination, &mut target)?;
+        self.keep_result(kept.filter(|_| is_new));
+        self.close_target(target)
+    }
+
+    /// Evaluates a script with the variables and functions of the shell.
+    pub(super) fn evaluate(&mut self, script: AST) -> Result<Dynamic, ScriptFailure> {
+        let source = script.source().unwrap_or(SHELL_SOURCE).to_owned();
+        self.functions.combine(script);
+        self.functions.set_source(source);
+        let evaluate = || self.interpreter.evaluate(&mut self.scope, &self.functions);
+        let done = self.output.show_late_members(&self.interpreter.session, evaluate);
+        self.functions.clear_statements();
+        // Input typed during the evaluation is shown again at the next prompt.
+        self.output.note_echoed_keys();
+        self.output.erase_progress();
+        done
+    }
+
+    /// Defines the functions of a block that is Rhai, so that its first lines can call them, as in a script.
+    pub(super) fn define_functions(&mut self, block: &str) {
+        if block.contains("fn ")
+            && let Ok(script) =
+                self.interpreter.engine.compile(self.place_below_typed(&self.parser().insert_calls(block)))
+        {
+            self.functions.combine(script.clone_functions_only());
+        }
+    }
+
+    /// Keeps code, so that a later error in one of its functions can show the line.
+    pub(super) fn add_typed(&mut self, code: &str) {
+        self.typed.push_str(code.trim_end());
+        self.typed.push('\n');
+        self.interpreter.sources.store_text(SHELL_SOURCE, &self.typed);
+    }
+
+    /// Returns code with the line numbers that follow all earlier code.
+    fn place_below_typed(&self, code: &str) -> String {
+        match self.typed.lines().count().checked_sub(1) {
+            Some(above) => format!("{}{}\n{code}", "\n".repeat(above), self.imports),
+            None => code.to_owned(),
+        }
+    }
+
+    /// Writes a value, and returns what `ans` keeps of it.
+    fn write_value(
+        &self,
+        value: Dynamic,
+        destination: Destination<'_>,
+        target: &mut ResultTarget,
+    ) -> InputResult<Option<Dynamic>> {
+        let _running = self.interpreter.session.interrupt.resume_evaluation();
+        let report = |error| self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error));
+        let rows = value.clone().try_cast::<Rows>();
+        let format = self.choose_format(destination, rows.as_ref().is_some_and(Rows::is_live));
+        let (data, kept) = match rows {
+            Some(rows) if rows.is_live() && self.output.is_capturing() => return self.fail(ENDLESS_RESULT),
+            Some(rows) if rows.is_live() => {
+                target.skip_pager();
+                (ResultData::LiveRows(Box::new(rows.into_values())), None)
+            }
+            Some(rows) => {
+                let first = rows.take(MAX_STREAM_ROWS).or_else(report)?;
+                let values: Vec<_> = first.iter().map(from_dynamic).collect();
+                if first.len() == MAX_STREAM_ROWS && destination != Destination::Screen {
+                    (ResultData::Rows(Box::new(values.into_iter().map(Ok).chain(rows.into_values()))), None)
+                } else {
+                    if first.len() == MAX_STREAM_ROWS {
+                        target.set_footer(format!(
+                            "only the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all"
+                        ));
+                    }
+                    (ResultData::Value(Value::List(values)), Some(Dynamic::from_array(first)))
+                }
+            }
+            None => (ResultData::Value(from_dynamic(&value)), Some(value)),
+        };
+        let writer = ResultWriter { format, layout: target.layout, columns: None, language: CommandLanguage::Rhai };
+        target.format = format;
+        match writer.write(target, data) {
+            Ok(()) => Ok(kept),
+            Err(WriteResultError::Failed(error)) => {
+                self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error))
+            }
+            Err(WriteResultError::Io(error)) => self.check_write_error(&error).map(|()| kept),
+            Err(WriteResultError::Unsuitable(problem)) => self.fail(problem),
+        }
+    }
+
+    pub(super) fn report_failure<T>(&self, failure: ScriptFailure) -> InputResult<T> {
+        let stop = if matches!(failure, ScriptFailure::Syntax { .. }) { InputStop::Misused } else { InputStop::Failed };
+        match failure {
+            ScriptFailure::Stopped(StopReason::Exit(code)) => return Err(InputStop::Exit(code.into())),
+            ScriptFailure::Stopped(StopReason::Interrupted(_)) => self.output.note_echoed_keys(),
+            _ => {}
+        }
+        if let Some(report) = self.interpreter.describe_failure(failure) {
+            let _ =
+                self.output.write_message(&self.interpreter.format_report(&report, self.output.has_coloured_errors()));
+        }
+        Err(stop)
+    }
+
+    /// Makes a result `ans`, and moves the earlier ones on. The user's own `ans1` or `ans2` stays.
+    fn keep_result(&mut self, mut value: Option<Dynamic>) {
+        for name in RESULT_NAMES {
+            let Some(newer) = value.take().filter(|_| !self.output.is_capturing()) else { return };
+            let definitions = self.scope.iter_raw().filter(|(known, ..)| *known == name).count();
+            if definitions == 0 {
+                self.result_names.push(name);
+            } else if name != "ans" && (definitions > 1 || !self.result_names.contains(&name)) {
+                return;
+            }
+            value = self.scope.get_mut(name).map(|older| std::mem::take(older).flatten());
+            self.scope.set_or_push(name, newer);
+        }
+    }
+}
+
+/// Reports whether `value > path` is rather a comparison with a misspelled variable.
+fn is_comparison(value: &Dynamic, path: &str) -> bool {
+    let is_document = value.is_array() || value.is_map() || value.is::<Rows>() || value.is::<Blob>();
+    !is_document && !path.starts_with(['/', '.', '~', '$']) && !(value.is_string() && path.contains(['.', '/']))
+}
+
+/// Reports whether a line contains only an import.
+fn is_import(line: &str) -> bool {
+    let tokens = tokenize(line);
+    let word = tokens.first().and_then(|token| line.get(token.range.clone()));
+    let is_end = |token: &ScannedToken| token.kind == TokenKind::Mark(';');
+    word == Some("import")
+        && !line.trim().contains('\n')
+        && tokens.iter().position(is_end).is_none_or(|at| at + 1 == tokens.len())
+}
+
+/// Plain commands.
+impl InteractiveShell<'_> {
+    /// Runs a plain command on the cluster in `etcd`, or on the one that its own options select.
+    pub(super) fn run_command(&mut self, command: &str, destination: Destination<'_>) -> InputResult {
+        let words = expand_words(command, &self.scope).or_else(|problem| self.fail(&problem))?;
+        if words.first().is_some_and(|word| SCRIPT_COMMANDS.iter().any(|name| word == name)) {
+            if destination != Destination::Screen || self.output.is_capturing() {
+                return self.fail("a script writes to the screen here; for a pipe or a file, use !etcdsh run FILE");
+            }
+            return self.run_script_command(words);
+        }
+        let (typed, matches) = self.parse_command(words)?;
+        let Some(matches) = matches else { return Ok(()) };
+        let call = PlainCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
+        let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else { return Ok(()) };
+        // A change is not made if its result has nowhere to go.
+        let mut target = self.open_target(destination)?;
+        let (session, output) = (self.interpreter.session.clone(), self.output.clone());
+        let runner = PlainRunner { session: &session, output: &output, has_input: false };
+        let running = session.interrupt.begin_evaluation();
+        output.take_summary();
+        let subject = || self.find_cluster()?.resolve_with_options(call.connection.clone());
+        let answer = output.show_late_members(&session, || runner.run(&call, subject));
+        // Input typed meanwhile is shown again at the next prompt.
+        output.note_echoed_keys();
+        output.erase_progress();
+        let done = answer.map_err(PlainFailure::Operation).and_then(|answer| match destination {
+            Destination::Variable { name, is_constant } => self.bind_answer(&call, answer, name, is_constant),
+            _ => self.write_answer(&runner, &mut call, answer, destination, &mut target),
+        });
+        drop(running);
+        if session.interrupt.is_cancelled() {
+            output.note_echoed_keys();
+        }
+        match done {
+            Ok(()) => {}
+            Err(PlainFailure::Output(error)) => self.check_write_error(&error)?,
+            Err(PlainFailure::Unsuitable(problem)) => self.fail(problem)?,
+            Err(PlainFailure::Operation(error)) => {
+                if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
+                    let _ =
+                        self.write_answer(&runner, &mut call, OperationOutput::Value(known), destination, &mut target);
+                    let _ = self.close_target(target);
+                }
+                runner.report_error(&call, &error);
+                return Err(InputStop::Failed);
+            }
+        }
+        self.close_target(target)
+    }
+
+    /// Runs `run`, `check` or `test` as the program does, on the cluster in the prompt.
+    pub(super) fn run_script_command(&self, words: Vec<OsString>) -> InputResult {
+        let Some(matches) = self.parse_command(words)?.1 else { return Ok(()) };
+        let args = CliArgs::from_arg_matches(&matches).or_else(|error| self.fail(&error.to_string()))?;
+        let settings = self.find_cluster().or_else(|error| self.fail_with(&error))?.to_settings();
+        match (self.run_program)(args, settings) {
+            Ok(0) => Ok(()),
+            Ok(code) => self.report_exit_code(code),
+            Err(problem) => self.fail(&problem),
+        }
+    }
+
+    fn find_cluster(&self) -> Result<Cluster, Error> {
+        self.interpreter.refresh_etcd(&self.scope).try_cast::<Cluster>().ok_or_else(|| EtcdNotCluster.into())
+    }
+
+    /// Returns the whole command line and its arguments. There are none if it asks for help, which is shown.
+    fn parse_command(&self, words: Vec<OsString>) -> InputResult<(Vec<OsString>, Option<clap::ArgMatches>)> {
+        let typed: Vec<OsString> = std::iter::once(PROGRAM.into()).chain(words).collect();
+        let error = match parse_words(&typed) {
+            Ok(matches) => return Ok((typed, Some(matches))),
+            Err(error) => error,
+        };
+        // The parser's own colours are faint on a light background.
+        let text = escape_text(error.render().to_string().trim_end());
+        if error.kind() == ErrorKind::DisplayHelp {
+            self.show_text(&text);
+            return Ok((typed, None));
+        }
+        match text.strip_prefix("error: ") {
+            Some(problem) => self.fail(problem),
+            None => {
+                let _ = self.output.write_message(&text);
+                Err(InputStop::Misused)
+            }
+        }
+    }
+
+    /// Puts a whole result into a variable.
+    fn bind_answer(
+        &mut self,
+        call: &PlainCall,
+        answer: OperationOutput,
+        name: &str,
+        is_constant: bool,
+    ) -> Result<(), PlainFailure> {
+        let value = match call.sort_answer(answer)? {
+            ResultData::Value(value) => value,
+            ResultData::Rows(rows) => Value::List(rows.collect::<Result<_, _>>().map_err(PlainFailure::Operation)?),
+            ResultData::LiveRows(_) => {
+                return Err(PlainFailure::Unsuitable(
+                    "these rows have no end; loop over them in Rhai, or write them to a file",
+                ));
+            }
+        };
+        let value = to_dynamic(call.select_columns(value));
+        if is_constant {
+            self.scope.push_constant_dynamic(name, value);
+        } else {
+            self.scope.push_dynamic(name, value);
+        }
+        Ok(())
+    }
+
+    /// Writes a result, and keeps it as `ans`. Without `-o`, the screen gets only the first rows of a stream.
+    fn write_answer(
+        &mut self,
+        runner: &PlainRunner<'_>,
+        call: &mut PlainCall,
+        answer: OperationOutput,
+        destination: Destination<'_>,
+        target: &mut ResultTarget,
+    ) -> Result<(), PlainFailure> {
+        if !call.has_output {
+            call.output = self.choose_format(destination, answer.is_live());
+        }
+        if answer.is_live() && self.output.is_capturing() {
+            return Err(PlainFailure::Unsuitable(ENDLESS_RESULT));
+        }
+        let data = match call.sort_answer(answer)? {
+            ResultData::Rows(mut rows) => {
+                let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
+                if first.len() > MAX_STREAM_ROWS && destination == Destination::Screen && !call.has_output {
+                    first.truncate(MAX_STREAM_ROWS);
+                    target.set_footer(format!(
+                        "only the first {MAX_STREAM_ROWS} rows; -o jsonl, a pipe or a file gets all"
+                    ));
+                }
+                if first.len() <= MAX_STREAM_ROWS && first.iter().all(Result::is_ok) {
+                    ResultData::Value(Value::List(first.into_iter().flatten().collect()))
+                } else {
+                    ResultData::Rows(Box::new(first.into_iter().chain(rows)))
+                }
+            }
+            data => data,
+        };
+        match &data {
+            ResultData::Value(value) => self.keep_result(Some(to_dynamic(call.select_columns(value.clone())))),
+            _ => target.skip_pager(),
+        }
+        if call.has_output && call.output != OutputFormat::Table {
+            target.skip_pager();
+        }
+        target.format = call.output;
+        runner.write_data(call, data, target.layout, target).map(drop)
+    }
+}

@@ -1,0 +1,407 @@
+//! Cuts text into inputs, and decides what each is: Rhai, a plain command, a program, or a command of the shell. What is valid
+//! Rhai is Rhai.
+
+use etcdsh_core::card::OperationEffect;
+use etcdsh_core::catalogue::{CATALOGUE, find_entry};
+use etcdsh_core::operation::CatalogueEntry;
+use rhai::{AST, ASTNode, Engine, Expr, LexError, ParseError, ParseErrorType, Scope, Stmt, Token};
+
+use super::dot_commands::find_dot_command;
+use super::plain_line::{WordsEnd, find_command, scan_words, split_name};
+use super::tokens::{ScannedToken, TokenKind, tokenize};
+use crate::docs::find_operation;
+use crate::predefined::PREDEFINED_VARIABLES;
+
+/// One input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ShellInput<'t> {
+    /// An empty line or a comment.
+    Nothing,
+    /// `?topic`.
+    Help(&'t str),
+    /// A command of the shell, such as `.use prod`: its name and the rest.
+    Dot(&'t str, &'t str),
+    /// `!ls`: a command line for `sh`.
+    Program(&'t str),
+    /// A plain command.
+    Command(&'t str, Destination<'t>),
+    /// Rhai code.
+    Rhai(&'t str, Destination<'t>),
+}
+
+/// The place where a result goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destination<'t> {
+    Screen,
+    /// `let name = …`, before a plain command.
+    Variable {
+        name: &'t str,
+        is_constant: bool,
+    },
+    /// `| …`: a command line for `sh`.
+    Pipe(&'t str),
+    /// `> path` or `>> path`.
+    File {
+        path: &'t str,
+        appends: bool,
+    },
+}
+
+/// Reads input. The meaning of a line depends on the variables that exist.
+#[derive(Clone, Copy)]
+pub(super) struct InputParser<'p> {
+    pub(super) engine: &'p Engine,
+    pub(super) scope: &'p Scope<'static>,
+}
+
+impl InputParser<'_> {
+    /// Splits the first input from a text: a line, and further ones while it is unfinished or they continue it.
+    pub(super) fn split_first(self, text: &str) -> (&str, &str) {
+        for (end, _) in text.match_indices('\n') {
+            let (first, rest) = (text.get(..end).unwrap_or_default(), text.get(end + 1..).unwrap_or_default());
+            // Counting brackets spares a long block one compilation for each of its lines.
+            let continues = match self.parse(first) {
+                ShellInput::Rhai(code, Destination::Screen) if count_open_brackets(code) > 0 => true,
+                ShellInput::Rhai(code, Destination::Screen) if is_continued(first, code, rest) => true,
+                _ => self.is_unfinished(first),
+            };
+            if !continues {
+                return (first, rest);
+            }
+        }
+        (text, "")
+    }
+
+    /// Returns all inputs of a text, as they are read with the present variables.
+    pub(super) fn split_all(self, mut text: &str) -> Vec<&str> {
+        let mut inputs = Vec::new();
+        while !text.is_empty() {
+            let (first, rest) = self.split_first(text);
+            inputs.extend(Some(first).filter(|first| self.parse(first) != ShellInput::Nothing));
+            text = rest;
+        }
+        inputs
+    }
+
+    /// Reports whether the text of a file is a Rhai script, perhaps with a syntax error, and no list of inputs.
+    pub(super) fn is_script(self, text: &str) -> bool {
+        let mut scope = self.scope.clone_visible();
+        let compiled = self.engine.compile(text);
+        // Its own variables count from the start.
+        for statement in compiled.iter().flat_map(AST::statements) {
+            if let Stmt::Var(parts, ..) = statement {
+                scope.push(parts.0.name.clone(), ());
+            }
+        }
+        let parser = InputParser { scope: &scope, ..self };
+        let inputs = parser.split_all(text);
+        // Each line may be right, and only lack its semicolon.
+        let is_broken = || inputs.iter().any(|input| self.engine.compile(input).is_err());
+        inputs.iter().all(|input| matches!(parser.parse(input), ShellInput::Rhai(_, Destination::Screen)))
+            && (compiled.is_ok() || is_broken())
+    }
+
+    /// Reports whether Enter runs a text. Two empty lines run what is unfinished.
+    pub(super) fn is_complete(self, text: &str) -> bool {
+        text.ends_with("\n\n") || self.split_all(text).last().is_none_or(|last| !self.is_unfinished(last))
+    }
+
+    /// Reports whether a further line can complete an input. It cannot fix an error before the end.
+    fn is_unfinished(self, text: &str) -> bool {
+        match self.parse(text) {
+            ShellInput::Dot(".time", line) => self.is_unfinished(line),
+            ShellInput::Dot(".every", rest) => rest.split_once(' ').is_some_and(|(_, line)| self.is_unfinished(line)),
+            ShellInput::Command(_, Destination::Pipe("")) => true,
+            ShellInput::Program(line)
+            | ShellInput::Command(_, Destination::Pipe(line))
+            | ShellInput::Rhai(_, Destination::Pipe(line)) => {
+                line.ends_with('|') || text.ends_with('\\') || shell_words::split(line).is_err()
+            }
+            ShellInput::Command(command, _) => matches!(scan_words(command, None).1, WordsEnd::Unfinished(_)),
+            ShellInput::Rhai(code, Destination::Screen) => {
+                // The parser accepts an unclosed comment at the end of the text.
+                tokenize(code).last().is_some_and(|token| token.open && token.kind == TokenKind::Comment)
+                    || self.engine.compile(code).is_err_and(|error| is_error_at_end(code, &error))
+            }
+            _ => false,
+        }
+    }
+
+    /// Decides what one input is.
+    pub(super) fn parse(self, text: &str) -> ShellInput<'_> {
+        let line = text.trim();
+        let is_comment =
+            line.starts_with("//") || (line.starts_with('#') && !line.trim_start_matches('#').starts_with(['{', '"']));
+        if line.is_empty() || (is_comment && !line.contains('\n')) {
+            return ShellInput::Nothing;
+        }
+        if let Some(topic) = find_help_topic(line) {
+            return ShellInput::Help(topic);
+        }
+        match line {
+            // Users of other shells type these words. A variable of the same name has priority.
+            "quit" | "exit" if !self.scope.contains(line) => return ShellInput::Dot(".quit", ""),
+            "help" if !self.scope.contains(line) => return ShellInput::Help(""),
+            _ if line.starts_with('.') => {
+                let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+                return ShellInput::Dot(name, rest.trim_start());
+            }
+            _ => {}
+        }
+        if let Some(program) = line.strip_prefix('!').filter(|operand| operand.is_empty() || !self.is_negation(operand))
+        {
+            return ShellInput::Program(program.trim_start());
+        }
+        if let Some((value, variable)) = self.split_binding(line)
+            && let Some(command) = find_command(value, self.scope)
+            && !tokenize(value).iter().any(|token| token.kind == TokenKind::Mark(';'))
+        {
+            return ShellInput::Command(command, variable);
+        }
+        // Users of SQL end a command with a semicolon. Behind an argument, it is a part of that.
+        let text = line
+            .strip_suffix(';')
+            .filter(|name| find_entry(name).is_some() && !self.scope.contains(name))
+            .unwrap_or(text);
+        match find_command(text, self.scope).filter(|_| find_leading_operation(line).is_none()) {
+            Some(command) => match scan_words(command, None).1 {
+                WordsEnd::Operator(at) => {
+                    ShellInput::Command(command.split_at(at).0, parse_destination(command.split_at(at).1))
+                }
+                _ => ShellInput::Command(command, Destination::Screen),
+            },
+            None => self.split_rhai(text),
+        }
+    }
+
+    /// Splits `let name = value;` into the value and the variable.
+    fn split_binding(self, line: &str) -> Option<(&str, Destination<'_>)> {
+        let (first, rest) = split_name(line);
+        let (name, rest) = match first {
+            "let" | "const" => split_name(rest.trim_start()),
+            _ if self.scope.is_constant(first) == Some(false) => (first, rest),
+            _ => return None,
+        };
+        let value = rest.trim_start().strip_prefix('=')?;
+        let value = value.strip_suffix(';').unwrap_or(value).trim_start();
+        let is_name = rhai::is_valid_identifier(name) && self.engine.compile(format!("let {name};")).is_ok();
+        (is_name && find_leading_operation(value).is_none())
+            .then_some((value, Destination::Variable { name, is_constant: first == "const" }))
+    }
+
+    /// Reports whether the text behind a `!` is Rhai.
+    fn is_negation(self, operand: &str) -> bool {
+        let code = format!("!{operand}");
+        self.begins_rhai(operand.trim_start_matches(['!', ' ']))
+            && self.engine.compile(&code).err().is_none_or(|error| is_error_at_end(&code, &error))
+    }
+
+    /// Reports whether a text begins like a value of Rhai, and not like a path or a program.
+    fn begins_rhai(self, text: &str) -> bool {
+        let word = text.split_whitespace().next().unwrap_or_default();
+        match split_name(word) {
+            ("", _) => !word.starts_with(['/', '.', '~', '$']),
+            (name, rest) => {
+                self.scope.contains(name)
+                    || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
+                    || (rest.is_empty() && Token::lookup_symbol_from_syntax(name).is_some())
+                    || rest.contains(['(', '['])
+                    || rest.contains("::")
+                    || (find_readable(name).is_some() && matches!(rest, ".len" | ".is_empty"))
+                    || text.get(name.len()..).is_some_and(|after| after.trim_start().starts_with('('))
+            }
+        }
+    }
+
+    /// Splits a pipe or a file from a single expression, if what follows `|` or `>` can be no operand.
+    fn split_rhai(self, text: &str) -> ShellInput<'_> {
+        let tokens = tokenize(text);
+        let word = |token: &ScannedToken| text.get(token.range.clone()).filter(|_| token.kind == TokenKind::Word);
+        let mut depth = 0;
+        for token in &tokens {
+            depth += count_bracket(token);
+            let (code, rest) = text.split_at(token.range.start);
+            match token.kind {
+                _ if depth != 0 => {}
+                // Statements and closures have variables of their own.
+                TokenKind::Word if word(token).is_some_and(|word| STATEMENT_WORDS.contains(&word)) => break,
+                TokenKind::Mark(';') => break,
+                TokenKind::Mark('=') if !code.ends_with(['=', '!', '<', '>']) && !rest.starts_with("==") => break,
+                TokenKind::Mark('|' | '>') if code.ends_with(['|', '>']) || rest.starts_with(">=") => {}
+                TokenKind::Mark('|' | '>') if self.engine.compile(code).is_err() || code.trim().is_empty() => break,
+                TokenKind::Mark('|' | '>') => {
+                    let operand = rest.trim_start_matches(['|', '>']).trim_start();
+                    let is_comment = operand.starts_with("//") || operand.starts_with("/*");
+                    if !rest.starts_with("||") && !is_comment && !self.begins_rhai(operand) {
+                        return ShellInput::Rhai(code, parse_destination(rest));
+                    }
+                }
+                _ => {}
+            }
+        }
+        ShellInput::Rhai(text, Destination::Screen)
+    }
+
+    /// Replaces the names of commands by their calls, where Rhai would find no variable: `health.len()` becomes
+    /// `etcd.health().len()`. Only operations that read are called in this way.
+    pub(super) fn insert_calls(self, code: &str) -> String {
+        let start = code
+            .find('=')
+            .filter(|_| matches!(split_name(code.trim_start()).0, "let" | "const"))
+            .map_or(0, |at| at + 1);
+        let (before, value) = code.split_at(code.len() - code.split_at(start).1.trim_start().len());
+        if let Some((entry, rest)) = find_leading_operation(value) {
+            return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.card.to_identifier()));
+        }
+        let Ok(script) = self.engine.compile(code) else { return code.to_owned() };
+        let (mut unknown, mut declared) = (Vec::new(), Vec::new());
+        script.walk(&mut |path: &[ASTNode<'_>]| {
+            match path.last() {
+                Some(ASTNode::Expr(Expr::Variable(variable, _, place))) if variable.2.is_empty() => match variable.0 {
+                    None => unknown.push((place.line(), place.position(), variable.1.clone())),
+                    Some(_) => declared.push(variable.1.clone()),
+                },
+                Some(ASTNode::Stmt(Stmt::Var(parts, ..))) => declared.push(parts.0.name.clone()),
+                Some(ASTNode::Stmt(Stmt::Assignment(parts))) => {
+                    declared.extend(if let Expr::Variable(variable, ..) = &parts.1.lhs {
+                        Some(variable.1.clone())
+                    } else {
+                        None
+                    });
+                }
+                _ => {}
+            }
+            true
+        });
+        unknown.retain(|(.., name)| {
+            find_readable(name).is_some() && !self.scope.contains(name) && !declared.contains(name)
+        });
+        unknown.sort();
+        unknown.dedup();
+        let mut lines: Vec<String> = code.split('\n').map(str::to_owned).collect();
+        for (line, column, name) in unknown.into_iter().rev() {
+            let Some(line) = line.and_then(|line| lines.get_mut(line - 1)) else { continue };
+            let at = column.and_then(|column| line.char_indices().nth(column - 1)).map(|(at, _)| at);
+            if let Some(at) = at.filter(|at| line.get(*at..).is_some_and(|rest| split_name(rest).0 == name)) {
+                line.replace_range(at..at + name.len(), &format!("etcd.{name}()"));
+            }
+        }
+        lines.join("\n")
+    }
+}
+
+/// Words that begin a statement.
+const STATEMENT_WORDS: &[&str] =
+    &["let", "const", "if", "for", "while", "do", "loop", "switch", "fn", "try", "throw", "return", "import"];
+
+impl ShellInput<'_> {
+    /// Reports whether the input names an operation that makes changes, and asks for no dry run.
+    pub(super) fn names_change(self) -> bool {
+        match self {
+            ShellInput::Command(command, _) => {
+                let words: Vec<_> = command.split_whitespace().collect();
+                let entry = (1..=words.len().min(4)).rev().find_map(|count| find_entry(&words.get(..count)?.join(" ")));
+                entry.is_some_and(is_change) && !words.contains(&"--dry-run")
+            }
+            ShellInput::Rhai(code, _) => {
+                list_calls(code).filter_map(find_operation).any(is_change) && !code.contains("dry_run: true")
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_change(entry: &CatalogueEntry) -> bool {
+    entry.card.effect != OperationEffect::Reads
+}
+
+/// Returns the names of the functions that code calls.
+pub(super) fn list_calls(code: &str) -> impl Iterator<Item = &str> {
+    let names = code.split_inclusive('(').filter_map(|part| part.strip_suffix('('));
+    names.filter_map(|before| before.trim_end().rsplit(|c: char| !c.is_alphanumeric() && c != '_').next())
+}
+
+/// Returns the operation of this name, if it can stand for its result.
+pub(super) fn find_readable(name: &str) -> Option<&'static CatalogueEntry> {
+    find_entry(name).filter(|entry| !is_change(entry) && entry.all_params().all(|param| !param.required))
+}
+
+/// Returns the operation of several words that stands for its result in `member list.len()`, and the rest.
+fn find_leading_operation(text: &str) -> Option<(&'static CatalogueEntry, &str)> {
+    CATALOGUE.iter().filter(|entry| entry.card.name.contains(' ')).find_map(|entry| {
+        let rest = text.strip_prefix(entry.card.name).filter(|rest| rest.starts_with(['.', '[']))?;
+        Some((find_readable(entry.card.name)?, rest))
+    })
+}
+
+/// Returns the topic of `?topic` or `topic?`. No Rhai statement has a question mark at either end.
+fn find_help_topic(line: &str) -> Option<&str> {
+    let is_name = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.' | ' ' | '(' | ')'));
+    line.strip_prefix('?').or_else(|| line.strip_suffix('?').filter(is_name))
+}
+
+/// Parses a text that begins with `|`, `>` or `>>`.
+fn parse_destination(text: &str) -> Destination<'_> {
+    match (text.strip_prefix(">>"), text.strip_prefix('>')) {
+        (Some(path), _) => Destination::File { path: path.trim(), appends: true },
+        (None, Some(path)) => Destination::File { path: path.trim(), appends: false },
+        (None, None) => Destination::Pipe(text.strip_prefix('|').unwrap_or(text).trim()),
+    }
+}
+
+fn count_bracket(token: &ScannedToken) -> isize {
+    match token.kind {
+        TokenKind::Mark('(' | '[' | '{') => 1,
+        TokenKind::Mark(')' | ']' | '}') => -1,
+        _ => 0,
+    }
+}
+
+fn count_open_brackets(code: &str) -> isize {
+    tokenize(code).iter().map(count_bracket).sum()
+}
+
+/// Reports whether the next line continues Rhai that would be complete without it, as `.len()` and `else` do.
+fn is_continued(first: &str, code: &str, rest: &str) -> bool {
+    let Some(line) = rest.lines().find(|line| !line.trim().is_empty() && !line.trim_start().starts_with("//")) else {
+        return false;
+    };
+    let next = line.trim_start();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let last = tokenize(code).into_iter().rfind(|token| token.kind != TokenKind::Comment);
+    match last.map(|token| token.kind) {
+        None | Some(TokenKind::Mark(';')) => false,
+        Some(_) if next.starts_with('.') => {
+            indent(line) > indent(first) || next.split_whitespace().next().and_then(find_dot_command).is_none()
+        }
+        Some(_) if next.starts_with("/*") => false,
+        Some(_) => {
+            matches!(split_name(next).0, "else" | "catch" | "in" | "as")
+                || next.starts_with(['+', '-', '*', '/', '%', '&', '|', '^', '<', '>', '=', ';'])
+                || ["?.", "??", "?[", "!=", "!in "].iter().any(|operator| next.starts_with(operator))
+        }
+    }
+}
+
+fn is_error_at_end(text: &str, error: &ParseError) -> bool {
+    match error.err_type() {
+        ParseErrorType::UnexpectedEOF => return true,
+        ParseErrorType::BadInput(LexError::UnterminatedString) => {
+            let is_long = |quoted: &str| quoted.starts_with('`') || quoted.ends_with('\\');
+            return text.contains("#\"")
+                || tokenize(text)
+                    .last()
+                    .is_some_and(|token| token.open && text.get(token.range.clone()).is_some_and(is_long));
+        }
+        _ => {}
+    }
+    let place = error.position();
+    let (Some(line), column) = (place.line(), place.position().unwrap_or(1)) else { return true };
+    let mut lines = text.lines().skip(line.saturating_sub(1));
+    let rest_of_line: String = lines.next().unwrap_or_default().chars().skip(column.saturating_sub(1)).collect();
+    tokenize(&rest_of_line).iter().all(|token| token.kind == TokenKind::Comment)
+        && lines.all(|line| line.trim().is_empty())
+}
+
+#[cfg(test)]
+mod tests;

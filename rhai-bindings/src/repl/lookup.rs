@@ -1,0 +1,190 @@
+//! Values from the cluster for completion. A thread requests them, so that typing never waits long for the network.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::context::refuse_secret;
+use etcdsh_core::data_source::DataSource;
+use etcdsh_core::report::OperationOutput;
+use etcdsh_core::rpc::list_next_level;
+use etcdsh_core::value::{Record, Value};
+
+use crate::cluster::Cluster;
+
+/// Lifetime of an answer.
+const ANSWER_TTL: Duration = Duration::from_secs(3);
+/// Time for which the editor waits for an answer, and takes no keys.
+const BLOCKING_TIME: Duration = Duration::from_millis(80);
+/// Time for reading the keys of a level. Those after it are left out.
+const KEY_LISTING_TIME: Duration = Duration::from_millis(60);
+/// Time after which an answer is no longer shown unasked. The first one includes connecting and logging in.
+const LATE_ANSWER_TIME: Duration = Duration::from_secs(2);
+const MAX_NAMES: usize = 500;
+
+/// What is asked of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum LookupQuestion {
+    Members,
+    /// The first column of this operation.
+    Listed(&'static str),
+    /// The next level of the keys with this prefix.
+    Keys(Vec<u8>),
+}
+
+/// Values with their descriptions.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FoundNames {
+    pub(super) names: Vec<(Vec<u8>, String)>,
+    /// True if there are more. Then no part of the known ones may be inserted as if it were certain.
+    pub(super) is_partial: bool,
+}
+
+/// A cluster for a question: the variable that holds it, and the options of the command.
+pub(super) struct LookupTarget<'t> {
+    pub(super) variable: &'t str,
+    pub(super) cluster: Cluster,
+    pub(super) options: Record,
+}
+
+/// The answers since the last input.
+#[derive(Default)]
+pub(super) struct ClusterLookup {
+    state: Mutex<LookupState>,
+    answered: Condvar,
+}
+
+#[derive(Default)]
+struct LookupState {
+    answers: HashMap<(String, LookupQuestion), (Instant, FoundNames)>,
+    /// Start of the open request. There is only one, so that a slow cluster gets no request for each key.
+    requested_at: Option<Instant>,
+}
+
+impl ClusterLookup {
+    /// Returns the answer to a question, or `None` while it may still come.
+    pub(super) fn find_answer(
+        self: &Arc<Self>,
+        target: LookupTarget<'_>,
+        question: LookupQuestion,
+    ) -> Option<FoundNames> {
+        let key = (format!("{} {:?}", target.variable, target.options), question);
+        let mut state = self.lock_state();
+        state.answers.retain(|_, (time, _)| time.elapsed() < ANSWER_TTL);
+        if !state.answers.contains_key(&key) && state.requested_at.is_none() {
+            let (lookup, key, LookupTarget { cluster, options, .. }) = (Arc::clone(self), key.clone(), target);
+            let ask = move || {
+                // If the cluster does not respond, nothing is suggested. The user sees the error when the line runs.
+                let found = ask_cluster(&cluster, options, &key.1).unwrap_or_default();
+                let mut state = lookup.lock_state();
+                state.requested_at = None;
+                state.answers.insert(key, (Instant::now(), found));
+                lookup.answered.notify_all();
+            };
+            state.requested_at =
+                std::thread::Builder::new().name("completion".to_owned()).spawn(ask).ok().map(|_| Instant::now());
+            let waited = self.answered.wait_timeout_while(state, BLOCKING_TIME, |state| state.requested_at.is_some());
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let found = state.answers.get(&key).map(|(_, found)| found.clone());
+        found.or_else(|| (!state.is_waiting()).then(FoundNames::default))
+    }
+
+    /// Reports whether a recent request is still open.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.lock_state().is_waiting()
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, LookupState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LookupState {
+    fn is_waiting(&self) -> bool {
+        self.requested_at.is_some_and(|time| time.elapsed() < LATE_ANSWER_TIME)
+    }
+}
+
+fn ask_cluster(cluster: &Cluster, options: Record, question: &LookupQuestion) -> Option<FoundNames> {
+    let source = cluster.resolve_with_options(options).ok()?;
+    let mut found = match question {
+        LookupQuestion::Keys(begun) => list_keys(cluster, source, begun)?,
+        LookupQuestion::Members => list_rows(cluster, source, "member list", describe_member)?,
+        LookupQuestion::Listed(operation) => list_rows(cluster, source, operation, |row| {
+            Some((row.iter().next()?.1.as_text()?.to_owned(), String::new()))
+        })?,
+    };
+    if matches!(question, LookupQuestion::Keys(_)) && found.names.len() > MAX_NAMES {
+        found.names.truncate(MAX_NAMES);
+        found.is_partial = true;
+    }
+    Some(found)
+}
+
+fn list_keys(handle: &Cluster, source: DataSource, begun: &[u8]) -> Option<FoundNames> {
+    let DataSource::Cluster(profile) = source else { return None };
+    let driver = handle.session().driver().ok()?;
+    let cluster = driver.get_or_connect(profile).ok()?;
+    let start = Instant::now();
+    let (keys, is_partial) =
+        driver.block_on(list_next_level(&cluster, begun, start + KEY_LISTING_TIME, start + LATE_ANSWER_TIME));
+    Some(FoundNames { names: keys.into_iter().map(|key| (key, String::new())).collect(), is_partial })
+}
+
+fn list_rows(
+    cluster: &Cluster,
+    source: DataSource,
+    operation: &str,
+    describe: fn(&Record) -> Option<(String, String)>,
+) -> Option<FoundNames> {
+    let session = cluster.session();
+    let answer = session.driver().ok()?.run_call(OperationCall {
+        entry: find_entry(operation)?,
+        args: Record::new(),
+        subject: Some(source),
+        places: &session.setup.places,
+        hooks: &[],
+        events: &|_| {},
+        input: None,
+        output: None,
+        secrets: &refuse_secret,
+        // This does not use the token of the evaluation, because it runs in the background.
+        cancel: Default::default(),
+    });
+    let Ok(OperationOutput::Value(Value::List(rows))) = answer else { return None };
+    let names = rows.iter().filter_map(Value::as_record).filter_map(describe);
+    Some(FoundNames { names: names.map(|(name, about)| (name.into_bytes(), about)).collect(), is_partial: false })
+}
+
+fn describe_member(row: &Record) -> Option<(String, String)> {
+    let text = |column| row.get(column).and_then(Value::as_text).map(str::to_owned);
+    let (id, status) = (text("member_id")?, text("status").unwrap_or_default());
+    Some(match text("name") {
+        Some(name) => (name, format!("{id} {status}")),
+        None => (id, status),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_core::catalogue::CATALOGUE;
+
+    use crate::repl::input::find_readable;
+
+    #[test]
+    fn cards_name_their_own_parameters_and_operations_that_only_read() {
+        let pairs: Vec<_> =
+            CATALOGUE.iter().flat_map(|entry| entry.card.listed_by.iter().map(move |pair| (entry, pair))).collect();
+        assert!(pairs.iter().any(|(entry, _)| entry.card.name == "role delete"));
+        for (entry, (name, operation)) in pairs {
+            assert!(
+                entry.all_params().any(|param| param.name == *name) && find_readable(operation).is_some(),
+                "{}",
+                entry.card.name
+            );
+        }
+    }
+}
