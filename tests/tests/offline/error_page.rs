@@ -30,7 +30,7 @@ const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade ch
     remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
     update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
     grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
-    revoke_user_role set_user_password snapshot text";
+    revoke_user_role set_user_password snapshot text user";
 
 /// Messages of a code that have the same remedies.
 struct PageRow {
@@ -84,6 +84,7 @@ fn errors_page_is_current() {
         let [messages, remedies] = [messages, remedies].map(|texts| texts.join("<br>").replace('|', "\\|"));
         page += &format!("| `{code}` | {allow} | {messages} | {remedies} |\n");
     }
+    compare_page("docs/errors.md", &page);
     let mut released = overridable.iter().map(|code| (*code).to_owned()).collect::<BTreeSet<_>>();
     for list in std::fs::read_dir(work_tree_root().join("tests/surface")).unwrap().flatten() {
         let text = std::fs::read_to_string(list.path()).unwrap();
@@ -92,5 +93,4 @@ fn errors_page_is_current() {
     }
     released.retain(|code| !rows.iter().any(|row| row.code == *code));
     assert_eq!(released, BTreeSet::new(), "these codes have no row");
-    compare_page("docs/errors.md", &page);
 }

@@ -131,13 +131,16 @@ fn add_column_texts(columns: &[Column], texts: &mut Vec<&'static str>) {
     }
 }
 
-/// Replaces each placeholder of `format!` by a word. One directly behind a word is an option that may be missing.
+/// Replaces each placeholder of `format!` by a word. One directly behind a word is an option that may be missing, and a state
+/// is the option that selects it.
 fn fill_placeholders(text: &str) -> String {
     let mut parts = text.split('{');
     let begin = parts.next().unwrap_or_default().to_owned();
     parts.fold(begin, |filled, part| {
-        let word = if filled.ends_with(char::is_alphanumeric) { "" } else { "word" };
-        filled + word + part.split_once('}').map_or("", |(_, rest)| rest)
+        let (name, rest) = part.split_once('}').unwrap_or_default();
+        let word = if name.ends_with("state") { "--revision 1" } else { "word" };
+        let is_optional = filled.ends_with(char::is_alphanumeric);
+        filled + if is_optional { "" } else { word } + rest
     })
 }
 
