@@ -35,7 +35,7 @@ pub fn start_logging() {
 /// Limits logging to the crates of etcdsh. Libraries log headers at fine levels, and one header contains the auth
 /// token.
 fn own_targets(level: LevelFilter) -> Targets {
-    Targets::new().with_target("etcdsh_core", level).with_target("nu_plugin_etcd", level)
+    Targets::new().with_target("etcdsh_", level).with_target("nu_plugin_etcd", level)
 }
 
 fn print_problem(problem: &str) {
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn libraries_are_not_logged() {
         let filter = own_targets(LevelFilter::TRACE);
-        assert!(filter.would_enable("etcdsh_core::rpc", &Level::TRACE));
+        assert!(filter.would_enable("etcdsh_client::rpc", &Level::TRACE));
         for library in ["h2::codec", "hyper", "tonic", "etcd_client", "rustls"] {
             assert!(!filter.would_enable(library, &Level::ERROR), "{library}");
         }

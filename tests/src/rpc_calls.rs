@@ -39,7 +39,7 @@ struct CallSubscriber;
 
 impl Subscriber for CallSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == "etcdsh_core::rpc::entry"
+        metadata.target() == "etcdsh_client::rpc::call"
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

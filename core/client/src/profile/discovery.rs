@@ -9,7 +9,6 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, Question, TYPE};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
 
 use super::{DnsDiscovery, Profile};
 use crate::endpoint::Endpoint;
@@ -104,11 +103,11 @@ fn system_servers() -> Vec<SocketAddr> {
 }
 
 /// Queries the DNS servers in turn until one responds.
-async fn look_up_records(servers: &[SocketAddr], name: String, bound: Duration) -> io::Result<Vec<ServiceRecord>> {
+async fn look_up_records(servers: &[SocketAddr], name: String, timeout: Duration) -> io::Result<Vec<ServiceRecord>> {
     let attempts = ROUNDS * u32::try_from(servers.len()).unwrap_or(u32::MAX).max(1);
     let mut last = io::Error::new(io::ErrorKind::TimedOut, "no DNS server responded");
     for server in servers.iter().cycle().take(servers.len() * ROUNDS as usize) {
-        match timeout(bound / attempts, query_server(*server, &name)).await {
+        match tokio::time::timeout(timeout / attempts, query_server(*server, &name)).await {
             Ok(Ok(records)) => return Ok(records),
             Ok(Err(error)) => last = error,
             Err(_) => {}

@@ -1,29 +1,28 @@
-//! Merging of setting layers into one profile.
+//! Reads the layers of settings, and merges them into one profile: flags, environment variables, the shell and `config.toml`.
 
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use unicode_normalization::UnicodeNormalization;
 
-use super::effective::{SettingSources, complete_settings};
-use super::endpoint_override::settings_for_endpoints;
-use super::env::TransportSwitches;
-use super::monitoring::{BACKUPS, METRICS, read_backups, read_metrics};
-use super::summary::summarize_layer;
+use super::summary::{SettingSources, complete_settings, summarize_layer};
 use super::{
-    ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, ProfileError, TlsSettings,
-    env, hosts, user,
+    ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, SecretText, TlsSettings,
+    UserCredentials, hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
 use crate::caller_dirs::CallerDirs;
 use crate::endpoint::{Endpoint, with_absolute_sockets};
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
-use crate::text_file::read_text;
+use crate::text_file::{read_secret, read_text};
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
 
 /// Layers of connection settings of one call.
 pub struct SettingLayers<'a> {
-    /// Flags of the call.
     pub flags: Record,
     /// Lookup of the caller's environment variables.
     pub env: &'a dyn Fn(&str) -> Option<String>,
@@ -49,7 +48,7 @@ pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result
         let settings = match layer {
             SettingLayer::Flags => layers.flags.clone(),
             SettingLayer::Environment => {
-                let (settings, found) = env::read_environment(layers.env)?;
+                let (settings, found) = read_environment(layers.env)?;
                 switches = found;
                 settings
             }
@@ -79,8 +78,8 @@ pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result
             break;
         }
     }
-    user::apply_password_variable(&mut merged, (layers.env)(env::PASSWORD));
-    sources.add_new(&merged, |_| format!("the variable {}", env::PASSWORD));
+    apply_password_variable(&mut merged, (layers.env)(PASSWORD));
+    sources.add_new(&merged, |_| format!("the variable {}", PASSWORD));
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
     profile.settings = complete_settings(settings, &profile);
@@ -100,7 +99,7 @@ fn fill_missing(settings: &mut Record, mut more: Record) {
             more.remove(name);
         }
     }
-    for (key, value) in user::without_other_password(settings, more) {
+    for (key, value) in without_other_password(settings, more) {
         if settings.get(&key).is_none() && value != Value::Null {
             settings.insert(key, value);
         }
@@ -150,7 +149,7 @@ impl SettingLayer<'_> {
     fn describe_source(self, setting: Option<&str>) -> Option<String> {
         Some(match self {
             SettingLayer::Flags => return None,
-            SettingLayer::Environment => format!("the variable {}", env::find_variable(setting).unwrap_or("ETCDCTL_*")),
+            SettingLayer::Environment => format!("the variable {}", find_variable(setting).unwrap_or("ETCDCTL_*")),
             SettingLayer::Shell => "$env.config.plugins.etcd".to_owned(),
             SettingLayer::File(path) => path.display().to_string(),
             SettingLayer::Profile(name) => format!("the profile {name:?}"),
@@ -237,7 +236,7 @@ fn from_toml(name: &str, value: toml::Value, folder: &Path) -> Value {
 
 /// Checks one layer and makes its paths absolute. Errors name the layer.
 pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places: &CallerDirs) -> Result<Record> {
-    let secrets = ["password", user::TOKEN].map(|name| (name, layer.remove(name)));
+    let secrets = ["password", TOKEN].map(|name| (name, layer.remove(name)));
     let [hosts, backups, metrics] =
         ["hosts", BACKUPS, METRICS].map(|name| layer.remove(name).filter(|value| *value != Value::Null));
     let set_names: Vec<String> =
@@ -254,7 +253,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places
             Some(_) => return Err(BadArgument::invalid(name, "should be text", "put it in quotes").in_layer(which)),
         }
     }
-    user::keep_one_password(&mut kept);
+    keep_one_password(&mut kept);
     if let Some(endpoints) = kept.get("endpoints") {
         let absolute = |entry: &Value| match entry {
             Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| places.absolute_path(path))),
@@ -318,7 +317,7 @@ impl LayerContext for BadArgument {
 
 fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSwitches) -> Result<Profile> {
     let password = merged.remove("password");
-    let token = user::read_token(merged.remove(user::TOKEN))?;
+    let token = read_token(merged.remove(TOKEN))?;
     let hosts = merged.remove("hosts");
     let backups = merged.remove(BACKUPS).and_then(|folder| folder.as_text().map(PathBuf::from));
     let metrics = merged.remove(METRICS).map(|metrics| read_metrics(&metrics)).transpose()?.unwrap_or_default();
@@ -350,7 +349,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         allow_plaintext_credentials: settings.allow_plaintext_credentials,
         wants_no_verify: switches.skips_verify,
         lacks_password: user.is_some() && password.is_none() && password_file.is_none(),
-        user: user::read_credentials(user, password, password_file.as_deref())?,
+        user: read_credentials(user, password, password_file.as_deref())?,
         tls,
         cluster_id,
         timeout: span(settings.timeout, DEFAULT_TIMEOUT),
@@ -364,5 +363,257 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     })
 }
 
-#[cfg(test)]
-mod tests;
+/// Settings that imply a cluster with TLS.
+const TLS_SETTINGS: [&str; 5] = ["cacert", "cert", "key", "server_name", "tls_pin"];
+
+/// Settings that apply only to the endpoints in the same layer.
+const ENDPOINT_SETTINGS: [&str; 4] = ["hosts", "allow_plaintext_credentials", BACKUPS, METRICS];
+
+/// Returns the settings that also apply to endpoints of a more local layer. `hosts`, `backups` and the like never do.
+/// The others usually do, because users select a single member of the same cluster this way. If the endpoints have no TLS but
+/// the settings imply TLS, they belong to another cluster, and only the timeouts remain.
+pub(super) fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
+    let endpoints = endpoints.as_list().unwrap_or(std::slice::from_ref(endpoints)).iter().filter_map(Value::as_text);
+    let endpoints: Vec<String> = endpoints.map(str::to_owned).collect();
+    let endpoints = Endpoint::parse_list(&endpoints, true).unwrap_or_default();
+    let is_other_cluster = !endpoints.is_empty()
+        && endpoints.iter().all(|endpoint| !endpoint.uses_tls())
+        && TLS_SETTINGS.iter().any(|name| settings.get(name).is_some());
+    let applies =
+        |name: &str| if is_other_cluster { name.ends_with("timeout") } else { !ENDPOINT_SETTINGS.contains(&name) };
+    settings.into_iter().filter(|(name, _)| applies(name)).collect()
+}
+
+/// Variable with the user's password.
+pub const PASSWORD: &str = "ETCDCTL_PASSWORD";
+
+/// Supported variables and the settings that they set.
+const VARIABLES: &[(&str, &str)] = &[
+    ("ETCDCTL_ENDPOINTS", "endpoints"),
+    ("ETCDCTL_DISCOVERY_SRV", "discovery_srv"),
+    ("ETCDCTL_DISCOVERY_SRV_NAME", "discovery_srv_name"),
+    ("ETCDCTL_CACERT", "cacert"),
+    ("ETCDCTL_CERT", "cert"),
+    ("ETCDCTL_KEY", "key"),
+    ("ETCDCTL_USER", "user"),
+    (PASSWORD, "password"),
+    ("ETCDCTL_AUTH_JWT_TOKEN", TOKEN),
+    ("ETCDCTL_COMMAND_TIMEOUT", "timeout"),
+    ("ETCDCTL_DIAL_TIMEOUT", "connect_timeout"),
+];
+
+/// Switches of etcdctl that have no setting here. They apply to the endpoints of every layer, as in etcdctl.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TransportSwitches {
+    /// Endpoints without a scheme use TLS, even without certificate settings.
+    pub(super) tls_by_default: bool,
+    /// `ETCDCTL_INSECURE_SKIP_TLS_VERIFY` is set.
+    pub(super) skips_verify: bool,
+    /// DNS discovery accepts endpoints without TLS.
+    pub(super) insecure_discovery: bool,
+}
+
+impl Default for TransportSwitches {
+    fn default() -> Self {
+        TransportSwitches { tls_by_default: false, skips_verify: false, insecure_discovery: true }
+    }
+}
+
+/// Reads the settings and switches from the environment.
+///
+/// # Errors
+/// A switch is neither on nor off.
+pub(super) fn read_environment(env: &dyn Fn(&str) -> Option<String>) -> Result<(Record, TransportSwitches)> {
+    let set = |variable: &str| env(variable).filter(|value| !value.is_empty());
+    // Endpoints are often exported for etcdctl. If a profile is set too, only the profile counts.
+    if let Some(profile) = set("ETCDSH_PROFILE") {
+        return Ok(([("profile", Value::Text(profile))].into_iter().collect(), TransportSwitches::default()));
+    }
+    let is_on =
+        |variable: &'static str, default: bool| set(variable).map_or(Ok(default), |text| parse_bool(variable, &text));
+    let switches = TransportSwitches {
+        tls_by_default: !is_on("ETCDCTL_INSECURE_TRANSPORT", true)?,
+        skips_verify: is_on("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", false)?,
+        insecure_discovery: is_on("ETCDCTL_INSECURE_DISCOVERY", true)?,
+    };
+    let settings = VARIABLES.iter().filter_map(|(variable, setting)| Some((*setting, Value::Text(set(variable)?))));
+    Ok((settings.collect(), switches))
+}
+
+/// Parses a switch like Go's `strconv.ParseBool`.
+fn parse_bool(variable: &str, text: &str) -> Result<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => {
+            let source = BadArgument::Invalid {
+                name: None,
+                problem: format!("is {text:?}, not true or false"),
+                help: Some("set it to true or false, or unset it".to_owned()),
+            };
+            Err(ProfileError::InvalidLayer { place: format!("the variable {variable}"), source }.into())
+        }
+    }
+}
+
+/// Returns the variable that sets a setting.
+pub(super) fn find_variable(setting: Option<&str>) -> Option<&'static str> {
+    let of = VARIABLES.iter().chain([&("ETCDSH_PROFILE", "profile")]);
+    of.filter(|(_, known)| Some(*known) == setting).map(|(variable, _)| *variable).next()
+}
+
+// User and password of a connection. The password comes from `user`, a file or `ETCDCTL_PASSWORD`.
+
+/// Setting with a JWT, used instead of a user. Like `password` it is not a parameter, so that it never appears on a command line.
+pub(super) const TOKEN: &str = "auth_jwt_token";
+
+/// Settings with a password or the path of its file.
+const PASSWORDS: [&str; 2] = ["password", "password_file"];
+
+/// Keeps one password in a layer: the one in NAME:PASSWORD, otherwise the one in the file.
+pub(super) fn keep_one_password(layer: &mut Record) {
+    // If both are set, etcdctl uses the token.
+    if layer.get(TOKEN).is_some() {
+        for name in ["user"].iter().chain(&PASSWORDS) {
+            layer.remove(name);
+        }
+    }
+    let both = layer.get("user").and_then(Value::as_text).and_then(|user| user.split_once(':'));
+    if let Some((name, password)) = both.map(|(name, password)| (name.to_owned(), password.to_owned())) {
+        layer.remove("password_file");
+        layer.insert("user", name);
+        layer.insert("password", password);
+    } else if layer.get("password_file").is_some() {
+        layer.remove("password");
+    }
+}
+
+/// Removes the password from less local settings if one is set already, or if it belongs to another user.
+pub(super) fn without_other_password(settings: &Record, mut more: Record) -> Record {
+    let is_other_user = matches!((settings.get("user"), more.get("user")), (Some(user), Some(other)) if user != other);
+    if is_other_user || has_password(settings) {
+        for name in PASSWORDS {
+            more.remove(name);
+        }
+    }
+    if settings.get(TOKEN).is_some() {
+        more.remove("user");
+    }
+    if settings.get("user").is_some() {
+        more.remove(TOKEN);
+    }
+    more
+}
+
+fn has_password(settings: &Record) -> bool {
+    PASSWORDS.iter().chain([&TOKEN]).any(|name| settings.get(name).is_some())
+}
+
+/// Applies `ETCDCTL_PASSWORD` after all layers are merged.
+pub(super) fn apply_password_variable(merged: &mut Record, variable: Option<String>) {
+    let Some(password) = variable.filter(|password| !password.is_empty()).map(Value::Text) else { return };
+    if merged.get("user").is_none() {
+        // The variable is exported for all clusters, including those without authentication.
+        if merged.get("password") == Some(&password) {
+            merged.remove("password");
+        }
+    } else if !has_password(merged) {
+        // A profile may leave the password to the environment.
+        merged.insert("password", password);
+    }
+}
+
+/// Reads a JWT. It is sent in a header, which allows only visible characters.
+pub(super) fn read_token(token: Option<Value>) -> Result<Option<SecretText>> {
+    let Some(token) = token else { return Ok(None) };
+    match token.as_text().map(str::trim) {
+        Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Ok(Some(SecretText::new(text.to_owned())))
+        }
+        _ => Err(BadArgument::invalid(TOKEN, "is not a valid token", "pass a JWT that etcd accepts").into()),
+    }
+}
+
+/// Combines a user name with its password, or with the password in a file.
+pub(super) fn read_credentials(
+    user: Option<String>,
+    password: Option<Value>,
+    file: Option<&Path>,
+) -> Result<Option<UserCredentials>> {
+    let Some(name) = user else {
+        return match (password, file) {
+            (None, None) => Ok(None),
+            _ => Err(BadArgument::invalid("user", "is missing, but a password is given", "pass `--user` too").into()),
+        };
+    };
+    if name.is_empty() {
+        return Err(BadArgument::invalid("user", "has no name", "pass `--user` as NAME or NAME:PASSWORD").into());
+    }
+    let password = match (file, password) {
+        (Some(file), _) => {
+            let unreadable = |source| ProfileError::Unreadable { path: file.to_owned(), source };
+            read_secret(file).map_err(|source| Error::from(unreadable(source)).for_argument("password_file"))?
+        }
+        (None, Some(Value::Text(password))) => password,
+        (None, _) => return Ok(None),
+    };
+    Ok(Some(UserCredentials { name, password: SecretText::new(password) }))
+}
+
+// Settings of a profile for monitoring: the folder with the backups, and the addresses of the members' metrics. Like `hosts` they
+// describe one cluster, so no flag or variable sets them.
+
+/// Setting with the folder of the backups.
+pub(super) const BACKUPS: &str = "backups";
+/// Setting with the addresses of the metrics.
+pub(super) const METRICS: &str = "metrics";
+
+/// Reads the folder of the backups.
+pub(super) fn read_backups(value: &Value, absolute: &dyn Fn(&str) -> PathBuf) -> Result<PathBuf, BadArgument> {
+    match value.as_text() {
+        Some(path) if !path.is_empty() => Ok(absolute(path)),
+        _ => Err(BadArgument::invalid(BACKUPS, "is not a folder", "set it to a path, such as \"/backup/etcd\"")),
+    }
+}
+
+/// Reads the addresses of the metrics: a record of member names and URLs.
+pub(super) fn read_metrics(value: &Value) -> Result<BTreeMap<String, Endpoint>, BadArgument> {
+    let help = "set it to a record of member names and URLs, such as { infra1 = \"http://10.0.0.1:2381\" }";
+    let members = value.as_record().ok_or_else(|| BadArgument::invalid(METRICS, "is not a record", help))?;
+    let read = |(name, url): (&str, &Value)| {
+        let url = url.as_text().ok_or_else(|| BadArgument::invalid(METRICS, format!("has no URL for {name}"), help))?;
+        let url = url.trim_end_matches('/').trim_end_matches("/metrics");
+        let endpoint = Endpoint::parse(url, false).map_err(|error| error.for_argument(METRICS))?;
+        Ok((name.to_owned(), endpoint))
+    };
+    members.iter().map(read).collect()
+}
+
+/// Error in the connection settings.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_config")]
+pub enum ProfileError {
+    #[error("there is no profile named {name:?}")]
+    #[info(argument = "profile")]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help(
+        if known.is_empty(),
+        "there are no profiles yet; `sandbox start` creates one; add others to {} as [profiles.NAME]", file.display()
+    )]
+    #[help("the profiles are {known}; add others to {} as [profiles.NAME]", file.display())]
+    ProfileNotFound { name: String, suggestion: Option<String>, known: String, file: PathBuf },
+    #[error("the profile {name:?} should be a record of settings, not {found}")]
+    #[info(argument = "profile")]
+    #[help("add settings such as endpoints to it")]
+    NotARecord { name: String, found: &'static str },
+    #[error("{place} cannot be used")]
+    #[help(source.help())]
+    InvalidLayer { place: String, source: BadArgument },
+    #[error("cannot read {}", path.display())]
+    #[help(if source.kind() == std::io::ErrorKind::InvalidData, None)]
+    #[help(if path.ends_with("etcdsh/config.toml"), "make it readable, or set XDG_CONFIG_HOME to a folder with another one")]
+    #[help("pass the path of a readable file")]
+    Unreadable { path: PathBuf, source: std::io::Error },
+    #[error("{} is not valid TOML: line {line}: {problem}", path.display())]
+    NotToml { path: PathBuf, line: usize, problem: String },
+}

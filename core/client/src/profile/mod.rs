@@ -2,28 +2,20 @@
 //! Each layer is a plain record that a front end has read, so the same rules apply to all of them.
 
 mod discovery;
-mod effective;
-mod endpoint_override;
-mod env;
-mod error;
 mod hosts;
 mod layers;
-mod monitoring;
 mod summary;
-mod user;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use discovery::discover_endpoints;
-pub use effective::EffectiveSetting;
-pub use env::PASSWORD;
-pub use error::ProfileError;
 pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
-pub use layers::is_valid_sandbox_name;
-pub use layers::{SANDBOX_PROFILE, SettingLayers, profile_names, resolve_profile};
-pub use summary::{ProfileSummary, describe_profiles};
+pub use layers::{
+    PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, profile_names, resolve_profile,
+};
+pub use summary::{EffectiveSetting, ProfileSummary, describe_profiles};
 
 use crate::args::BadArgument;
 use crate::endpoint::Endpoint;
@@ -123,16 +115,13 @@ impl TlsSettings {
 /// User name and password of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserCredentials {
-    /// User name.
     pub name: String,
-    /// Password.
     pub password: SecretText,
 }
 
 /// DNS SRV records that list the endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsDiscovery {
-    /// Domain of the records.
     pub domain: String,
     /// Suffix of the service name, if the domain has several clusters.
     pub service_name: Option<String>,
@@ -151,7 +140,6 @@ pub struct Profile {
     pub endpoints: Vec<Endpoint>,
     /// DNS SRV records to resolve into endpoints.
     pub discovery: Option<DnsDiscovery>,
-    /// TLS settings.
     pub tls: TlsSettings,
     /// User to authenticate as.
     pub user: Option<UserCredentials>,
@@ -184,9 +172,9 @@ pub struct Profile {
 }
 
 /// Default timeout of a call, as in etcdctl.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default timeout for connecting, as in etcdctl.
-pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Default for Profile {
     fn default() -> Self {

@@ -1,20 +1,22 @@
-//! Authentication: requests the user's token.
+//! Authentication: the user's token, and which endpoint accepts which one.
 
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
 use tracing::Instrument;
 
-use super::entry::CallLogEntry;
+use super::call::CallLogEntry;
+use super::connection::SingleFlight;
 use super::error::{RpcError, RpcFailure};
-use super::failover::{is_user_error, rank_error_code, try_in_order};
 use super::node::Node;
+use super::{is_user_error, rank_error_code, try_in_order};
 use crate::error::ErrorInfo;
 use crate::profile::{SecretText, UserCredentials};
 use crate::wait::sleep;
 
 /// Delay before the next endpoint is tried. Servers check passwords slowly on purpose, so it is longer than for other calls.
-const HEDGE_DELAY: Duration = Duration::from_secs(1);
+const LOGIN_HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Retry interval while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,11 +38,12 @@ impl Node {
             loop {
                 let nodes = endpoints.iter().filter_map(|endpoint| cluster.node(endpoint).ok()).map(Ok);
                 let ask = |node: std::sync::Arc<Node>| async move { node.request_token(user, deadline).await };
-                let enough = |error: &RpcError| is_user_error(error.code());
-                let failed = match try_in_order(nodes.collect::<Vec<_>>().into_iter(), HEDGE_DELAY, ask, enough).await {
-                    Ok(token) => return Ok(token),
-                    Err(failed) => failed,
-                };
+                let is_final = |error: &RpcError| is_user_error(error.code());
+                let failed =
+                    match try_in_order(nodes.collect::<Vec<_>>().into_iter(), LOGIN_HEDGE_DELAY, ask, is_final).await {
+                        Ok(token) => return Ok(token),
+                        Err(failed) => failed,
+                    };
                 // Authentication goes through raft, so it fails during an election. That passes.
                 let has_no_leader = self.select_error(&failed).code() == "no_leader";
                 if !has_no_leader || Instant::now() + RETRY_INTERVAL >= deadline {
@@ -81,17 +84,15 @@ impl Node {
     }
 
     async fn request_token(&self, user: &UserCredentials, deadline: Instant) -> Result<Option<HeaderValue>, RpcError> {
-        let bound = deadline.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let mut entry = CallLogEntry::start_entry("Authenticate", self);
         let ask = async {
-            let connection = self.connect_within(deadline, bound).await?;
-            let call = async {
-                let mut auth = self.client.auth_client();
-                auth.authenticate(user.name.clone(), user.password.expose_secret().to_owned()).await
-            };
-            self.call_once("Authenticate", deadline, bound, &connection, call).await
+            let connection = self.connect_within(deadline, timeout).await?;
+            let (mut auth, password) = (self.client.auth_client(), user.password.expose_secret());
+            let call = auth.authenticate(user.name.clone(), password.to_owned());
+            self.call_once("Authenticate", deadline, timeout, &connection, call).await
         };
-        let done = ask.instrument(entry.span()).await;
+        let done = ask.instrument(entry.span.clone()).await;
         entry.set_outcome(&done);
         match done {
             Ok(answer) => {
@@ -109,8 +110,199 @@ impl Node {
 
 /// Returns true if the server rejected the token, not the user.
 pub(super) fn is_token_rejected(error: &RpcError) -> bool {
-    match error.failure() {
-        RpcFailure::ServerError { answer, .. } => answer.about_token,
-        _ => false,
+    matches!(error.failure(), RpcFailure::ServerError { answer, .. } if answer.about_token)
+}
+
+// Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every endpoint
+// accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version accepts only its own.
+
+/// Newest token, shared by all connections to a cluster.
+pub(super) struct SharedToken {
+    user: Option<UserCredentials>,
+    /// Token from the settings, used instead of a user. It cannot be renewed.
+    fixed: Option<HeaderValue>,
+    newest: RwLock<NewestToken>,
+    asking: SingleFlight<Vec<RpcError>>,
+}
+
+#[derive(Default)]
+struct NewestToken {
+    token: AuthToken,
+    /// Tokens up to this generation are no longer used.
+    given_up: u64,
+}
+
+/// Token, or no header if authentication is disabled. Generations start at 1, so the default means that none was requested yet.
+#[derive(Clone, Default)]
+struct AuthToken {
+    generation: u64,
+    header: Option<HeaderValue>,
+}
+
+impl SharedToken {
+    pub(super) fn new(user: Option<UserCredentials>, fixed: Option<&SecretText>) -> Self {
+        // The profile has checked that the token is a valid header value.
+        let mut fixed = fixed.and_then(|token| HeaderValue::from_str(token.expose_secret()).ok());
+        fixed.iter_mut().for_each(|token| token.set_sensitive(true));
+        SharedToken { user, fixed, newest: RwLock::default(), asking: SingleFlight::default() }
+    }
+
+    /// Drops all tokens. The next call authenticates again.
+    pub(super) fn drop_tokens(&self) {
+        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        newest.given_up = newest.token.generation;
+    }
+
+    fn replace_token(&self, header: Option<HeaderValue>) {
+        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        newest.token = AuthToken { generation: newest.token.generation + 1, header };
+    }
+}
+
+/// Token that one endpoint accepts.
+pub(super) struct EndpointToken {
+    shared: Arc<SharedToken>,
+    state: RwLock<EndpointState>,
+}
+
+#[derive(Default)]
+struct EndpointState {
+    token: AuthToken,
+    /// The endpoint rejects tokens up to this generation.
+    refused: u64,
+}
+
+impl EndpointToken {
+    pub(super) fn new(shared: &Arc<SharedToken>) -> Self {
+        EndpointToken { shared: Arc::clone(shared), state: RwLock::default() }
+    }
+
+    pub(super) fn user(&self) -> Option<&UserCredentials> {
+        self.shared.user.as_ref()
+    }
+
+    /// Returns the value of the token header.
+    pub(super) fn token_header(&self) -> Option<HeaderValue> {
+        if self.shared.fixed.is_some() {
+            return self.shared.fixed.clone();
+        }
+        self.user()?;
+        self.state.read().unwrap_or_else(PoisonError::into_inner).token.header.clone()
+    }
+
+    /// Gets a token if there is none, and returns its generation. The endpoints share an attempt, and the errors of all servers that it asked.
+    pub(super) async fn ensure_token(
+        &self,
+        authenticate: impl Future<Output = Result<Option<HeaderValue>, Vec<RpcError>>>,
+    ) -> Result<u64, Vec<RpcError>> {
+        if self.user().is_none() {
+            return Ok(0);
+        }
+        let make = async {
+            self.shared.replace_token(authenticate.await?);
+            Ok(self.choose_token().unwrap_or_default())
+        };
+        self.shared.asking.get_or_make(|| self.choose_token(), make).await
+    }
+
+    /// Records that the endpoint rejected a token. Returns true if another one can be requested.
+    pub(super) fn mark_rejected(&self, generation: u64) -> bool {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        state.refused = state.refused.max(generation);
+        self.user().is_some()
+    }
+
+    /// Returns true if the endpoint has rejected a token. It may reject other endpoints' tokens too.
+    pub(super) fn has_rejected_token(&self) -> bool {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).refused > 0
+    }
+
+    /// Keeps the endpoint's token while it is accepted, otherwise uses the newest. Returns `None` if that was rejected too.
+    fn choose_token(&self) -> Option<u64> {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.shared.newest.read().unwrap_or_else(PoisonError::into_inner);
+        let bad = state.refused.max(newest.given_up);
+        if state.token.generation <= bad {
+            state.token = newest.token.clone();
+        }
+        Some(state.token.generation).filter(|generation| *generation > bad)
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+mod tests {
+    use super::*;
+
+    // Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every endpoint
+    // accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version accepts only its own.
+
+    fn shared() -> Arc<SharedToken> {
+        let user = UserCredentials { name: "root".to_owned(), password: SecretText::new("pw".to_owned()) };
+        Arc::new(SharedToken::new(Some(user), None))
+    }
+
+    async fn answer(text: &'static str) -> Result<Option<HeaderValue>, Vec<RpcError>> {
+        Ok(Some(HeaderValue::from_static(text)))
+    }
+
+    async fn unasked() -> Result<Option<HeaderValue>, Vec<RpcError>> {
+        panic!("a token was requested")
+    }
+
+    #[tokio::test]
+    async fn no_token_is_requested_without_a_user() {
+        let token = EndpointToken::new(&Arc::new(SharedToken::new(None, None)));
+        token.ensure_token(unasked()).await.unwrap();
+        assert_eq!(token.token_header(), None);
+        assert!(!token.mark_rejected(0));
+    }
+
+    #[tokio::test]
+    async fn rejected_token_is_replaced_once_for_all_endpoints() {
+        let shared = shared();
+        let [one, other] = [(); 2].map(|()| EndpointToken::new(&shared));
+        let first = one.ensure_token(answer("a")).await.unwrap();
+        assert_eq!(other.ensure_token(unasked()).await.unwrap(), first);
+        assert!(one.mark_rejected(first) && one.has_rejected_token());
+        let second = one.ensure_token(answer("b")).await.unwrap();
+        // A second call that failed with the first token uses the new one, and so does the other endpoint.
+        assert!(one.mark_rejected(first) && other.mark_rejected(first));
+        for token in [&one, &other] {
+            assert_eq!(token.ensure_token(unasked()).await.unwrap(), second);
+            assert_eq!(token.token_header().unwrap(), "b");
+        }
+    }
+
+    /// Members of 3.4 and 3.5 in one cluster behave this way.
+    #[tokio::test]
+    async fn each_endpoint_keeps_its_accepted_token() {
+        let shared = shared();
+        let [old, new] = [(); 2].map(|()| EndpointToken::new(&shared));
+        let first = old.ensure_token(answer("old")).await.unwrap();
+        assert_eq!(new.ensure_token(unasked()).await.unwrap(), first);
+        new.mark_rejected(first);
+        let second = new.ensure_token(answer("new")).await.unwrap();
+        assert_eq!(
+            (old.ensure_token(unasked()).await.unwrap(), new.ensure_token(unasked()).await.unwrap()),
+            (first, second)
+        );
+        assert_eq!(
+            (old.token_header().unwrap(), new.token_header().unwrap()),
+            ("old".parse().unwrap(), "new".parse().unwrap())
+        );
+        shared.drop_tokens();
+        assert!(old.ensure_token(answer("again")).await.unwrap() > second);
+        assert_eq!(old.token_header().unwrap(), "again");
+    }
+
+    #[tokio::test]
+    async fn disabled_authentication_is_remembered_until_a_rejection() {
+        let token = EndpointToken::new(&shared());
+        let none = token.ensure_token(async { Ok(None) }).await.unwrap();
+        assert_eq!(token.token_header(), None);
+        assert!(token.mark_rejected(none));
+        token.ensure_token(answer("a")).await.unwrap();
+        assert_eq!(token.token_header().unwrap(), "a");
     }
 }

@@ -1,19 +1,26 @@
-//! Execution of calls: authenticate, connect, send and wait, all within one deadline.
+//! The one way to send a request: authenticate, connect, send and wait, all within one deadline, with one entry in the log.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_client::Error as EtcdError;
+use etcd_client::proto::PbRangeResponse;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
+use http::uri::PathAndQuery;
 use tokio::time::timeout_at;
-use tracing::Instrument;
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
+use tracing::{Instrument, Span};
 
 use super::auth::is_token_rejected;
-use super::classify::classify_error;
-use super::entry::CallLogEntry;
+use super::connection::Http2Connection;
+use super::error::classify_error;
 use super::error::{RpcError, RpcFailure};
-use super::link::Http2Connection;
+use super::message_splitter::{SplitLevel, SplittingService};
 use super::node::Node;
-use crate::error::SendState;
+use crate::error::ErrorInfo;
 
 /// Decides whether a call may be sent twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,58 +31,82 @@ pub(super) enum CallKind {
     Change,
 }
 
+/// A response without its type, so that all calls share the machine code of retries, tokens and connections.
+type BoxedAnswer = Box<dyn Any + Send>;
+type SendOnce<'a> = dyn Fn() -> BoxFuture<'a, Result<BoxedAnswer, EtcdError>> + Sync + 'a;
+
+/// The response to one attempt of a call.
+pub(super) trait Attempt<T>: Future<Output = Result<T, EtcdError>> + Send {}
+
+impl<T, F: Future<Output = Result<T, EtcdError>> + Send> Attempt<T> for F {}
+
 impl Node {
-    /// Runs a call until its response or its deadline.
-    pub(super) async fn call<T, F>(
+    /// Makes a call that only reads. `send` makes one attempt: `|| async { client.kv_client().get(key, None).await }`.
+    pub(super) async fn send_read<T: Any + Send, F: Attempt<T>>(
         &self,
         method: &'static str,
-        kind: CallKind,
         deadline: Instant,
-        once: impl Fn() -> F,
-    ) -> Result<T, RpcError>
-    where
-        F: Future<Output = Result<T, EtcdError>>,
-    {
-        Ok(self.open_stream(method, kind, deadline, once).await?.0)
+        send: impl Fn() -> F + Sync,
+    ) -> Result<T, RpcError> {
+        Ok(self.open_call(method, CallKind::Read, deadline, send).await?.0)
     }
 
-    /// Runs a streaming call until its first response.
-    pub(super) async fn open_stream<T, F>(
+    /// Makes a call that changes the cluster.
+    pub(super) async fn send_change<T: Any + Send, F: Attempt<T>>(
         &self,
         method: &'static str,
-        kind: CallKind,
         deadline: Instant,
-        once: impl Fn() -> F,
-    ) -> Result<(T, OpenStream), RpcError>
-    where
-        F: Future<Output = Result<T, EtcdError>>,
-    {
-        let bound = deadline.saturating_duration_since(Instant::now());
-        let mut entry = CallLogEntry::start_entry(method, self);
-        let _open = self.note_open_call();
-        // Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
-        let done = Box::pin(self.call_with_retries(method, kind, deadline, bound, once)).instrument(entry.span()).await;
-        entry.set_outcome(&done);
-        done.map(|(answer, connection)| (answer, OpenStream { connection, entry }))
+        send: impl Fn() -> F + Sync,
+    ) -> Result<T, RpcError> {
+        Ok(self.open_call(method, CallKind::Change, deadline, send).await?.0)
     }
 
-    async fn call_with_retries<T, F>(
+    /// Runs a call until its first response or its deadline.
+    pub(super) async fn open_call<T: Any + Send, F: Attempt<T>>(
         &self,
         method: &'static str,
         kind: CallKind,
         deadline: Instant,
-        bound: Duration,
-        once: impl Fn() -> F,
-    ) -> Result<(T, Http2Connection), RpcError>
-    where
-        F: Future<Output = Result<T, EtcdError>>,
-    {
+        send: impl Fn() -> F + Sync,
+    ) -> Result<(T, OpenStream), RpcError> {
+        let send = || send().map_ok(|answer| Box::new(answer) as BoxedAnswer).boxed();
+        let (answer, opened) = self.run_call(method, kind, deadline, &send).await?;
+        Ok((*answer.downcast().map_err(|_| self.invalid_response("it has another type than its call"))?, opened))
+    }
+
+    /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
+    fn run_call<'a, 'r: 'a>(
+        &'a self,
+        method: &'static str,
+        kind: CallKind,
+        deadline: Instant,
+        send: &'a SendOnce<'r>,
+    ) -> BoxFuture<'a, Result<(BoxedAnswer, OpenStream), RpcError>> {
+        Box::pin(async move {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let mut entry = CallLogEntry::start_entry(method, self);
+            let _open = self.note_open_call();
+            let done =
+                self.call_with_retries(method, kind, deadline, timeout, send).instrument(entry.span.clone()).await;
+            entry.set_outcome(&done);
+            done.map(|(answer, connection)| (answer, OpenStream { connection, entry }))
+        })
+    }
+
+    async fn call_with_retries(
+        &self,
+        method: &'static str,
+        kind: CallKind,
+        deadline: Instant,
+        timeout: Duration,
+        send: &SendOnce<'_>,
+    ) -> Result<(BoxedAnswer, Http2Connection), RpcError> {
         let (mut repeated, mut renewed) = (false, 0);
         loop {
-            let token = self.prepare_within(deadline, bound, "a token", self.ensure_token(deadline)).await;
+            let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;
             let generation = token.map_err(|error| error.into_authentication_failure(self.endpoint()))?;
-            let connection = self.connect_within(deadline, bound).await?;
-            let error = match self.call_once(method, deadline, bound, &connection, once()).await {
+            let connection = self.connect_within(deadline, timeout).await?;
+            let error = match self.call_once(method, deadline, timeout, &connection, send()).await {
                 Ok(answer) => return Ok((answer, connection)),
                 Err(error) => error,
             };
@@ -97,20 +128,24 @@ impl Node {
         }
     }
 
-    pub(super) async fn connect_within(&self, deadline: Instant, bound: Duration) -> Result<Http2Connection, RpcError> {
-        self.prepare_within(deadline, bound, "the connection", self.link.connect()).await
+    pub(super) async fn connect_within(
+        &self,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Result<Http2Connection, RpcError> {
+        self.prepare_within(deadline, timeout, "the connection", self.link.connect()).await
     }
 
     /// Runs a step that precedes the call, within its deadline.
     async fn prepare_within<T>(
         &self,
         deadline: Instant,
-        bound: Duration,
+        timeout: Duration,
         waiting_for: &str,
         work: impl Future<Output = Result<T, RpcError>>,
     ) -> Result<T, RpcError> {
         let done = timeout_at(deadline.into(), work).await.unwrap_or_else(|_| {
-            let failure = RpcFailure::Timeout { waiting_for: waiting_for.to_owned(), bound };
+            let failure = RpcFailure::Timeout { waiting_for: waiting_for.to_owned(), timeout };
             Err(RpcError::never_sent(self.endpoint(), failure))
         });
         done.map_err(RpcError::before_sending)
@@ -120,7 +155,7 @@ impl Node {
         &self,
         method: &'static str,
         deadline: Instant,
-        bound: Duration,
+        timeout: Duration,
         connection: &Http2Connection,
         call: impl Future<Output = Result<T, EtcdError>>,
     ) -> Result<T, RpcError> {
@@ -131,8 +166,7 @@ impl Node {
                 if connection.monitor.received_bytes() == before {
                     self.link.drop_connection(connection);
                 }
-                let failure = RpcFailure::Timeout { waiting_for: format!("the answer to {method}"), bound };
-                Err(RpcError::new(self.endpoint(), SendState::Maybe, failure))
+                Err(RpcError::unanswered(self.endpoint(), format!("the answer to {method}"), timeout))
             }
         }
     }
@@ -163,15 +197,135 @@ impl ResponseStream {
         next: impl Future<Output = Result<Option<T>, EtcdError>>,
     ) -> Result<Option<T>, RpcError> {
         let OpenStream { connection, entry } = &mut self.opened;
-        let done = match tokio::time::timeout(self.idle, next).instrument(entry.span()).await {
+        let done = match tokio::time::timeout(self.idle, next).instrument(entry.span.clone()).await {
             Ok(done) => done.map_err(|error| classify_error(self.node.endpoint(), error, &connection.monitor)),
             Err(_) => {
                 self.node.link.drop_connection(connection);
-                let failure = RpcFailure::Timeout { waiting_for: self.waiting_for.to_owned(), bound: self.idle };
-                Err(RpcError::new(self.node.endpoint(), SendState::Maybe, failure))
+                Err(RpcError::unanswered(self.node.endpoint(), self.waiting_for, self.idle))
             }
         };
         entry.set_outcome(&done);
         done
+    }
+}
+
+// Log entries of calls, with method, endpoint, duration and outcome. Every call has one entry, even if it is cancelled. The
+// entry of a stream is written when it ends.
+
+/// Log entry of one call, written on drop.
+pub(super) struct CallLogEntry {
+    pub(super) span: Span,
+    started: Instant,
+    outcome: &'static str,
+}
+
+impl CallLogEntry {
+    /// Starts the entry of a call. The member is known from its last response or from the member list.
+    pub(super) fn start_entry(method: &'static str, node: &Node) -> Self {
+        let span = tracing::debug_span!("rpc", method, endpoint = %node.endpoint(), member = node.member_label());
+        CallLogEntry { span, started: Instant::now(), outcome: "given_up" }
+    }
+
+    /// Records the outcome.
+    pub(super) fn set_outcome<T>(&mut self, done: &Result<T, RpcError>) {
+        self.outcome = done.as_ref().err().map_or("ok", ErrorInfo::code);
+    }
+}
+
+impl Drop for CallLogEntry {
+    fn drop(&mut self) {
+        tracing::debug!(parent: &self.span, took = ?self.started.elapsed(), outcome = self.outcome, "rpc");
+    }
+}
+
+/// Maximum response size for lists of members or roles.
+pub(super) const MAX_SMALL_RESPONSE: usize = 4 << 20;
+/// Maximum response size, as in etcdctl. tonic's default of 4 MiB is less than one page.
+pub(super) const MAX_RESPONSE: usize = 2 << 30;
+
+/// `MemberListRequest`; etcd-client's always leaves `linearizable` unset.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct MemberListRequest {
+    #[prost(bool, tag = "1")]
+    pub(super) linearizable: bool,
+}
+
+/// `AuthRoleGetRequest`, which etcd-client does not export.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RoleGetRequest {
+    #[prost(string, tag = "1")]
+    pub(super) role: String,
+}
+
+/// `LeaseTimeToLiveRequest`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct LeaseTimeToLiveRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+    #[prost(bool, tag = "2")]
+    pub(super) keys: bool,
+}
+
+/// `RangeRequest` with the fields in use. etcd-client does not export its own.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub(super) limit: i64,
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
+    #[prost(bool, tag = "7")]
+    pub(super) serializable: bool,
+    #[prost(bool, tag = "8")]
+    pub(super) keys_only: bool,
+    #[prost(bool, tag = "9")]
+    pub(super) count_only: bool,
+}
+
+/// `RangeStreamResponse`, which etcd-client does not export.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RangeStreamResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) range_response: Option<PbRangeResponse>,
+}
+
+impl Node {
+    /// Sends a read without etcd-client, which limits responses to 4 MiB and leaves out some fields. `path` ends with the method.
+    pub(super) async fn send_raw_read<Q, R>(
+        &self,
+        path: &'static str,
+        request: Q,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<R, RpcError>
+    where
+        Q: prost::Message + Clone + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let send = || async {
+            let mut grpc = Grpc::new(self.channel_service()).max_decoding_message_size(limit);
+            let (request, path) = (tonic::Request::new(request.clone()), PathAndQuery::from_static(path));
+            Ok(grpc.unary(request, path, ProstCodec::<Q, R>::default()).await?.into_inner())
+        };
+        self.send_read(path.rsplit('/').next().unwrap_or(path), deadline, send).await
+    }
+
+    /// Starts a read with large responses, and returns them in parts as they arrive.
+    pub(super) async fn stream_in_parts<R>(
+        &self,
+        path: &'static str,
+        request: RangeRequest,
+        level: SplitLevel,
+    ) -> Result<tonic::Streaming<R>, tonic::Status>
+    where
+        R: prost::Message + Default + 'static,
+    {
+        let mut grpc =
+            Grpc::new(SplittingService(self.channel_service(), level)).max_decoding_message_size(MAX_RESPONSE);
+        let (request, path) = (tonic::Request::new(request), PathAndQuery::from_static(path));
+        Ok(grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
     }
 }

@@ -1,9 +1,10 @@
-//! Selection of the intended cluster, if the endpoints belong to several.
+//! Keeps all calls with one cluster, and selects the intended one if the endpoints belong to several.
 //!
 //! A member that was restored alone, or that lost its data, runs as its own cluster at its old address. The intended cluster
 //! still lists that member, while the stray server lists only itself.
 
 use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbMemberListResponse, PbResponseHeader};
@@ -11,21 +12,90 @@ use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 
-use super::call::CallKind;
-use super::cluster::{Cluster, HEDGE};
-use super::error::RpcError;
+use super::error::{PROFILE_SOURCE, RpcError, RpcFailure};
 use super::node::{Node, read_member};
+use super::{Cluster, HEDGE_DELAY};
 use crate::endpoint::Endpoint;
-use crate::error::Result;
+use crate::error::{Result, SendState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
+
+/// Time for which a response proves that its cluster still runs.
+const EVIDENCE_LASTS: Duration = Duration::from_secs(10);
+
+/// ID of the cluster in use: the one in the profile, otherwise that of the first response. `Cluster::select_cluster` can change
+/// it later.
+pub(super) struct ClusterIdentity {
+    /// The cluster ID in the profile.
+    pub(super) pinned: Option<ClusterId>,
+    current: Mutex<Option<KnownCluster>>,
+}
+
+/// Cluster ID, with the endpoint that reported it and the time of the last response.
+#[derive(Clone)]
+pub(super) struct KnownCluster {
+    pub(super) id: ClusterId,
+    pub(super) endpoint: Endpoint,
+    answered: Instant,
+}
+
+impl KnownCluster {
+    fn new(id: ClusterId, endpoint: &Endpoint) -> Self {
+        KnownCluster { id, endpoint: endpoint.clone(), answered: Instant::now() }
+    }
+
+    /// Returns true if the cluster responded recently.
+    pub(super) fn is_recent(&self) -> bool {
+        self.answered.elapsed() < EVIDENCE_LASTS
+    }
+}
+
+impl ClusterIdentity {
+    pub(super) fn new(pinned: Option<ClusterId>) -> Self {
+        ClusterIdentity { pinned, current: Mutex::default() }
+    }
+
+    /// Returns the cluster in use, once a server has responded.
+    pub(super) fn current_cluster(&self) -> Option<KnownCluster> {
+        self.lock_current().clone()
+    }
+
+    /// Switches to the cluster of this endpoint.
+    pub(super) fn switch_to(&self, id: ClusterId, endpoint: &Endpoint) {
+        *self.lock_current() = Some(KnownCluster::new(id, endpoint));
+    }
+
+    fn lock_current(&self) -> MutexGuard<'_, Option<KnownCluster>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks the cluster ID of a response.
+    pub(super) fn check_cluster_id(&self, endpoint: &Endpoint, found: ClusterId) -> Result<(), RpcError> {
+        let mismatch = |known: String, expected| Err(RpcError::cluster_mismatch(endpoint, found, known, expected));
+        if let Some(pinned) = self.pinned.filter(|pinned| *pinned != found) {
+            return mismatch(PROFILE_SOURCE.to_owned(), pinned);
+        }
+        let mut current = self.lock_current();
+        match &mut *current {
+            Some(known) if known.id == found => known.answered = Instant::now(),
+            Some(known) => return mismatch(known.endpoint.to_string(), known.id),
+            None => *current = Some(KnownCluster::new(found, endpoint)),
+        }
+        Ok(())
+    }
+}
+
+impl RpcError {
+    pub(super) fn cluster_mismatch(endpoint: &Endpoint, found: ClusterId, known: String, expected: ClusterId) -> Self {
+        RpcError::new(endpoint, SendState::Maybe, RpcFailure::ClusterMismatch { found, known, expected })
+    }
+}
 
 /// Server of another cluster at the address of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrayServer {
     /// Member expected at that address.
     pub member: MemberId,
-    /// Endpoint of the server.
     pub endpoint: Endpoint,
     /// Cluster ID of the server.
     pub cluster_id: ClusterId,
@@ -72,7 +142,8 @@ impl Cluster {
             nodes.map(|node| async move { node.identity_of_server(deadline).await }).collect();
         let mut servers: Vec<ServerIdentity> = Vec::new();
         while !is_conclusive(seeds, &servers) {
-            let next = if servers.is_empty() { asked.next().await } else { next_within(HEDGE, asked.next()).await };
+            let next =
+                if servers.is_empty() { asked.next().await } else { next_within(HEDGE_DELAY, asked.next()).await };
             match next {
                 Some(answer) => servers.extend(answer),
                 None => break,
@@ -92,12 +163,12 @@ impl Cluster {
         endpoints: &[Endpoint],
         servers: &'s [ServerIdentity],
     ) -> Result<&'s ServerIdentity> {
-        let identity = &self.context().identity;
+        let identity = &self.context.identity;
         // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints decide.
         let is_seed = |server: &&ServerIdentity| self.seed_endpoints().contains(&server.endpoint);
         let at_seeds = || servers.iter().filter(is_seed).cloned().collect::<Vec<_>>();
         let chosen = || choose_cluster(servers).or_else(|| choose_cluster(&at_seeds()));
-        let meant = identity.expected_id().or_else(chosen);
+        let meant = identity.pinned.or_else(chosen);
         let own = servers.iter().filter(|server| Some(server.cluster_id) == meant);
         let Some(lists) = own.max_by_key(|server| (server.has_leader, server.members.len())) else {
             return Err(mismatch_error(servers));
@@ -116,8 +187,8 @@ impl Cluster {
     }
 }
 
-async fn next_within<T>(bound: Duration, next: impl Future<Output = Option<T>>) -> Option<T> {
-    tokio::time::timeout(bound, next).await.ok().flatten()
+async fn next_within<T>(timeout: Duration, next: impl Future<Output = Option<T>>) -> Option<T> {
+    tokio::time::timeout(timeout, next).await.ok().flatten()
 }
 
 /// Returns true if further responses cannot change the selection: a server with a leader accounts for every endpoint.
@@ -171,14 +242,8 @@ fn member_endpoints(member: &Member) -> impl Iterator<Item = Endpoint> {
 impl Node {
     /// Returns the identity of a server of any cluster, or `None` if it reports none.
     async fn identity_of_server(&self, deadline: Instant) -> Option<ServerIdentity> {
-        let status = || {
-            let mut maintenance = self.client.maintenance_client();
-            async move { maintenance.status().await }
-        };
-        let status = self.call("Status", CallKind::Read, deadline, status);
-        let list = self.request_members(false, deadline);
-        let (status, list) = join(status, list).await;
-        let status = status.ok().map(|status| status.0);
+        let (status, list) = join(self.request_status(deadline), self.request_members(false, deadline)).await;
+        let status = status.ok();
         let has_leader = status.as_ref().is_some_and(|status| status.leader != 0);
         // A list without a header is not from a member: a gRPC proxy generates its own.
         let (header, members) = match list {
@@ -198,8 +263,39 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
+    use crate::error::ErrorInfo;
+
+    fn at(port: u16) -> Endpoint {
+        Endpoint::parse(&format!("127.0.0.1:{port}"), false).unwrap()
+    }
+
+    #[test]
+    fn endpoints_of_two_clusters_are_detected() {
+        let identity = ClusterIdentity::new(None);
+        identity.check_cluster_id(&at(1), ClusterId(0xa)).unwrap();
+        identity.check_cluster_id(&at(2), ClusterId(0xa)).unwrap();
+        let error = identity.check_cluster_id(&at(3), ClusterId(0xb)).unwrap_err();
+        assert_eq!(error.code(), "cluster_mismatch");
+        assert!(
+            ["http://127.0.0.1:3", "http://127.0.0.1:1"].iter().all(|url| error.to_string().contains(url)),
+            "{error}"
+        );
+        // The other cluster stays refused, even at the first endpoint, until it is selected.
+        identity.check_cluster_id(&at(3), ClusterId(0xb)).unwrap_err();
+        identity.check_cluster_id(&at(1), ClusterId(0xb)).unwrap_err();
+        identity.switch_to(ClusterId(0xb), &at(3));
+        identity.check_cluster_id(&at(1), ClusterId(0xb)).unwrap();
+        identity.check_cluster_id(&at(2), ClusterId(0xa)).unwrap_err();
+    }
+
+    #[test]
+    fn cluster_id_in_profile_applies_to_all_endpoints() {
+        let error = ClusterIdentity::new(Some(ClusterId(0xa))).check_cluster_id(&at(1), ClusterId(0xb)).unwrap_err();
+        assert_eq!(error.code(), "cluster_mismatch");
+    }
 
     /// A server of a cluster with members at these ports, itself the first that is named.
     fn server(cluster: u64, at: u16, has_leader: bool, ports: &[u16]) -> ServerIdentity {

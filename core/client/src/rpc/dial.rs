@@ -8,17 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
-use super::connection_monitor::ConnectionMonitor;
+use super::connection::{ConnectionMonitor, Http2Connection, http2_handshake};
 use super::error::{RpcError, RpcFailure};
-use super::link::{Http2Connection, http2_handshake};
-use super::probe::{self, find_tls_error, is_settings_frame};
-use super::tls::{TlsRefusal, TlsSetup};
+use super::tls::{CertificatePolicy, TlsFailure, TlsSetup};
 use crate::endpoint::Endpoint;
 
 /// TCP or Unix socket connection.
@@ -26,18 +25,14 @@ pub(super) type SocketStream = Either<TcpStream, UnixStream>;
 
 /// Connects to endpoints with the profile's timeout and TLS settings.
 pub(super) struct EndpointDialer {
-    bound: Duration,
-    tls: TlsSetup,
+    pub(super) timeout: Duration,
+    pub(super) tls: TlsSetup,
 }
 
 impl EndpointDialer {
-    pub(super) fn new(bound: Duration, tls: TlsSetup) -> Self {
-        EndpointDialer { bound, tls }
-    }
-
     /// Connects to an endpoint.
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
-        let attempt = ConnectAttempt { dialer: self, endpoint, until: Instant::now() + self.bound };
+        let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;
         if matches!(done, Err(RpcFailure::ConnectionLost { .. })) {
             // A load balancer may have picked a member that is down. The next attempt can reach another one.
@@ -49,18 +44,11 @@ impl EndpointDialer {
         }
         done.map_err(|failure| RpcError::never_sent(endpoint, failure))
     }
-}
 
-impl EndpointDialer {
     /// Opens a connection without a protocol, and returns it with the time until which a handshake may take.
     pub(super) async fn open_socket(&self, endpoint: &Endpoint) -> Result<(SocketStream, Instant), RpcFailure> {
-        let attempt = ConnectAttempt { dialer: self, endpoint, until: Instant::now() + self.bound };
-        Ok((attempt.open_socket().await?, attempt.until))
-    }
-
-    /// Returns the time limit for connecting.
-    pub(super) fn bound(&self) -> Duration {
-        self.bound
+        let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
+        Ok((attempt.open_socket().await?, attempt.deadline))
     }
 }
 
@@ -68,7 +56,7 @@ impl EndpointDialer {
 struct ConnectAttempt<'a> {
     dialer: &'a EndpointDialer,
     endpoint: &'a Endpoint,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl ConnectAttempt<'_> {
@@ -95,15 +83,15 @@ impl ConnectAttempt<'_> {
         waiting_for: &'static str,
         work: impl Future<Output = T>,
     ) -> Result<T, RpcFailure> {
-        let timed_out = |_| RpcFailure::HandshakeTimeout { waiting_for, bound: self.dialer.bound };
-        timeout_at(self.until, work).await.map_err(timed_out)
+        let timed_out = |_| RpcFailure::HandshakeTimeout { waiting_for, timeout: self.dialer.timeout };
+        timeout_at(self.deadline, work).await.map_err(timed_out)
     }
 
     async fn resolve_host(&self) -> Result<Vec<SocketAddr>, RpcFailure> {
         let (host, port) = (self.endpoint.host(), self.endpoint.port());
         let waiting_for = "the DNS lookup";
-        let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for, bound: self.dialer.bound };
-        let found = timeout_at(self.until, tokio::net::lookup_host((host, port))).await.map_err(timed_out)?;
+        let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for, timeout: self.dialer.timeout };
+        let found = timeout_at(self.deadline, tokio::net::lookup_host((host, port))).await.map_err(timed_out)?;
         let found = found.map(Iterator::collect).and_then(|addresses: Vec<_>| match addresses.is_empty() {
             true => Err(io::ErrorKind::NotFound.into()),
             false => Ok(addresses),
@@ -112,12 +100,12 @@ impl ConnectAttempt<'_> {
     }
 
     async fn connect_tcp(&self, addresses: &[SocketAddr]) -> Result<TcpStream, RpcFailure> {
-        let mut failure = RpcFailure::ConnectTimeout { waiting_for: "the connection", bound: self.dialer.bound };
+        let mut failure = RpcFailure::ConnectTimeout { waiting_for: "the connection", timeout: self.dialer.timeout };
         for (tried, address) in addresses.iter().enumerate() {
             // An unreachable address must leave time for the others.
             let now = Instant::now();
             let left = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
-            let share = now + self.until.saturating_duration_since(now) / left;
+            let share = now + self.deadline.saturating_duration_since(now) / left;
             match timeout_at(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     // Small requests are sent without delay. If this fails, they are only slower.
@@ -132,8 +120,8 @@ impl ConnectAttempt<'_> {
     }
 
     async fn connect_unix(&self, path: &Path) -> Result<UnixStream, RpcFailure> {
-        let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for: "the connection", bound: self.dialer.bound };
-        let connected = timeout_at(self.until, UnixStream::connect(path)).await.map_err(timed_out)?;
+        let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for: "the connection", timeout: self.dialer.timeout };
+        let connected = timeout_at(self.deadline, UnixStream::connect(path)).await.map_err(timed_out)?;
         connected.map_err(|source| RpcFailure::Unreachable { source: source.into() })
     }
 
@@ -146,11 +134,11 @@ impl ConnectAttempt<'_> {
         match head {
             Ok(head) if is_settings_frame(&head) => Ok(connection),
             // A TLS alert, or the response of Go's HTTPS server to plain HTTP.
-            Ok(head) if head.starts_with(&[0x15, 3]) || contains_bytes(&head, b"HTTPS server") => {
+            Ok(head) if head.starts_with(&[0x15, 3]) || String::from_utf8_lossy(&head).contains("HTTPS server") => {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(_) if probe::is_tls_server(self.endpoint, self.until).await => {
+            Err(_) if is_tls_server(self.endpoint, self.deadline).await => {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Err(source) => Err(RpcFailure::ConnectionLost { during: "before HTTP/2 began", source }),
@@ -164,14 +152,14 @@ impl ConnectAttempt<'_> {
     ) -> Result<Http2Connection, RpcFailure> {
         let setup = &self.dialer.tls;
         let asked = Arc::new(AtomicBool::new(false));
-        let handshake = |why: String| RpcFailure::Tls(TlsRefusal::Handshake { why });
+        let handshake = |why: String| RpcFailure::Tls(TlsFailure::Handshake { why });
         let config = setup.connection_config(&asked).map_err(|error| handshake(error.to_string()))?;
         let name = setup.server_name(self.endpoint);
         let name = name.ok_or_else(|| handshake(format!("{:?} is not a valid host name", self.endpoint.host())))?;
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let stream = match self.handshake_within("the TLS handshake", connecting).await? {
             Ok(stream) => stream,
-            Err(error) => return Err(self.explain_refusal(error.into(), &asked, "during the TLS handshake").await),
+            Err(error) => return Err(self.explain_closing(error.into(), &asked, "during the TLS handshake").await),
         };
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             return Err(RpcFailure::NotEtcd { answered: "TLS without HTTP/2".to_owned() });
@@ -181,19 +169,19 @@ impl ConnectAttempt<'_> {
         match head {
             Ok(head) if is_settings_frame(&head) => Ok(connection),
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(end) => Err(self.explain_refusal(end, &asked, "before HTTP/2 began").await),
+            Err(end) => Err(self.explain_closing(end, &asked, "before HTTP/2 began").await),
         }
     }
 
     /// Determines why the server closed the connection.
-    async fn explain_refusal(&self, end: Arc<io::Error>, asked: &AtomicBool, during: &'static str) -> RpcFailure {
+    async fn explain_closing(&self, end: Arc<io::Error>, asked: &AtomicBool, during: &'static str) -> RpcFailure {
         let (asked, has_certificate) = (asked.load(Ordering::Relaxed), self.dialer.tls.has_identity());
         match find_tls_error(&end) {
             Some(rustls::Error::InvalidMessage(_)) => RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() },
-            Some(error) => RpcFailure::Tls(TlsRefusal::from_rustls(error, asked, has_certificate)),
-            None if asked && has_certificate => RpcFailure::Tls(TlsRefusal::ClientCertificateRejected { said: None }),
-            None if asked => RpcFailure::Tls(TlsRefusal::ClientCertificateRequired),
-            None if probe::is_plain_http_server(self.endpoint, self.until).await => {
+            Some(error) => RpcFailure::Tls(TlsFailure::from_rustls(error, asked, has_certificate)),
+            None if asked && has_certificate => RpcFailure::Tls(TlsFailure::ClientCertificateRejected { said: None }),
+            None if asked => RpcFailure::Tls(TlsFailure::ClientCertificateRequired),
+            None if is_plain_http_server(self.endpoint, self.deadline).await => {
                 RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() }
             }
             None => RpcFailure::ConnectionLost { during, source: end },
@@ -218,11 +206,61 @@ impl ConnectAttempt<'_> {
     }
 }
 
-fn contains_bytes(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
-}
-
 fn not_etcd_failure(head: &[u8]) -> RpcFailure {
     let text = String::from_utf8_lossy(head);
     RpcFailure::NotEtcd { answered: text.lines().next().unwrap_or_default().to_owned() }
+}
+
+/// Short timeout, because the result only improves the error message.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// HTTP/2 client preface with empty SETTINGS.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Returns true if the server responds to a TLS handshake.
+pub(super) async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+    let handshake = async {
+        let stream = connect_socket(endpoint).await.ok()?;
+        // The handshake stops at the server's certificate, and no data is sent.
+        let mut config = CertificatePolicy::RejectAll.into_config().ok()?;
+        config.alpn_protocols.clear();
+        let name = ServerName::try_from(endpoint.host().to_owned()).ok()?;
+        let error = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.err()?;
+        find_tls_error(&error).map(|error| !matches!(error, rustls::Error::InvalidMessage(_)))
+    };
+    probe_within(deadline, handshake).await.flatten().unwrap_or(false)
+}
+
+/// Returns true if the server responds to HTTP without TLS.
+pub(super) async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+    let greeting = async {
+        let mut stream = connect_socket(endpoint).await?;
+        stream.write_all(PREFACE).await?;
+        let mut answer = [0; 9];
+        stream.read_exact(&mut answer).await?;
+        io::Result::Ok(is_settings_frame(&answer) || answer.starts_with(b"HTTP/"))
+    };
+    matches!(probe_within(deadline, greeting).await, Some(Ok(true)))
+}
+
+/// Returns true if the bytes start a SETTINGS frame, the first frame of every HTTP/2 server.
+pub(super) fn is_settings_frame(head: &[u8]) -> bool {
+    // Three bytes for the length, which is small, then the type.
+    matches!(head, [0, _, _, 4, ..])
+}
+
+/// Returns the rustls error inside an I/O error.
+pub(super) fn find_tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref().and_then(|inner| inner.downcast_ref())
+}
+
+async fn connect_socket(endpoint: &Endpoint) -> io::Result<SocketStream> {
+    match endpoint.socket_path() {
+        Some(path) => UnixStream::connect(path).await.map(SocketStream::Right),
+        None => TcpStream::connect((endpoint.host(), endpoint.port())).await.map(SocketStream::Left),
+    }
+}
+
+async fn probe_within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+    timeout_at(deadline.min(Instant::now() + PROBE_TIMEOUT), work).await.ok()
 }

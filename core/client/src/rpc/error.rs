@@ -1,16 +1,19 @@
-//! Errors of calls to etcd.
+//! Errors of calls to etcd, and how the responses of servers are classified.
 
-use std::fmt;
-use std::io;
+use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
+use etcd_client::Error as EtcdError;
+use tonic::{Code, Status};
+
+use super::connection::ConnectionMonitor;
+use super::tls::TlsFailure;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, SendState};
 use crate::id::ClusterId;
-
-use super::server_errors::KnownServerError;
-use super::tls::TlsRefusal;
+use crate::units::escape_word;
 
 /// Failed call, with its endpoint and whether it was sent.
 #[derive(Debug, Clone, ErrorInfo)]
@@ -19,7 +22,7 @@ use super::tls::TlsRefusal;
     retryable = _0.failure.is_retryable()
 )]
 #[help(_0.failure.help())]
-pub struct RpcError(Arc<RpcErrorDetails>);
+pub(super) struct RpcError(Arc<RpcErrorDetails>);
 
 #[derive(Debug)]
 struct RpcErrorDetails {
@@ -29,8 +32,8 @@ struct RpcErrorDetails {
 }
 
 /// Cause of a failed call.
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-pub enum RpcFailure {
+#[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
+pub(super) enum RpcFailure {
     #[error("cannot resolve the host name {host:?}")]
     #[info(code = "dns")]
     #[help("check the spelling, and that this machine can resolve the name")]
@@ -39,22 +42,22 @@ pub enum RpcFailure {
     #[info(code = "unreachable", retryable)]
     #[help("check the address and the port, and that etcd runs there")]
     Unreachable { source: Arc<io::Error> },
-    #[error("not connected within {:?}; waited for {waiting_for}", round_timeout(*bound))]
+    #[error("not connected within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "connect_timeout", retryable)]
     #[help("check that the host is up and that no firewall blocks the port")]
-    ConnectTimeout { waiting_for: &'static str, bound: Duration },
-    #[error("connected, but the server did not respond within {:?}; waited for {waiting_for}", round_timeout(*bound))]
+    ConnectTimeout { waiting_for: &'static str, timeout: Duration },
+    #[error("connected, but the server did not respond within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "handshake_timeout", retryable)]
     #[help(
         "etcd does not respond before it has reached a quorum: check that the other members run, and that each member's peer \
          certificate is valid for its own address, not for that of the machine it was copied from; see the members' logs. \
          Otherwise the process may be suspended, or not etcd"
     )]
-    HandshakeTimeout { waiting_for: &'static str, bound: Duration },
-    #[error("no answer within {:?}; waited for {waiting_for}", round_timeout(*bound))]
+    HandshakeTimeout { waiting_for: &'static str, timeout: Duration },
+    #[error("no answer within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "timeout", retryable)]
     #[help("`health` shows which members respond; a slow one may need a longer `--timeout`")]
-    Timeout { waiting_for: String, bound: Duration },
+    Timeout { waiting_for: String, timeout: Duration },
     #[error("cannot authenticate the user: {why}")]
     #[info(code = "timeout", retryable)]
     #[help(
@@ -74,7 +77,7 @@ pub enum RpcFailure {
     #[error("{0}")]
     #[info(code = _0.code())]
     #[help(_0.help())]
-    Tls(TlsRefusal),
+    Tls(TlsFailure),
     #[error("the connection was lost {during}")]
     #[info(code = "connection_lost", retryable)]
     #[help("try again; if it happens again, see the member's log")]
@@ -118,15 +121,20 @@ pub const CLUSTER_MISMATCH: &str = "cluster_mismatch";
 pub(super) const PROFILE_SOURCE: &str = "the profile";
 
 /// Rounds a timeout up to 10 ms. It is the remaining time of a call, so further digits have no meaning.
-fn round_timeout(bound: Duration) -> Duration {
+fn round_timeout(timeout: Duration) -> Duration {
     let step = Duration::from_millis(10);
-    let steps = bound.as_nanos().div_ceil(step.as_nanos());
+    let steps = timeout.as_nanos().div_ceil(step.as_nanos());
     step.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX))
 }
 
 impl RpcError {
     pub(super) fn new(endpoint: &Endpoint, sent: SendState, failure: RpcFailure) -> Self {
         RpcError(Arc::new(RpcErrorDetails { endpoint: endpoint.clone(), sent, failure }))
+    }
+
+    /// Creates an error for a request that was sent and got no response in time.
+    pub(super) fn unanswered(endpoint: &Endpoint, waiting_for: impl Into<String>, timeout: Duration) -> Self {
+        RpcError::new(endpoint, SendState::Maybe, RpcFailure::Timeout { waiting_for: waiting_for.into(), timeout })
     }
 
     pub(super) fn never_sent(endpoint: &Endpoint, failure: RpcFailure) -> Self {
@@ -140,20 +148,9 @@ impl RpcError {
 
     /// Marks a failure in a step before the call: the call itself was never sent.
     pub(super) fn before_sending(self) -> Self {
-        if self.0.sent != SendState::Maybe {
-            return self;
-        }
-        let RpcErrorDetails { endpoint, failure, .. } = &*self.0;
-        match failure {
-            RpcFailure::Timeout { waiting_for, bound } => {
-                let failure = RpcFailure::Timeout { waiting_for: waiting_for.clone(), bound: *bound };
-                RpcError::never_sent(endpoint, failure)
-            }
-            RpcFailure::ConnectionLost { during, source } => {
-                RpcError::never_sent(endpoint, RpcFailure::ConnectionLost { during, source: Arc::clone(source) })
-            }
-            _ => self,
-        }
+        let RpcErrorDetails { endpoint, sent, failure } = &*self.0;
+        let is_silence = matches!(failure, RpcFailure::Timeout { .. } | RpcFailure::ConnectionLost { .. });
+        if *sent == SendState::Maybe && is_silence { RpcError::never_sent(endpoint, failure.clone()) } else { self }
     }
 
     /// Converts a timeout or a missing leader into an authentication failure of the endpoint that needed the token. Another one may have
@@ -165,8 +162,7 @@ impl RpcError {
         if waited { RpcError::never_sent(endpoint, failure()) } else { self }
     }
 
-    /// Returns the cause.
-    pub fn failure(&self) -> &RpcFailure {
+    pub(super) fn failure(&self) -> &RpcFailure {
         &self.0.failure
     }
 }
@@ -181,5 +177,357 @@ impl std::error::Error for RpcError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         // `Display` includes the failure, so the chain continues with its source.
         self.0.failure.source()
+    }
+}
+
+// Classification of failed calls. The gRPC code is considered last, because servers use it inconsistently.
+
+/// Converts an error of etcd-client into an [`RpcError`].
+pub(super) fn classify_error(endpoint: &Endpoint, error: EtcdError, monitor: &ConnectionMonitor) -> RpcError {
+    match error {
+        EtcdError::GRpcStatus(status) => classify_status(endpoint, &status, monitor),
+        other => RpcError::invalid_response(endpoint, other.to_string()),
+    }
+}
+
+fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMonitor) -> RpcError {
+    let causes = || std::iter::successors(status.source(), |cause| (*cause).source());
+    if let Some(own) = causes().find_map(|cause| cause.downcast_ref::<RpcError>()) {
+        return own.clone();
+    }
+    // A status from the server has no source; one created by the client has.
+    if let Some(innermost) = causes().last() {
+        let source = monitor.end_error().unwrap_or_else(|| Arc::new(io::Error::other(innermost.to_string())));
+        let failure = RpcFailure::ConnectionLost { during: "before the answer", source };
+        return RpcError::new(endpoint, SendState::Maybe, failure);
+    }
+    let answer = find_server_error(status);
+    // The message is untrusted, so it must not imitate other output lines.
+    let message = escape_word(status.message());
+    match answer.code {
+        "not_etcd" => return RpcError::new(endpoint, SendState::Answered, RpcFailure::NotEtcd { answered: message }),
+        "protocol" => return RpcError::invalid_response(endpoint, message),
+        _ => {}
+    }
+    let sent = if answer.maybe_done { SendState::Maybe } else { SendState::Answered };
+    RpcError::new(endpoint, sent, RpcFailure::ServerError { answer, message })
+}
+
+/// Known server error.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct KnownServerError {
+    /// Part of the message that identifies the error.
+    text: &'static str,
+    /// Stable error code.
+    code: &'static str,
+    /// The same call may succeed later.
+    retryable: bool,
+    /// The server may have applied the request despite the error.
+    maybe_done: bool,
+    /// A new token may help.
+    pub(super) about_token: bool,
+    help: Option<&'static str>,
+}
+
+const fn server_error(text: &'static str, code: &'static str) -> KnownServerError {
+    KnownServerError { text, code, retryable: false, maybe_done: false, about_token: false, help: None }
+}
+
+impl KnownServerError {
+    const fn with_retry(self) -> Self {
+        KnownServerError { retryable: true, ..self }
+    }
+
+    const fn with_unknown_outcome(self) -> Self {
+        KnownServerError { maybe_done: true, ..self }
+    }
+
+    const fn with_token_renewal(self) -> Self {
+        KnownServerError { about_token: true, ..self }
+    }
+
+    const fn help(self, help: &'static str) -> Self {
+        KnownServerError { help: Some(help), ..self }
+    }
+}
+
+const INVALID_RESPONSE_HELP: &str =
+    "try another endpoint; this member, or a proxy in front of it, returns invalid responses";
+const UNKNOWN_USER_HELP: &str =
+    "pass an existing user with `--user`; without it, etcd uses the common name of the client certificate";
+const LEARNER_HELP: &str = "this member is a learner: pass the client URL of a voter; a learner serves only `status`, \
+                                  `snapshot save` and reads with `--serializable`";
+const DENIED_HELP: &str = "pass another user with `--user`: maintenance and users need the role root, and a lease needs access to all its keys";
+const SEE_LOG_HELP: &str = "see the member's log, or try another endpoint";
+
+/// The first entry whose text is part of the message applies, so longer texts come before shorter ones.
+static SERVER_ERRORS: &[KnownServerError] = &[
+    // Users.
+    server_error("user name is empty", "unauthenticated")
+        .with_token_renewal()
+        .help(
+            "the cluster requires a user: pass `--user NAME:PASSWORD`, or set `user` in the profile. Without a selected profile, \
+             ETCDCTL_USER works too",
+        ),
+    server_error("invalid auth token", "unauthenticated").with_token_renewal().help("try again; the server rejected the user's token"),
+    server_error("revision of auth store is old", "unauthenticated")
+        .with_token_renewal()
+        .help("try again; users or roles have just changed"),
+    server_error("invalid user ID or password", "unauthenticated").help("check the user and the password"),
+    server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key`, and no user"),
+    server_error("user name not found", "unauthenticated").help(UNKNOWN_USER_HELP),
+    // Returned by streams of servers before 3.6.
+    server_error("auth: user not found", "unauthenticated").help(UNKNOWN_USER_HELP),
+    server_error("permission denied", "permission_denied")
+        .help(DENIED_HELP),
+    server_error("authentication is not enabled", "auth_not_enabled").help("remove the user from the call or the profile"),
+    // Leader and quorum. A proposal made before the leader was lost may still be applied.
+    server_error("not leader", "not_leader").help("try again; the leader has changed"),
+    server_error("no leader", "no_leader").with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
+    // Raft rejects a proposal if there is no leader, during a leader transfer, or with too many uncommitted entries.
+    server_error("raft proposal dropped", "no_leader").with_retry().help("try again; `quorum` shows whether there is a leader"),
+    server_error("leader changed", "no_leader").with_retry().with_unknown_outcome().help("try again; the leader has changed"),
+    server_error("leader transfer took too long", "timeout")
+        .with_retry()
+        .with_unknown_outcome()
+        .help("`status` shows the leader and the members that lag behind"),
+    server_error("request timed out", "timeout").with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
+    server_error("context deadline exceeded", "timeout")
+        .with_retry()
+        .with_unknown_outcome()
+        .help("`quorum` shows whether enough members respond"),
+    server_error("too many requests", "too_many_requests").with_retry().help("try again when the cluster is less busy"),
+    server_error("server stopped", "server_stopped").with_retry().with_unknown_outcome().help("the member is shutting down; try another endpoint"),
+    server_error("bad leader transferee", "bad_leader_transferee").help("choose a voter"),
+    server_error("user name already exists", "user_exists").help("`user list` shows the users"),
+    server_error("role name already exists", "role_exists").help("`role list` shows the roles"),
+    server_error("role name not found", "role_not_found").help("`role list` shows the roles"),
+    server_error("root user does not", "root_missing").help("run `user add root`, then `user grant root root`"),
+    server_error("invalid auth management", "root_protected")
+        .help("the user root keeps the role root while authentication is enabled; run `auth disable` first"),
+    server_error("requested lease not found", "lease_not_found").help("`lease list` shows the leases; it may have expired"),
+    // Members.
+    server_error("member not found", "member_not_found").help("`member list` shows the members and their IDs"),
+    server_error("member ID already exist", "member_exists").help("`member list` shows the members and their IDs"),
+    server_error("Peer URLs already exists", "peer_url_exists").help("`member list` shows which member uses this URL"),
+    server_error("member URLs are invalid", "invalid_peer_url").help("use a URL such as https://10.0.0.4:2380"),
+    server_error("not enough started members", "not_enough_started_members")
+        .with_retry()
+        .help("start the members that `member list` shows as unstarted"),
+    server_error("unhealthy cluster", "unhealthy_cluster")
+        .with_retry()
+        .help("`health` shows which members are down; after a change, wait a few seconds"),
+    server_error("in sync with leader", "learner_not_ready").with_retry().help("wait until the learner has caught up; `status` shows its lag"),
+    server_error("can only promote a learner member", "not_a_learner").help("the member is already a voter"),
+    server_error("too many learner members", "too_many_learners")
+        .help("first promote the existing learner with `member promote`, or remove it with `member remove`"),
+    server_error("not supported for learner", "not_for_learners").help(LEARNER_HELP),
+    server_error("cluster ID mismatch", "cluster_mismatch").help("pass endpoints of one cluster only"),
+    // The store.
+    server_error("database space exceeded", "nospace").help("`space recover` compacts, defragments and disarms the alarm"),
+    server_error("revision has been compacted", "compacted").help("use a newer revision, or omit it"),
+    server_error("is a future revision", "future_revision").help("`quorum` shows the newest revision; use an older one, or omit it"),
+    // Versions.
+    server_error("no inflight downgrade job", "no_downgrade").help("no downgrade is in progress; see `downgrade status`"),
+    server_error("has a downgrade job in progress", "downgrade_in_progress")
+        .help("finish that downgrade, or cancel it with `downgrade cancel`; `downgrade status` shows its state"),
+    server_error("invalid downgrade target version", "bad_downgrade_target")
+        .help("downgrade by one minor version, for example from 3.6 to 3.5"),
+    server_error("wrong downgrade target version format", "bad_downgrade_target").help("write the version as 3.5 or 3.5.0"),
+    server_error("cluster version not found", "no_cluster_version")
+        .with_retry()
+        .help("try again a few seconds after the start, when the members have agreed on a cluster version"),
+    server_error("corrupt cluster", "corrupt").help("`alarm list` shows the corrupt member; replace it with `member replace`"),
+    server_error("too many operations in txn", "too_large").help("raise the members' --max-txn-ops"),
+    server_error("request is too large", "too_large").help("send a smaller request; the server's --max-request-bytes is the limit"),
+    // This error is raised on the client side, so the server has applied the request.
+    server_error("message length too large", "too_large")
+        .with_unknown_outcome()
+        .help("no valid response is this large; try another endpoint"),
+    server_error("message larger than max", "too_large").help("request less data at once"),
+    // The transport.
+    server_error("unknown service", "not_etcd").help("pass the members' client URLs; the default client port is 2379"),
+    server_error("mapped from HTTP status code", "not_etcd")
+        .help("pass the members' client URLs; the default client port is 2379"),
+    server_error("unknown method", "unsupported").help("this server's etcd version does not support the call yet"),
+    server_error("not capable", "unsupported").help("a member's etcd version does not support this yet"),
+    server_error("missing grpc-status trailer", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
+    server_error("Unexpected EOF decoding stream", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
+    server_error("failed to decode Protobuf", "protocol").help(INVALID_RESPONSE_HELP),
+    server_error("Missing response message", "protocol").help(INVALID_RESPONSE_HELP),
+];
+
+static PERMISSION_DENIED: KnownServerError = server_error("", "permission_denied").help(DENIED_HELP);
+static UNAUTHENTICATED: KnownServerError =
+    server_error("", "unauthenticated").with_token_renewal().help("check the user and the password");
+static UNSUPPORTED: KnownServerError =
+    server_error("", "unsupported").help("this server's etcd version does not support the call");
+static UNAVAILABLE: KnownServerError =
+    server_error("", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
+static OTHER: KnownServerError = server_error("", "server").help(SEE_LOG_HELP);
+
+/// Finds a server error by its text, otherwise by its gRPC code.
+pub(super) fn find_server_error(status: &Status) -> &'static KnownServerError {
+    let known = SERVER_ERRORS.iter().find(|answer| status.message().contains(answer.text));
+    known.unwrap_or(match status.code() {
+        Code::PermissionDenied => &PERMISSION_DENIED,
+        Code::Unauthenticated => &UNAUTHENTICATED,
+        Code::Unimplemented => &UNSUPPORTED,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown => &UNAVAILABLE,
+        _ => &OTHER,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    // Classification of failed calls. The gRPC code is considered last, because servers use it inconsistently.
+
+    fn classified(status: Status) -> RpcError {
+        let endpoint = Endpoint::parse("10.0.0.1:2379", false).unwrap();
+        classify_error(&endpoint, status.into(), &ConnectionMonitor::default())
+    }
+
+    /// Exact messages of servers from 3.4 to 3.7.
+    #[rstest]
+    #[case(Code::InvalidArgument, "etcdserver: user name is empty", "unauthenticated", "answered", false)]
+    #[case(Code::Unknown, "auth: user name is empty", "unauthenticated", "answered", false)]
+    #[case(Code::Unauthenticated, "etcdserver: invalid auth token", "unauthenticated", "answered", false)]
+    #[case(Code::InvalidArgument, "etcdserver: revision of auth store is old", "unauthenticated", "answered", false)]
+    #[case(
+        Code::InvalidArgument,
+        "etcdserver: authentication failed, invalid user ID or password",
+        "unauthenticated",
+        "answered",
+        false
+    )]
+    #[case(Code::PermissionDenied, "etcdserver: permission denied", "permission_denied", "answered", false)]
+    #[case(Code::Unknown, "auth: user not found", "unauthenticated", "answered", false)]
+    #[case(Code::Unknown, "auth: permission denied", "permission_denied", "answered", false)]
+    #[case(
+        Code::FailedPrecondition,
+        "etcdserver: authentication is not enabled",
+        "auth_not_enabled",
+        "answered",
+        false
+    )]
+    #[case(Code::Unavailable, "etcdserver: no leader", "no_leader", "maybe", true)]
+    #[case(Code::Unavailable, "etcdserver: leader changed", "no_leader", "maybe", true)]
+    #[case(Code::Unknown, "raft proposal dropped", "no_leader", "answered", true)]
+    #[case(Code::FailedPrecondition, "etcdserver: not leader", "not_leader", "answered", false)]
+    #[case(Code::Unavailable, "etcdserver: request timed out", "timeout", "maybe", true)]
+    #[case(
+        Code::Unavailable,
+        "etcdserver: request timed out, possibly due to previous leader failure",
+        "timeout",
+        "maybe",
+        true
+    )]
+    #[case(Code::Unavailable, "etcdserver: server stopped", "server_stopped", "maybe", true)]
+    #[case(Code::Unavailable, "etcdserver: unhealthy cluster", "unhealthy_cluster", "answered", true)]
+    #[case(Code::NotFound, "etcdserver: member not found", "member_not_found", "answered", false)]
+    #[case(Code::FailedPrecondition, "etcdserver: Peer URLs already exists", "peer_url_exists", "answered", false)]
+    #[case(
+        Code::FailedPrecondition,
+        "etcdserver: re-configuration failed due to not enough started members",
+        "not_enough_started_members",
+        "answered",
+        true
+    )]
+    #[case(
+        Code::FailedPrecondition,
+        "etcdserver: can only promote a learner member which is in sync with leader",
+        "learner_not_ready",
+        "answered",
+        true
+    )]
+    #[case(
+        Code::FailedPrecondition,
+        "etcdserver: can only promote a learner member",
+        "not_a_learner",
+        "answered",
+        false
+    )]
+    #[case(
+        Code::FailedPrecondition,
+        "etcdserver: too many learner members in cluster",
+        "too_many_learners",
+        "answered",
+        false
+    )]
+    #[case(Code::FailedPrecondition, "etcdserver: bad leader transferee", "bad_leader_transferee", "answered", false)]
+    #[case(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", "nospace", "answered", false)]
+    #[case(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", "compacted", "answered", false)]
+    #[case(
+        Code::OutOfRange,
+        "etcdserver: mvcc: required revision is a future revision",
+        "future_revision",
+        "answered",
+        false
+    )]
+    #[case(
+        Code::Unimplemented,
+        "unknown method RangeStream for service etcdserverpb.KV",
+        "unsupported",
+        "answered",
+        false
+    )]
+    #[case(Code::Unimplemented, "unknown service etcdserverpb.KV", "not_etcd", "answered", false)]
+    #[case(
+        Code::Unavailable,
+        "grpc-status header missing, mapped from HTTP status code 502",
+        "not_etcd",
+        "answered",
+        false
+    )]
+    #[case(
+        Code::OutOfRange,
+        "Error, decoded message length too large: found 5 bytes, the limit is: 4 bytes",
+        "too_large",
+        "maybe",
+        false
+    )]
+    #[case(Code::Internal, "failed to decode Protobuf message: invalid tag", "protocol", "maybe", false)]
+    #[case(Code::Unavailable, "something new", "server", "maybe", true)]
+    #[case(Code::Internal, "something new", "server", "answered", false)]
+    fn server_messages_have_codes(
+        #[case] code: Code,
+        #[case] message: &str,
+        #[case] expected: &str,
+        #[case] sent: &str,
+        #[case] retryable: bool,
+    ) {
+        let error = classified(Status::new(code, message));
+        assert_eq!((error.code(), error.is_retryable()), (expected, retryable));
+        assert_eq!(error.send_state().map(SendState::as_str), Some(sent));
+        let text = error.to_string();
+        assert!(text.starts_with("http://10.0.0.1:2379: ") && text.contains(message), "{text}");
+    }
+
+    #[test]
+    fn wrapped_rpc_error_is_preserved() {
+        let endpoint = Endpoint::parse("10.0.0.1:2379", false).unwrap();
+        let own = RpcError::never_sent(&endpoint, RpcFailure::PlainToTlsPort { endpoint: endpoint.clone() });
+        let error = classified(Status::from_error(Box::new(own)));
+        assert_eq!((error.code(), error.send_state()), ("plain_to_tls_port", Some(SendState::Never)));
+    }
+
+    #[test]
+    fn transport_failure_is_connection_lost() {
+        let reset = io::Error::new(io::ErrorKind::ConnectionReset, "reset");
+        let error = classified(Status::from_error(Box::new(reset)));
+        assert_eq!((error.code(), error.send_state()), ("connection_lost", Some(SendState::Maybe)));
+        assert!(crate::Error::from(error).to_single_line().ends_with(": reset"));
+    }
+
+    #[test]
+    fn every_server_error_has_a_code_and_help() {
+        let others = [&PERMISSION_DENIED, &UNAUTHENTICATED, &UNSUPPORTED, &UNAVAILABLE, &OTHER];
+        for error in SERVER_ERRORS.iter().chain(others) {
+            assert!(!error.code.is_empty() && error.help.is_some(), "{error:?}");
+        }
     }
 }

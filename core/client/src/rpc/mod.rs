@@ -1,65 +1,450 @@
 //! Calls to etcd over gRPC. Only this module uses etcd-client, tonic and protobuf.
+//!
+//! A [`Cluster`] has one [`Node`] for each endpoint, and tries them in order for a read. A request of a node (`node`, `keys`, `watch`,
+//! `snapshot`, `writer`) passes through `call`, which gets a token (`auth`) and a connection (`connection`, `dial`, `tls`), and decides
+//! whether it may be sent again. `error` classifies its failure.
 
-mod access_writer;
 mod auth;
-mod auth_and_leases;
-mod body;
 mod call;
-mod certificate_probe;
-mod classify;
-mod cluster;
+mod certificates;
 mod cluster_choice;
-mod compact_revision;
-mod connection_monitor;
+mod connection;
 mod dial;
-mod entry;
 mod error;
-mod failover;
-mod identity;
-mod key_reader;
-mod key_writer;
-mod lease_lock;
-mod link;
+mod keys;
 mod member_note;
 mod message_splitter;
 mod node;
 mod page;
-mod probe;
-mod range;
-mod raw;
 mod rights;
-mod sandbox_client;
-mod server_errors;
-mod single_flight;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod token;
-mod types;
 mod watch;
 mod writer;
 
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use futures_util::future::join;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout_at;
+
+use crate::endpoint::Endpoint;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::id::{ClusterId, MemberId};
+use crate::member::{ClusterMembership, Member};
+use crate::profile::Profile;
+use auth::SharedToken;
+use cluster_choice::ClusterIdentity;
+use dial::EndpointDialer;
+use error::RpcError;
+use member_note::{build_path, read_note, update_note};
+use tls::{TlsSetup, check_endpoint};
+
 pub use crate::format::schema::{Alarm, AlarmKind};
-pub use access_writer::AccessChange;
-pub use auth_and_leases::LiveLease;
-pub use certificate_probe::PresentedCertificates;
-pub use cluster::Cluster;
+pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError, read_certificate_file};
 pub use cluster_choice::StrayServer;
-pub use error::{CLUSTER_MISMATCH, RpcError, RpcFailure};
-pub use failover::AllEndpointsFailed;
-pub use key_reader::list_next_level;
-pub use key_reader::{KeySink, NO_RANGE_END, find_reader, prefix_end, read_keys};
-pub use key_writer::CreatedKeys;
-pub use lease_lock::{LeaseLock, LeaseLockHolder};
-pub use node::Node;
+pub use error::CLUSTER_MISMATCH;
+pub use keys::{
+    KeySink, KeyValue, NO_RANGE_END, RangePage, RangeQuery, find_reader, list_next_level, name_revision_argument,
+    prefix_end, read_keys,
+};
+pub use node::{LiveLease, NO_QUOTA, Node, ReadConsistency, StatusResponse, StoreHash};
 pub use page::HttpPage;
-pub use range::name_revision_argument;
-pub use range::{RangeMode, RangePart, RangeParts};
 pub use rights::{covers_range, find_certificate_user, ignore_denial};
-pub use sandbox_client::SandboxClient;
-pub use snapshot::SnapshotStream;
-pub use tls::{CertificateFacts, TlsFileError, TlsRefusal, TlsSettingError, TrustSource, read_certificate_file};
-pub use types::{KeyValue, NO_QUOTA, RangePage, RangeQuery, ReadConsistency, SnapshotChunk, StatusResponse, StoreHash};
+pub use snapshot::{SnapshotChunk, SnapshotStream};
 pub use watch::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, WatchScope};
-pub use writer::ClusterWriter;
+pub use writer::{AccessChange, ClusterWriter, CreatedKeys, LeaseLock, LeaseLockHolder, SandboxClient};
+
+/// Delay after which a read is also sent to the next endpoint.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
+
+/// Client for one cluster.
+pub struct Cluster {
+    context: Arc<ClusterContext>,
+    timeout: Duration,
+    /// See [`Cluster::for_keys`].
+    is_for_keys: bool,
+}
+
+/// State shared by all connections to a cluster.
+struct ClusterContext {
+    profile: Profile,
+    dialer: Arc<EndpointDialer>,
+    token: Arc<SharedToken>,
+    identity: Arc<ClusterIdentity>,
+    nodes: Mutex<HashMap<Endpoint, Arc<Node>>>,
+    /// Members in the latest member list.
+    members: Mutex<Vec<Member>>,
+    /// File that keeps the member list for later processes.
+    note: Mutex<Option<PathBuf>>,
+}
+
+impl Cluster {
+    /// Creates a client and checks the profile and its files, without connecting.
+    ///
+    /// # Errors
+    /// A TLS file or an endpoint cannot be used.
+    pub fn new(profile: Profile) -> Result<Self> {
+        profile.check_password()?;
+        let tls = TlsSetup::new(&profile.tls)?;
+        for endpoint in &profile.endpoints {
+            check_endpoint(endpoint, &profile)?;
+        }
+        let timeout = profile.timeout;
+        let context = ClusterContext {
+            dialer: Arc::new(EndpointDialer { timeout: profile.connect_timeout, tls }),
+            identity: Arc::new(ClusterIdentity::new(profile.cluster_id)),
+            token: Arc::new(SharedToken::new(profile.user.clone(), profile.token.as_ref())),
+            nodes: Mutex::default(),
+            members: Mutex::default(),
+            note: Mutex::default(),
+            profile,
+        };
+        Ok(Cluster { context: Arc::new(context), timeout, is_for_keys: false })
+    }
+
+    /// Returns a client with the same connections and another timeout.
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Cluster { context: Arc::clone(&self.context), timeout, ..*self }
+    }
+
+    /// Returns a client with the same connections for work on keys, which goes on if the user may not see the members' status.
+    pub fn for_keys(&self) -> Arc<Self> {
+        Arc::new(Cluster { is_for_keys: true, ..self.with_timeout(self.timeout) })
+    }
+
+    /// Drops the user's token, because the cluster that issued it is replaced. The next call authenticates again.
+    pub fn drop_token(&self) {
+        self.context.token.drop_tokens();
+    }
+
+    /// Makes further calls use new connections. Open calls continue, and tokens are kept.
+    pub fn close_connections(&self) {
+        self.list_nodes().iter().for_each(|node| node.link.close_connection());
+    }
+
+    /// Returns the members, or else the endpoints, whose response a call has awaited for this long.
+    pub fn list_late_members(&self, span: Duration) -> Vec<String> {
+        let late = self.list_nodes().into_iter().filter(|node| node.is_late(span));
+        late.map(|node| node.member_label().unwrap_or_else(|| node.endpoint().to_address())).collect()
+    }
+
+    fn list_nodes(&self) -> Vec<Arc<Node>> {
+        self.context.nodes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Returns the connection settings.
+    pub fn profile(&self) -> &Profile {
+        &self.context.profile
+    }
+
+    /// Returns the cluster ID, once a server has responded.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.context.identity.current_cluster().map(|known| known.id)
+    }
+
+    /// Returns the endpoints in the profile.
+    pub fn seed_endpoints(&self) -> &[Endpoint] {
+        &self.context.profile.endpoints
+    }
+
+    /// Returns the deadline of a call that starts now.
+    pub fn call_deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    /// Returns the client for an endpoint. Later calls return the same one.
+    ///
+    /// # Errors
+    /// The profile's settings do not allow this endpoint.
+    pub fn node(&self, endpoint: &Endpoint) -> Result<Arc<Node>> {
+        self.context.node(endpoint)
+    }
+
+    /// Returns a client for the pages of an endpoint, which need no user. So it may be one that no user is sent to.
+    pub fn page_node(&self, endpoint: &Endpoint) -> Result<Arc<Node>> {
+        self.node(endpoint).or_else(|_| Ok(Arc::new(Node::new(endpoint.clone(), &self.context)?)))
+    }
+
+    /// Returns the members in the latest member list; empty before the first one.
+    pub fn known_members(&self) -> Vec<Member> {
+        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Requests the member list, from the endpoints in the profile first and then from other known members.
+    ///
+    /// # Errors
+    /// No member responded in time.
+    pub async fn list_members(&self, consistency: ReadConsistency, deadline: Instant) -> Result<ClusterMembership> {
+        let ask = |node: Arc<Node>| self.ask_members(node, consistency, deadline);
+        let found = self.read_first(&self.context.known_endpoints(), deadline, ask).await?;
+        self.accept_members(&found);
+        Ok(found)
+    }
+
+    /// Notes all further member lists in a state folder.
+    pub fn remember_in(&self, state: &Path) {
+        let path = build_path(state, self.profile());
+        *self.context.note.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+    }
+
+    /// Returns the last member list that any process has read through the endpoints in the profile.
+    pub fn remembered_members(&self) -> Option<ClusterMembership> {
+        read_note(self.context.note.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
+    }
+
+    fn accept_members(&self, list: &ClusterMembership) {
+        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
+        if let Some(path) = &*self.context.note.lock().unwrap_or_else(PoisonError::into_inner) {
+            update_note(path, self.profile(), list);
+        }
+    }
+
+    /// Returns the client endpoints of members, except those in the profile.
+    pub fn list_further_endpoints(&self, members: &[Member]) -> Vec<Endpoint> {
+        let advertised = members.iter().flat_map(|member| self.context.advertised_endpoints(member));
+        advertised.filter(|endpoint| !self.seed_endpoints().contains(endpoint)).collect()
+    }
+
+    /// Asks the endpoints in the profile for their members, briefly. Their answer overrules what is remembered.
+    ///
+    /// # Errors
+    /// No endpoint has listed the members within half the time for connecting.
+    pub async fn probe_seeds(&self) -> Result<()> {
+        let deadline = Instant::now() + self.timeout.min(self.profile().connect_timeout) / 2;
+        let ask = |node: Arc<Node>| async move { node.list_unchecked_members(deadline).await };
+        let list = self.try_endpoints(self.seed_endpoints(), deadline, &ask).await;
+        let list = list.map_err(AllEndpointsFailed::combine_errors)?;
+        // Several endpoints may lead to several clusters. The call itself selects one.
+        if let [only] = self.seed_endpoints() {
+            self.context.identity.check_cluster_id(only, list.cluster_id)?;
+            self.accept_members(&list);
+        }
+        Ok(())
+    }
+
+    /// Asks the members of an earlier list. If one answers for the same cluster, calls use its members, and its endpoint is returned.
+    pub async fn reach_through(&self, cluster_id: ClusterId, members: &[Member]) -> Option<Endpoint> {
+        let deadline = self.call_deadline();
+        let ask = |node: Arc<Node>| async move {
+            let list = node.list_unchecked_members(deadline).await?;
+            ClusterIdentity::new(Some(cluster_id)).check_cluster_id(node.endpoint(), list.cluster_id)?;
+            Ok((node.endpoint().clone(), list))
+        };
+        let (endpoint, list) = self.try_endpoints(&self.list_further_endpoints(members), deadline, &ask).await.ok()?;
+        self.context.identity.check_cluster_id(&endpoint, cluster_id).ok()?;
+        self.accept_members(&list);
+        Some(endpoint)
+    }
+
+    /// Sends a read to the endpoints in the profile, then to other known members, until one succeeds.
+    ///
+    /// # Errors
+    /// All endpoints failed. The error lists each cause.
+    pub async fn read_any<T, F, A>(&self, deadline: Instant, ask: A) -> Result<T>
+    where
+        A: Fn(Arc<Node>) -> F,
+        F: Future<Output = Result<T>>,
+    {
+        let endpoints = self.context.known_endpoints();
+        let is_known = self.seed_endpoints().len() < 2 || self.cluster_id().is_some();
+        if is_known {
+            return self.read_first(&endpoints, deadline, &ask).await;
+        }
+        // The first endpoint may belong to a member that runs as its own cluster. Its response must be discarded.
+        let (is_other, answer) =
+            join(self.select_cluster_quickly(deadline), self.read_first(&endpoints, deadline, &ask)).await;
+        match is_other {
+            Ok(true) => self.read_first(&endpoints, deadline, &ask).await,
+            Ok(false) => answer,
+            Err(error) => answer.and(Err(error)),
+        }
+    }
+
+    /// Sends a read to the endpoints in order until one succeeds. The next endpoint is tried after a failure, or after 250 ms
+    /// without a response. Only reads may use it, because several endpoints may receive the request.
+    ///
+    /// # Errors
+    /// All endpoints failed. The error lists each cause.
+    pub async fn read_first<T, F, A>(&self, endpoints: &[Endpoint], deadline: Instant, ask: A) -> Result<T>
+    where
+        A: Fn(Arc<Node>) -> F,
+        F: Future<Output = Result<T>>,
+    {
+        let before = self.cluster_id();
+        let failed = match self.try_endpoints(endpoints, deadline, &ask).await {
+            Ok(found) => return Ok(found),
+            Err(failed) => failed,
+        };
+        // The cluster behind these endpoints may have been replaced.
+        if failed.iter().any(|error| error.code() == CLUSTER_MISMATCH)
+            && self.select_cluster(endpoints, deadline).await.is_ok()
+            && self.cluster_id() != before
+        {
+            return self.try_endpoints(endpoints, deadline, &ask).await.map_err(AllEndpointsFailed::combine_errors);
+        }
+        Err(AllEndpointsFailed::combine_errors(failed))
+    }
+
+    async fn try_endpoints<T, F, A>(&self, endpoints: &[Endpoint], deadline: Instant, ask: &A) -> Result<T, Vec<Error>>
+    where
+        A: Fn(Arc<Node>) -> F,
+        F: Future<Output = Result<T>>,
+    {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let ask = |node: Arc<Node>| {
+            let endpoint = node.endpoint().clone();
+            let answer = timeout_at(deadline.into(), ask(node));
+            // Calls within `ask` have their own deadlines. This one limits everything else that it does.
+            async move {
+                answer
+                    .await
+                    .unwrap_or_else(|_| Err(RpcError::unanswered(&endpoint, "the complete response", timeout).into()))
+            }
+        };
+        let nodes: Vec<_> = endpoints.iter().map(|endpoint| self.node(endpoint)).collect();
+        let is_final = |error: &Error| is_user_error(error.code());
+        try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await.inspect_err(|failed| {
+            // A token contains the raft index at which it was issued, and a member waits until it has applied that index (etcd's
+            // server/auth/simple_token.go). A cluster restored since then would never respond.
+            if failed.iter().any(|error| error.code() == "timeout") {
+                self.context.token.drop_tokens();
+            }
+        })
+    }
+}
+
+impl ClusterContext {
+    /// Returns all known endpoints in the order in which they are tried.
+    fn known_endpoints(&self) -> Vec<Endpoint> {
+        let mut known = self.profile.endpoints.clone();
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let listed = members.iter().flat_map(|member| self.advertised_endpoints(member));
+        known.extend(listed.filter(|endpoint| !self.profile.endpoints.contains(endpoint)));
+        known
+    }
+
+    /// Returns the client endpoints that a member advertises.
+    fn advertised_endpoints<'m>(&self, member: &'m Member) -> impl Iterator<Item = Endpoint> + use<'m> {
+        let tls = self.profile.tls.is_set();
+        member.client_urls.iter().filter_map(move |url| Endpoint::parse(url, tls).ok())
+    }
+
+    /// Returns the name and ID of a member, found by ID or otherwise by endpoint.
+    fn find_member_label(&self, id: Option<MemberId>, endpoint: &Endpoint) -> Option<String> {
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let meant = |member: &&Member| match id {
+            Some(id) => member.id == id,
+            None => self.advertised_endpoints(member).any(|known| known == *endpoint),
+        };
+        members.iter().find(meant).map(Member::display_name_with_id)
+    }
+
+    fn node(self: &Arc<Self>, endpoint: &Endpoint) -> Result<Arc<Node>> {
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(node) = nodes.get(endpoint) {
+            return Ok(Arc::clone(node));
+        }
+        // A member may advertise an endpoint that the profile's password or certificates must not be used with.
+        check_endpoint(endpoint, &self.profile)?;
+        let node = Arc::new(Node::new(endpoint.clone(), self)?);
+        nodes.insert(endpoint.clone(), Arc::clone(&node));
+        Ok(node)
+    }
+}
+
+/// Tries the next endpoint after a failure, or after `step` without a response. `is_final` detects an error that every other
+/// endpoint would return too.
+async fn try_in_order<N, T, E, F>(
+    nodes: impl Iterator<Item = Result<N, E>>,
+    step: Duration,
+    ask: impl Fn(N) -> F,
+    is_final: impl Fn(&E) -> bool,
+) -> Result<T, Vec<E>>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut nodes = nodes.peekable();
+    let mut asked = FuturesUnordered::new();
+    let mut failed = Vec::new();
+    loop {
+        match nodes.next() {
+            Some(Ok(node)) => asked.push(ask(node)),
+            Some(Err(error)) => {
+                failed.push(error);
+                continue;
+            }
+            None if asked.is_empty() => return Err(failed),
+            None => {}
+        }
+        let answer = match nodes.peek() {
+            Some(_) => tokio::time::timeout(step, asked.next()).await.unwrap_or_default(),
+            None => asked.next().await,
+        };
+        match answer {
+            None => {}
+            Some(Ok(found)) => return Ok(found),
+            Some(Err(error)) if is_final(&error) => return Err(vec![error]),
+            Some(Err(error)) => failed.push(error),
+        }
+    }
+}
+
+/// Returns true if the error depends on the user, not on the endpoint.
+fn is_user_error(code: &str) -> bool {
+    matches!(code, "unauthenticated" | "permission_denied")
+}
+
+/// Most specific error codes, first to last. Codes in neither list rank between the two.
+const SPECIFIC_CODES: &[&str] = &[
+    "cluster_mismatch",
+    "unauthenticated",
+    "permission_denied",
+    "plaintext_credentials",
+    "plain_endpoint",
+    "plain_to_tls_port",
+    "tls_to_plain_port",
+    "not_etcd",
+];
+/// Least specific error codes, first to last. Any dead machine causes them.
+const UNSPECIFIC_CODES: &[&str] =
+    &["no_leader", "timeout", "handshake_timeout", "connect_timeout", "connection_lost", "unreachable", "dns"];
+
+/// Returns the rank of an error code; lower ranks are more specific.
+fn rank_error_code(code: &str) -> usize {
+    let place = |list: &[&str]| list.iter().position(|known| *known == code);
+    let unnamed = SPECIFIC_CODES.len();
+    place(SPECIFIC_CODES).or_else(|| place(UNSPECIFIC_CODES).map(|place| unnamed + 1 + place)).unwrap_or(unnamed)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("all {} endpoints failed: {}", .0.len(), .0.iter().map(Error::to_single_line).collect::<Vec<_>>().join("; "))]
+#[info(
+    code = _0.first().map_or("unreachable", Error::code), sent = self.furthest_send_state(),
+    retryable = _0.iter().any(Error::is_retryable)
+)]
+#[help(_0.first().and_then(Error::help))]
+struct AllEndpointsFailed(Vec<Error>);
+
+impl AllEndpointsFailed {
+    /// Combines the errors of all endpoints, the most specific one first.
+    fn combine_errors(mut failed: Vec<Error>) -> Error {
+        failed.sort_by_key(|error| rank_error_code(error.code()));
+        match failed.len() {
+            0 => Error::internal("no endpoints to try"),
+            1 => failed.remove(0),
+            _ => AllEndpointsFailed(failed).into(),
+        }
+    }
+
+    fn furthest_send_state(&self) -> SendState {
+        let has_state = |state: &SendState| self.0.iter().any(|error| error.send_state() == Some(*state));
+        [SendState::Answered, SendState::Maybe].into_iter().find(has_state).unwrap_or(SendState::Never)
+    }
+}

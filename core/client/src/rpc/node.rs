@@ -4,28 +4,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use etcd_client::proto::{PbMember, PbMemberListResponse, PbResponseHeader, PbStatusResponse};
+use etcd_client::proto::{
+    PbAuthRoleGetResponse, PbLeaseLeasesResponse, PbLeaseTimeToLiveResponse, PbMember, PbMemberListResponse,
+    PbResponseHeader, PbStatusResponse,
+};
 use etcd_client::{AlarmAction, AlarmType, DowngradeOptions, GetOptions};
 use futures_util::FutureExt;
 use tonic::body::Body;
 use tower::{BoxError, Service};
 
-use super::call::CallKind;
-use super::cluster::ClusterContext;
+use super::ClusterContext;
+use super::auth::EndpointToken;
+use super::call::{LeaseTimeToLiveRequest, MAX_RESPONSE, MAX_SMALL_RESPONSE, MemberListRequest, RoleGetRequest};
+use super::cluster_choice::ClusterIdentity;
+use super::connection::{ChannelService, EndpointChannel};
 use super::error::{RpcError, RpcFailure};
-use super::identity::ClusterIdentity;
-use super::lease_lock::LeaseLock;
-use super::link::{ChannelService, EndpointChannel};
-use super::raw::{self, MemberListRequest};
 use super::rights::ignore_denial;
-use super::sandbox_client::SandboxClient;
-use super::token::EndpointToken;
-use super::types::{NO_QUOTA, ReadConsistency, StatusResponse, StoreHash};
 use super::writer::ClusterWriter;
+use super::writer::LeaseLock;
+use super::writer::SandboxClient;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
-use crate::format::schema::{Alarm, AlarmKind};
-use crate::id::{ClusterId, MemberId, Revision};
+use crate::format::schema::{Alarm, AlarmKind, KeyAccess, PermissionRecord, RoleRecord};
+use crate::id::{ClusterId, LeaseId, MemberId, Revision};
 use crate::member::{ClusterMembership, Member};
 use crate::version::Version;
 
@@ -34,6 +35,67 @@ const MAX_MEMBERS: usize = 1_000;
 const MAX_ALARMS: usize = 10_000;
 /// Quota that `--quota-backend-bytes=0` selects.
 const DEFAULT_QUOTA: i64 = 2 << 30;
+
+/// Consistency of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadConsistency {
+    /// Confirmed by a quorum; it includes every write acknowledged before.
+    Linearizable,
+    /// Local data of one member, possibly stale.
+    Serializable,
+}
+
+/// Quota of a member without a limit.
+pub const NO_QUOTA: i64 = i64::MAX;
+
+/// Status of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StatusResponse {
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
+    /// Server version, for example 3.6.16.
+    pub version: String,
+    /// Storage version; from 3.6 on.
+    pub storage_version: Option<String>,
+    /// Size of the database file in bytes.
+    pub db_size: i64,
+    /// Bytes of the database file in use.
+    pub db_in_use: i64,
+    /// Space quota in bytes, or [`NO_QUOTA`]; `None` before 3.6, which does not report it.
+    pub db_quota: Option<i64>,
+    /// Leader known to the member.
+    pub leader: Option<MemberId>,
+    pub raft_term: i64,
+    /// Committed raft index.
+    pub raft_index: i64,
+    pub raft_applied_index: i64,
+    /// The member is a learner.
+    pub is_learner: bool,
+    pub revision: Revision,
+    /// Errors that the member reports.
+    pub errors: Vec<String>,
+    /// Target version of a downgrade in progress.
+    pub downgrade_target: Option<String>,
+}
+
+impl StatusResponse {
+    /// Returns whether only the IDs, the term and the revision are known, because the user may not see the status.
+    pub fn is_bare(&self) -> bool {
+        self.version.is_empty()
+    }
+}
+
+/// Hash of a member's store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoreHash {
+    pub member_id: MemberId,
+    /// Hash of all changes from the compacted revision to the requested one.
+    pub hash: u32,
+    /// Revision of the hash; from 3.6 on.
+    pub hash_revision: Option<Revision>,
+    /// Compacted revision. Hashes are comparable only between stores with the same one.
+    pub compact_revision: Option<Revision>,
+}
 
 /// Client for one endpoint.
 pub struct Node {
@@ -69,9 +131,8 @@ impl Node {
         })
     }
 
-    /// Returns the endpoint.
     pub fn endpoint(&self) -> &Endpoint {
-        self.link.endpoint()
+        &self.link.endpoint
     }
 
     /// Returns the name and ID of the member at this endpoint, if known.
@@ -97,16 +158,13 @@ impl Node {
     }
 
     /// Returns the member's status.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn member_status(&self, deadline: Instant) -> Result<StatusResponse> {
-        let ask = || {
-            let mut maintenance = self.client.maintenance_client();
-            async move { maintenance.status().await }
-        };
-        let answer = self.call("Status", CallKind::Read, deadline, ask).await?.0;
-        self.read_status(answer).map_err(Into::into)
+        Ok(self.read_status(self.request_status(deadline).await?)?)
+    }
+
+    pub(super) async fn request_status(&self, deadline: Instant) -> Result<PbStatusResponse, RpcError> {
+        let ask = || async { self.client.maintenance_client().status().await };
+        Ok(self.send_read("Status", deadline, ask).await?.0)
     }
 
     fn read_status(&self, answer: PbStatusResponse) -> Result<StatusResponse, RpcError> {
@@ -163,25 +221,23 @@ impl Node {
         linearizable: bool,
         deadline: Instant,
     ) -> Result<PbMemberListResponse, RpcError> {
-        let ask = || {
-            let request = MemberListRequest { linearizable };
-            raw::call_unary(self.channel_service(), "/etcdserverpb.Cluster/MemberList", request)
-        };
-        self.call("MemberList", CallKind::Read, deadline, ask).await
+        self.send_raw_read(
+            "/etcdserverpb.Cluster/MemberList",
+            MemberListRequest { linearizable },
+            MAX_SMALL_RESPONSE,
+            deadline,
+        )
+        .await
     }
 
     /// Returns true from 3.5 on. The response itself does not show whether a list is linearizable.
     async fn supports_linearizable_list(&self, deadline: Instant) -> Result<bool> {
-        match self.lists_linearizably.get() {
-            Some(known) => Ok(*known),
-            None => {
-                let Some(StatusResponse { version, .. }) = ignore_denial(self.member_status(deadline).await)? else {
-                    return Ok(false);
-                };
-                let old = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."].iter().any(|old| version.starts_with(old));
-                Ok(*self.lists_linearizably.get_or_init(|| !old))
-            }
+        if let Some(known) = self.lists_linearizably.get() {
+            return Ok(*known);
         }
+        let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
+        let is_old = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."].iter().any(|old| status.version.starts_with(old));
+        Ok(*self.lists_linearizably.get_or_init(|| !is_old))
     }
 
     pub(super) fn read_membership(
@@ -206,17 +262,10 @@ impl Node {
         Ok(ClusterMembership { cluster_id: ClusterId(header.cluster_id), members, linearizable })
     }
 
-    /// Returns the active alarms.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn list_alarms(&self, deadline: Instant) -> Result<Vec<Alarm>> {
-        let ask = || {
-            let mut maintenance = self.client.maintenance_client();
-            async move { maintenance.alarm(AlarmAction::Get, AlarmType::None, None).await }
-        };
+        let ask = || async { self.client.maintenance_client().alarm(AlarmAction::Get, AlarmType::None, None).await };
         // `.alarms()` casts unchecked numbers into an enum, and an unknown one would be undefined behaviour.
-        let answer = self.call("Alarm", CallKind::Read, deadline, ask).await?.0;
+        let answer = self.send_read("Alarm", deadline, ask).await?.0;
         // Servers of 3.4 send no header here.
         if answer.header.is_some() {
             self.check_header(answer.header)?;
@@ -237,19 +286,12 @@ impl Node {
     }
 
     /// Checks that the member serves reads. `permission_denied` counts as success, because only a working member returns it.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn probe_read(&self, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
-        let ask = || {
-            let mut kv = self.client.kv_client();
-            let options = GetOptions::new().with_keys_only();
-            let options =
-                if consistency == ReadConsistency::Serializable { options.with_serializable() } else { options };
-            async move { kv.get("health", Some(options)).await }
-        };
-        match self.call("Range", CallKind::Read, deadline, ask).await {
-            Ok(answer) => Ok(self.check_header(answer.0.header).map(|_| ())?),
+        let options = GetOptions::new().with_keys_only();
+        let options = if consistency == ReadConsistency::Serializable { options.with_serializable() } else { options };
+        let ask = || async { self.client.kv_client().get("health", Some(options.clone())).await };
+        match self.send_read("Range", deadline, ask).await {
+            Ok(answer) => Ok(self.check_header(answer.0.header).map(drop)?),
             Err(error) if error.code() == "permission_denied" => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -261,11 +303,8 @@ impl Node {
     /// # Errors
     /// The call failed or timed out, as it does without a quorum.
     pub async fn is_auth_enabled(&self, deadline: Instant) -> Result<bool> {
-        let ask = || {
-            let mut auth = self.client.auth_client();
-            async move { auth.authenticate(String::new(), String::new()).await }
-        };
-        match self.call("Authenticate", CallKind::Read, deadline, ask).await {
+        let ask = || async { self.client.auth_client().authenticate(String::new(), String::new()).await };
+        match self.send_read("Authenticate", deadline, ask).await {
             Err(error) if error.code() == "auth_not_enabled" => Ok(false),
             Err(error) if error.code() == "unauthenticated" => Ok(true),
             answer => Ok(answer.map(|_| true)?),
@@ -273,15 +312,9 @@ impl Node {
     }
 
     /// Returns the hash of the store at a revision.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn hash_store(&self, revision: Revision, deadline: Instant) -> Result<StoreHash> {
-        let ask = || {
-            let mut maintenance = self.client.maintenance_client();
-            async move { maintenance.hash_kv(revision.0).await }
-        };
-        let answer = self.call("HashKV", CallKind::Read, deadline, ask).await?.0;
+        let ask = || async { self.client.maintenance_client().hash_kv(revision.0).await };
+        let answer = self.send_read("HashKV", deadline, ask).await?.0;
         let header = self.check_header(answer.header)?;
         let positive = |revision: i64| Some(Revision(revision)).filter(|revision| revision.0 > 0);
         Ok(StoreHash {
@@ -297,22 +330,20 @@ impl Node {
     /// # Errors
     /// The server refuses the version, or the call failed or timed out; `unsupported` before 3.5.
     pub async fn validate_downgrade(&self, version: &str, deadline: Instant) -> Result<String> {
-        let ask = || {
-            let mut maintenance = self.client.maintenance_client();
-            let what = DowngradeOptions::Validate(version.to_owned());
-            async move { maintenance.downgrade(what).await }
+        let ask = || async {
+            self.client.maintenance_client().downgrade(DowngradeOptions::Validate(version.to_owned())).await
         };
-        let answer = self.call("Downgrade", CallKind::Read, deadline, ask).await?.0;
+        let answer = self.send_read("Downgrade", deadline, ask).await?.0;
         self.check_header(answer.header)?;
         Ok(answer.version)
     }
 
-    /// Returns the calls that change the cluster. Only `change/engine/step.rs` may use them.
+    /// Returns the calls that change the cluster. Only the engine of changes may use them.
     pub fn cluster_writer(&self) -> ClusterWriter<'_> {
         ClusterWriter { node: self }
     }
 
-    /// Returns the calls for locks. Only `change/engine/lock.rs` may use them.
+    /// Returns the calls for locks. Only the lock of changes may use them.
     pub fn lease_lock(&self) -> LeaseLock<'_> {
         LeaseLock { node: self }
     }
@@ -332,6 +363,11 @@ impl Node {
         self.identity.check_cluster_id(self.endpoint(), ClusterId(header.cluster_id))?;
         self.member.store(header.member_id, Ordering::Relaxed);
         Ok(header)
+    }
+
+    /// Checks the header of a response, and returns the revision in it.
+    pub(super) fn read_revision(&self, header: Option<PbResponseHeader>) -> Result<Revision, RpcError> {
+        self.check_not_negative("revision", self.check_header(header)?.revision).map(Revision)
     }
 
     pub(super) fn to_signed(&self, what: &str, number: u64) -> Result<i64, RpcError> {
@@ -379,10 +415,94 @@ pub(super) fn read_member(member: PbMember) -> Member {
     }
 }
 
+/// Lease that has not expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LiveLease {
+    pub id: LeaseId,
+    /// Granted TTL in seconds.
+    pub granted: i64,
+    /// Remaining TTL in seconds.
+    pub remaining: i64,
+    /// Number of attached keys.
+    pub keys: u64,
+}
+
+impl Node {
+    pub async fn lease_ids(&self, deadline: Instant) -> Result<Vec<LeaseId>> {
+        let answer: PbLeaseLeasesResponse =
+            self.send_raw_read("/etcdserverpb.Lease/LeaseLeases", (), MAX_RESPONSE, deadline).await?;
+        Ok(answer.leases.iter().map(|lease| LeaseId(lease.id.cast_unsigned())).collect())
+    }
+
+    /// Returns a lease with its remaining TTL, or `None` if it has expired. The leader answers.
+    pub async fn lease_status(&self, id: LeaseId, deadline: Instant) -> Result<Option<LiveLease>> {
+        let answer = self.ask_lease(id, true, deadline).await?;
+        let (granted, remaining, keys) = (answer.granted_ttl, answer.ttl, answer.keys.len() as u64);
+        // etcd reports a TTL of -1 for a lease that does not exist.
+        Ok((remaining >= 0).then_some(LiveLease { id, granted, remaining, keys }))
+    }
+
+    /// Returns the keys that are attached to a lease, or `None` if it does not exist.
+    pub async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<Option<Vec<Vec<u8>>>> {
+        let answer = self.ask_lease(id, true, deadline).await?;
+        Ok((answer.ttl >= 0).then_some(answer.keys))
+    }
+
+    /// Returns whether a lease exists. This needs no permission for its keys.
+    pub async fn has_lease(&self, id: LeaseId, deadline: Instant) -> Result<bool> {
+        Ok(self.ask_lease(id, false, deadline).await?.ttl >= 0)
+    }
+
+    pub(super) async fn ask_lease(
+        &self,
+        id: LeaseId,
+        keys: bool,
+        deadline: Instant,
+    ) -> Result<PbLeaseTimeToLiveResponse> {
+        let request = LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys };
+        Ok(self.send_raw_read("/etcdserverpb.Lease/LeaseTimeToLive", request, MAX_RESPONSE, deadline).await?)
+    }
+
+    pub async fn user_names(&self, deadline: Instant) -> Result<Vec<String>> {
+        let ask = || async { self.client.auth_client().user_list().await };
+        Ok(self.send_read("UserList", deadline, ask).await?.users().to_vec())
+    }
+
+    pub async fn user_roles(&self, user: &str, deadline: Instant) -> Result<Vec<String>> {
+        let ask = || async { self.client.auth_client().user_get(user).await };
+        Ok(self.send_read("UserGet", deadline, ask).await?.roles().to_vec())
+    }
+
+    pub async fn role_names(&self, deadline: Instant) -> Result<Vec<String>> {
+        let ask = || async { self.client.auth_client().role_list().await };
+        Ok(self.send_read("RoleList", deadline, ask).await?.roles().to_vec())
+    }
+
+    /// Returns the permissions of a role.
+    ///
+    /// # Errors
+    /// The call failed, or the response has an unknown permission type.
+    pub async fn role_permissions(&self, name: &str, deadline: Instant) -> Result<RoleRecord> {
+        // etcd-client's own call casts unchecked numbers into an enum.
+        let request = RoleGetRequest { role: name.to_owned() };
+        let answer: PbAuthRoleGetResponse =
+            self.send_raw_read("/etcdserverpb.Auth/RoleGet", request, MAX_SMALL_RESPONSE, deadline).await?;
+        let mut role = RoleRecord { name: name.to_owned(), permissions: Vec::new() };
+        for permission in answer.perm {
+            let access = u64::try_from(permission.perm_type).ok().and_then(KeyAccess::from_number);
+            let access = access
+                .ok_or_else(|| self.invalid_response(format!("unknown permission type {}", permission.perm_type)))?;
+            role.permissions.push(PermissionRecord { access, key: permission.key, range_end: permission.range_end });
+        }
+        Ok(role)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     #[rstest]
     #[case("3.5.35", 0, None)]

@@ -1,16 +1,17 @@
 //! Pages that members serve over HTTP, such as their metrics.
 
+use std::time::Instant;
+
 use http::{Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use std::time::Instant;
 use tokio::time::timeout_at;
 use tonic::body::Body;
 
-use super::error::{RpcError, RpcFailure};
+use super::error::RpcError;
 use super::node::Node;
-use crate::error::{Result, SendState};
+use crate::error::Result;
 
 /// Maximum size of a page. Metrics have about 200 KB.
 const MAX_PAGE_SIZE: usize = 16 << 20;
@@ -18,7 +19,6 @@ const MAX_PAGE_SIZE: usize = 16 << 20;
 /// A page of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpPage {
-    /// Content.
     pub text: String,
     /// Time at which the server answered, by its own clock, in whole seconds since 1970; none if it sent none.
     pub server_time: Option<i64>,
@@ -26,19 +26,15 @@ pub struct HttpPage {
 
 impl Node {
     /// Reads a page, such as `/metrics`. No user is sent with the request.
-    ///
-    /// # Errors
-    /// The member does not answer in time, or has no such page.
     pub async fn read_http_page(&self, path: &'static str, deadline: Instant) -> Result<HttpPage> {
-        let bound = deadline.saturating_duration_since(Instant::now());
-        let page = timeout_at(deadline.into(), self.fetch_page(path)).await.unwrap_or_else(|_| {
-            let failure = RpcFailure::Timeout { waiting_for: path.to_owned(), bound };
-            Err(RpcError::new(self.endpoint(), SendState::Maybe, failure))
-        });
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let page = timeout_at(deadline.into(), self.fetch_page(path))
+            .await
+            .unwrap_or_else(|_| Err(RpcError::unanswered(self.endpoint(), path, timeout)));
         Ok(page?)
     }
 
-    async fn fetch_page(&self, path: &'static str) -> std::result::Result<HttpPage, RpcError> {
+    async fn fetch_page(&self, path: &'static str) -> Result<HttpPage, RpcError> {
         let invalid = |problem: String| self.invalid_response(format!("{path}: {problem}"));
         let response = if self.endpoint().uses_tls() {
             // gRPC needs HTTP/2, and with TLS etcd serves its pages over the same connection.
@@ -48,7 +44,7 @@ impl Node {
         } else {
             // Without TLS etcd serves them over HTTP/1.1 only.
             let failed = |failure| RpcError::never_sent(self.endpoint(), failure);
-            let (stream, _) = self.link.dialer().open_socket(self.endpoint()).await.map_err(failed)?;
+            let (stream, _) = self.link.dialer.open_socket(self.endpoint()).await.map_err(failed)?;
             let opened = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
             let (mut requests, connection) = opened.map_err(|error| invalid(error.to_string()))?;
             tokio::spawn(connection);
@@ -64,8 +60,8 @@ impl Node {
         Ok(HttpPage { text, server_time })
     }
 
-    fn page_request(&self, path: &'static str, is_http2: bool) -> std::result::Result<Request<Body>, http::Error> {
-        let mut uri = self.link.origin().clone().into_parts();
+    fn page_request(&self, path: &'static str, is_http2: bool) -> Result<Request<Body>, http::Error> {
+        let mut uri = self.link.origin.clone().into_parts();
         let host = uri.authority.as_ref().map(ToString::to_string).unwrap_or_default();
         uri.path_and_query = Some(path.parse()?);
         let uri = Uri::from_parts(uri)?;
@@ -76,7 +72,7 @@ impl Node {
     }
 }
 
-async fn read_body(body: Incoming) -> std::result::Result<String, String> {
+async fn read_body(body: Incoming) -> Result<String, String> {
     let body = Limited::new(body, MAX_PAGE_SIZE).collect().await.map_err(|error| error.to_string())?;
     String::from_utf8(body.to_bytes().to_vec()).map_err(|_| "the page is not text".to_owned())
 }

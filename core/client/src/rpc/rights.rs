@@ -6,11 +6,12 @@ use std::time::Instant;
 
 use futures_util::future::try_join_all;
 
-use super::cluster::Cluster;
-use super::key_reader::{NO_RANGE_END, prefix_end};
+use super::Cluster;
+use super::certificates::read_certificate_file;
+use super::keys::{NO_RANGE_END, prefix_end};
 use super::node::Node;
-use super::tls::read_certificate_file;
-use super::types::{ReadConsistency, StatusResponse};
+use super::node::ReadConsistency;
+use super::node::StatusResponse;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::format::schema::{KeyAccess, PermissionRecord, RoleRecord};
@@ -181,16 +182,16 @@ impl KeysDenied {
         }
     }
 
-    fn suggest_grant(&self) -> Option<String> {
+    fn suggest_grant(&self) -> String {
         let (user, access, keys) = (quote_argument(&self.user), self.access, &self.keys.1);
-        Some(match self.roles.first().map(|role| quote_argument(role)) {
+        match self.roles.first().map(|role| quote_argument(role)) {
             Some(role) => format!(
                 "as root, run `role grant {role} --access {access} {keys}`; it applies to all users of that role"
             ),
             None => format!(
                 "as root, run `role add {user}`, `role grant {user} --access {access} {keys}` and `user grant {user} {user}`"
             ),
-        })
+        }
     }
 }
 

@@ -9,7 +9,6 @@ use etcd_client::{SnapshotResponse, SnapshotStreaming};
 use super::call::{CallKind, ResponseStream};
 use super::error::RpcError;
 use super::node::Node;
-use super::types::SnapshotChunk;
 use crate::error::Result;
 
 /// Size of the SHA-256 at the end of the stream.
@@ -21,18 +20,25 @@ impl Node {
     /// # Errors
     /// The first chunk timed out, or the server refused.
     pub async fn request_snapshot(self: &Arc<Self>, deadline: Instant, idle: Duration) -> Result<SnapshotStream> {
-        let ask = || {
-            let mut maintenance = self.client.maintenance_client();
-            async move {
-                let mut stream = maintenance.snapshot().await?;
-                let first = stream.message().await?;
-                Ok((stream, first))
-            }
+        let ask = || async {
+            let mut stream = self.client.maintenance_client().snapshot().await?;
+            let first = stream.message().await?;
+            Ok((stream, first))
         };
-        let ((stream, first), opened) = self.open_stream("Snapshot", CallKind::Read, deadline, ask).await?;
+        let ((stream, first), opened) = self.open_call("Snapshot", CallKind::Read, deadline, ask).await?;
         let incoming = ResponseStream::new(self, opened, "the next chunk of the snapshot", idle);
         Ok(SnapshotStream { incoming, stream, first, state: SnapshotProgress::default() })
     }
+}
+
+/// Chunk of a snapshot. The last one, of 32 bytes, is the SHA-256 of all others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotChunk {
+    pub blob: Vec<u8>,
+    /// Number of bytes after this chunk.
+    pub remaining: u64,
+    /// Storage version; empty before 3.6.
+    pub version: String,
 }
 
 /// Snapshot in chunks: the database, then a last chunk of 32 bytes with its SHA-256.

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use etcd_client::proto::{PbEvent, PbResponseHeader, PbWatchResponse};
 use etcd_client::{ConnectOptions, Error as EtcdError, WatchFilterType, WatchOptions, WatchStream};
 
-use super::call::{CallKind, ResponseStream};
+use super::call::{CallKind, MAX_RESPONSE, ResponseStream};
 use super::error::{RpcError, RpcFailure};
+use super::keys::{KeyValue, RangeQuery, to_key_value};
 use super::message_splitter::{SplitLevel, SplittingService};
-use super::node::{Node, create_client};
-use super::range::{LARGEST_ANSWER, to_key_value};
+use super::node::{Node, ReadConsistency, create_client};
 use super::rights::ignore_denial;
-use super::types::{KeyValue, ReadConsistency};
 use crate::error::{Error, Result, SendState};
 use crate::id::{ClusterId, Revision};
 use crate::version::Version;
@@ -28,9 +27,6 @@ const ZERO_KEY: [u8; 1] = [0];
 
 impl Node {
     /// Returns true if the server is known to report the progress of a watch correctly. A gRPC proxy does not pass the request on.
-    ///
-    /// # Errors
-    /// The call failed or timed out.
     pub async fn supports_watch_progress(&self, deadline: Instant) -> Result<bool> {
         let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
         let is_new = Version::parse(&status.version).is_some_and(|version| version.has_backport(&WATCH_PROGRESS_SINCE));
@@ -90,18 +86,18 @@ impl Node {
     /// otherwise stay silent while the other members go on.
     ///
     /// # Errors
-    /// The server did not confirm the watch within `bound`, or refused it.
+    /// The server did not confirm the watch within `timeout`, or refused it.
     pub async fn follow_changes(
         self: &Arc<Self>,
         query: &WatchQuery,
         from: Revision,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<KeyChangeStream> {
         let options = WatchOptions::new().with_start_revision(from.0).with_progress_notify();
         let options = if query.end.is_empty() { options } else { options.with_range(query.end.clone()) };
         let options = if query.previous { options.with_prev_key() } else { options };
         let connect = ConnectOptions::new().with_require_leader(true);
-        let stream = self.open_watch(connect, &query.key, &options, from, (bound, FOREVER)).await?;
+        let stream = self.open_watch(connect, &query.key, &options, from, (timeout, FOREVER)).await?;
         Ok(KeyChangeStream { endless: true, ..stream })
     }
 
@@ -113,20 +109,15 @@ impl Node {
         key: &[u8],
         options: &WatchOptions,
         from: Revision,
-        (bound, idle): (Duration, Duration),
+        (timeout, idle): (Duration, Duration),
     ) -> Result<KeyChangeStream> {
         let client = create_client(SplittingService(self.channel_service(), SplitLevel::Changes), Some(connect))?;
-        let ask = || {
-            let mut watches = client.watch_client().max_decoding_message_size(LARGEST_ANSWER);
-            let (key, options) = (key.to_vec(), options.clone());
-            async move {
-                let mut stream = watches.watch(key, Some(options)).await?;
-                let first = stream.message().await?.map(|first| first.0);
-                let ended = || EtcdError::WatchError("the watch ended without a response".to_owned());
-                check_cancelled(first.ok_or_else(ended)?).map(|first| (stream, first))
-            }
+        let ask = || async {
+            let mut watches = client.watch_client().max_decoding_message_size(MAX_RESPONSE);
+            let mut stream = watches.watch(key, Some(options.clone())).await?;
+            require_answer(&mut stream).await.map(|first| (stream, first))
         };
-        let ((stream, first), opened) = self.open_stream("Watch", CallKind::Read, Instant::now() + bound, ask).await?;
+        let ((stream, first), opened) = self.open_call("Watch", CallKind::Read, Instant::now() + timeout, ask).await?;
         let incoming = ResponseStream::new(self, opened, "the next changes", idle);
         let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
         // The response that confirms the watch has no events.
@@ -144,6 +135,12 @@ impl Node {
     }
 }
 
+/// Reads a response of a watch that must not end without one.
+pub(super) async fn require_answer(stream: &mut WatchStream) -> Result<PbWatchResponse, EtcdError> {
+    let answer = read_answer(stream, None).await?;
+    answer.ok_or_else(|| EtcdError::WatchError("the watch ended without a response".to_owned()))
+}
+
 /// Returns an error if the server cancelled the watch, except after a compaction. It reports this in a normal response.
 fn check_cancelled(answer: PbWatchResponse) -> Result<PbWatchResponse, EtcdError> {
     if answer.canceled && answer.compact_revision == 0 {
@@ -159,20 +156,10 @@ pub enum WatchScope<'k> {
     Key(&'k [u8]),
     /// All keys.
     All,
-    /// All keys from the first one up to the end.
-    Range {
-        /// First key.
-        key: &'k [u8],
-        /// End of the range, as in [`RangeQuery`](super::types::RangeQuery).
-        end: &'k [u8],
-    },
+    /// All keys from `key` up to `end`, as in a [`RangeQuery`].
+    Range { key: &'k [u8], end: &'k [u8] },
     /// Deletions only, of a range as in `Range`, or of one key if the end is empty.
-    Deletions {
-        /// First key.
-        key: &'k [u8],
-        /// End of the range.
-        end: &'k [u8],
-    },
+    Deletions { key: &'k [u8], end: &'k [u8] },
 }
 
 /// Keys to follow.
@@ -189,9 +176,7 @@ pub struct WatchQuery {
 /// Change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyChange {
-    /// Revision of the change.
     pub revision: Revision,
-    /// Key.
     pub key: Vec<u8>,
     /// New value; `None` if the key was deleted.
     pub put: Option<KeyValue>,
@@ -202,13 +187,8 @@ pub struct KeyChange {
 /// Event of a watch.
 #[derive(Debug)]
 pub enum WatchEvent {
-    /// Changes, in order. Those of one revision can arrive in several parts.
-    Changes {
-        /// Changes.
-        changes: Vec<KeyChange>,
-        /// All changes of the last revision have arrived.
-        whole: bool,
-    },
+    /// Changes, in order. Those of one revision can arrive in several parts; `whole` says that the last revision is complete.
+    Changes { changes: Vec<KeyChange>, whole: bool },
     /// All changes up to this revision have arrived.
     Progress(Revision),
     /// The store was compacted to this revision, so the next changes are lost. The watch has ended.
@@ -326,23 +306,23 @@ impl KeyChangeStream {
             false => node.invalid_response("the watch ended unexpectedly"),
         })?;
         let is_part = std::mem::replace(&mut self.is_within, answer.fragment) && answer.header.is_none();
-        let reached = match is_part {
-            true => 0,
-            false => node.check_not_negative("revision", node.check_header(answer.header)?.revision)?,
-        };
+        let reached = if is_part { Revision(0) } else { node.read_revision(answer.header)? };
         if answer.canceled {
             return Ok(WatchEvent::Compacted(Revision(
                 node.check_not_negative("compacted revision", answer.compact_revision)?,
             )));
         }
         if answer.events.is_empty() {
-            return Ok(WatchEvent::Progress(Revision(reached)));
+            return Ok(WatchEvent::Progress(reached));
         }
         let mut changes = Vec::with_capacity(answer.events.len());
         for event in answer.events {
             let change =
                 to_key_change(event).ok_or_else(|| node.invalid_response("a change is neither a put nor a delete"))?;
-            self.from = check_revision_order(node, self.from, change.revision)?;
+            if change.revision.0 < self.from {
+                return Err(node.invalid_response("the changes are not in order").into());
+            }
+            self.from = change.revision.0;
             changes.push(change);
         }
         Ok(WatchEvent::Changes { changes, whole: !answer.fragment })
@@ -354,10 +334,6 @@ impl KeyChangeStream {
     }
 }
 
-fn check_revision_order(node: &Node, from: i64, revision: Revision) -> Result<i64, RpcError> {
-    if revision.0 < from { Err(node.invalid_response("the changes are not in order")) } else { Ok(revision.0) }
-}
-
 fn to_key_change(event: PbEvent) -> Option<KeyChange> {
     let pair = event.kv?;
     let (revision, key, previous) = (Revision(pair.mod_revision), pair.key.clone(), event.prev_kv.map(to_key_value));
@@ -365,5 +341,45 @@ fn to_key_change(event: PbEvent) -> Option<KeyChange> {
         0 => Some(KeyChange { revision, key, put: Some(to_key_value(pair)), previous }),
         1 => Some(KeyChange { revision, key, put: None, previous }),
         _ => None,
+    }
+}
+
+// Compacted revision of the store. No cheap call returns it: `HashKV` does, but it reads the whole store.
+
+impl Node {
+    /// Returns the compacted revision; `None` if nothing was compacted. It needs one read and, after a compaction, one watch.
+    /// A server cancels a watch on a compacted revision and reports the compacted revision. It checks such watches every 100 ms,
+    /// so this takes that long.
+    ///
+    /// # Errors
+    /// `permission_denied` if the user may not read `key`, which need not exist.
+    pub async fn compacted_revision(&self, key: &[u8], deadline: Instant) -> Result<Option<Revision>> {
+        let first = RangeQuery {
+            key: key.into(),
+            end: Vec::new(),
+            revision: 1,
+            limit: 1,
+            keys_only: true,
+            count_only: true,
+            consistency: ReadConsistency::Serializable,
+        };
+        match self.read_range(&first, deadline).await {
+            Ok(_) => return Ok(None),
+            Err(error) if error.code() == "compacted" => {}
+            Err(error) => return Err(error),
+        }
+        let ask = || async {
+            let options = WatchOptions::new().with_start_revision(1);
+            let mut watch = self.client.watch_client().watch(key, Some(options)).await?;
+            loop {
+                let answer = require_answer(&mut watch).await?;
+                if answer.canceled {
+                    return Ok(answer);
+                }
+            }
+        };
+        let answer = self.send_read("Watch", deadline, ask).await?;
+        self.check_header(answer.header)?;
+        Ok(Some(Revision(self.check_not_negative("compacted revision", answer.compact_revision)?)))
     }
 }

@@ -1,7 +1,9 @@
 //! Precedence of the setting layers, and the layers named in errors.
 
+use rstest::rstest;
+
 use super::*;
-use crate::profile::Profile;
+use crate::profile::{Profile, SettingLayers, resolve_profile};
 
 struct Home(tempfile::TempDir);
 
@@ -161,4 +163,127 @@ fn paths_are_relative_to_the_config_file_or_the_callers_folder() {
     assert_eq!(endpoints(&profile), ["https://127.0.0.1:2379"]);
     let socket = home.resolve(&[("endpoints", "unix://kine.sock")], &[], None).unwrap();
     assert_eq!(endpoints(&socket), ["unix:///here/kine.sock"]);
+}
+
+#[test]
+fn endpoints_without_tls_drop_the_settings_of_a_tls_cluster() {
+    let profile = [
+        ("endpoints", "https://prod:1"),
+        ("cacert", "/ca.pem"),
+        ("cluster_id", "abc"),
+        ("user", "root:secret"),
+        ("timeout", "7s"),
+    ];
+    let of_prod = |endpoints: Value| -> Profile {
+        let fields = profile.map(|(name, value)| (name, Value::from(value)));
+        let profiles: Record = [("prod", Value::Record(fields.into_iter().collect()))].into_iter().collect();
+        let shell = [("profile", Value::from("prod")), ("profiles", Value::Record(profiles))].into_iter().collect();
+        let flags = [("endpoints", endpoints)].into_iter().collect();
+        let places = CallerDirs::from_env("/none".into(), |_| None);
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: Some(shell) }, &places).unwrap()
+    };
+    for plain in [
+        Value::from("http://dev:1,http://dev:2"),
+        Value::from("HTTP://dev:1;http://dev:2"),
+        Value::List(vec!["http://dev:1".into()]),
+    ] {
+        let dev = of_prod(plain);
+        assert_eq!((dev.tls.is_set(), dev.user, dev.cluster_id, dev.timeout.as_secs()), (false, None, None, 7));
+    }
+    // These select a single member of the same cluster.
+    for member in ["https://prod2:1", "prod2:1", "http://prod2:1,https://prod2:2"] {
+        let prod = of_prod(member.into());
+        assert!(prod.tls.is_set() && prod.user.is_some() && prod.cluster_id.is_some(), "{member}");
+    }
+}
+
+#[rstest]
+#[case("1", Some(true))]
+#[case("True", Some(true))]
+#[case("f", Some(false))]
+#[case("FALSE", Some(false))]
+#[case("yes", None)]
+fn switches_are_parsed_as_in_go(#[case] text: &str, #[case] expected: Option<bool>) {
+    let env = |name: &str| (name == "ETCDCTL_INSECURE_SKIP_TLS_VERIFY").then(|| text.to_owned());
+    assert_eq!(read_environment(&env).ok().map(|(_, switches)| switches.skips_verify), expected);
+}
+
+type Texts<'a> = &'a [(&'static str, &'a str)];
+
+/// Resolves user settings from flags, variables and the default profile.
+fn resolved(flags: Texts<'_>, env: Texts<'_>, profile: Texts<'_>) -> Result<Profile> {
+    let record = |texts: Texts<'_>| texts.iter().map(|(name, text)| (*name, Value::from(*text))).collect::<Record>();
+    let profiles: Record = [("prod", Value::Record(record(profile)))].into_iter().collect();
+    let shell = [("profile", Value::from("prod")), ("profiles", Value::Record(profiles))].into_iter().collect();
+    let env = |name: &str| env.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
+    let layers = SettingLayers { flags: record(flags), env: &env, shell: Some(shell) };
+    resolve_profile(layers, &CallerDirs::from_env("/none".into(), |_| None))
+}
+
+fn user(flags: Texts<'_>, env: Texts<'_>, profile: Texts<'_>) -> Option<(String, String)> {
+    resolved(flags, env, profile).unwrap().user.map(|user| (user.name, user.password.expose_secret().to_owned()))
+}
+
+fn is(name: &str, password: &str) -> Option<(String, String)> {
+    Some((name.to_owned(), password.to_owned()))
+}
+
+#[test]
+fn password_comes_from_user_file_or_environment_and_is_masked() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("password");
+    std::fs::write(&file, "s3cret:with:colons\n").unwrap();
+    let path = file.to_str().unwrap();
+    assert_eq!(user(&[("user", "root"), ("password_file", path)], &[], &[]), is("root", "s3cret:with:colons"));
+    assert_eq!(user(&[("user", "root:with:colons")], &[], &[]), is("root", "with:colons"));
+    let env = [("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", "hunter2")];
+    assert_eq!(user(&[], &env, &[]), is("root", "hunter2"));
+    assert!(!format!("{:?}", resolved(&[], &env, &[]).unwrap()).contains("hunter2"));
+    // If a profile lacks a password, only the password comes from the environment.
+    assert_eq!(user(&[("profile", "prod")], &env, &[("user", "ops")]), is("ops", "hunter2"));
+    assert_eq!(user(&[("profile", "prod")], &env, &[("user", "ops:own")]), is("ops", "own"));
+}
+
+#[test]
+fn password_of_another_user_is_ignored() {
+    let of_root = [("user", "root"), ("password_file", "/none/such")];
+    let ann = [("ETCDCTL_USER", "ann"), ("ETCDCTL_PASSWORD", "hers")];
+    assert_eq!(user(&[], &ann, &of_root), is("ann", "hers"));
+    assert_eq!(user(&[("user", "ann")], &ann[1..], &of_root), is("ann", "hers"));
+    assert_eq!(user(&[("profile", "prod"), ("user", "ann")], &ann[1..], &of_root), is("ann", "hers"));
+    for flags in [&[("user", "ann")][..], &[("profile", "prod"), ("user", "ann")]] {
+        let lacking = crate::Error::from(resolved(flags, &[], &of_root).unwrap().check_password().unwrap_err());
+        assert_eq!(lacking.argument_name(), Some("user"));
+    }
+    // The password of the same user applies; a more local one wins.
+    assert_eq!(user(&[("user", "root")], &[], &[("user", "root:own")]), is("root", "own"));
+    assert_eq!(user(&[], &ann[1..], &of_root), is("root", "hers"));
+}
+
+#[test]
+fn exported_password_needs_no_user() {
+    let exported = [("ETCDCTL_PASSWORD", "hunter2")];
+    assert_eq!(user(&[], &exported, &[("endpoints", "a:1")]), None);
+    let of_prod = [("cacert", "/ca.pem"), ("user", "root")];
+    assert_eq!(user(&[("endpoints", "http://dev:1")], &exported, &of_prod), None);
+    assert!(resolved(&[], &[], &[("password", "hunter2")]).is_err());
+}
+
+#[test]
+fn addresses_of_metrics_are_endpoints_by_member() {
+    let members = |url: &str| Value::Record([("infra1", Value::from(url))].into_iter().collect::<Record>());
+    for url in ["http://10.0.0.1:2381", "10.0.0.1:2381", "http://10.0.0.1:2381/metrics"] {
+        let read = read_metrics(&members(url)).unwrap();
+        assert_eq!(read.get("infra1").unwrap().to_string(), "http://10.0.0.1:2381", "{url}");
+    }
+    assert!(read_metrics(&members("http://10.0.0.1:no")).is_err() && read_metrics(&"http://a:1".into()).is_err());
+}
+
+#[test]
+fn unreadable_config_file_suggests_xdg_config_home() {
+    let error = ProfileError::Unreadable {
+        path: "/home/ann/.config/etcdsh/config.toml".into(),
+        source: std::io::ErrorKind::PermissionDenied.into(),
+    };
+    assert!(error.help().is_some_and(|help| help.contains("XDG_CONFIG_HOME")));
 }

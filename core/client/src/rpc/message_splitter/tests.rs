@@ -1,7 +1,7 @@
 //! Tests of the splitter.
 
 use super::*;
-use crate::rpc::raw::RangeStreamResponse;
+use crate::rpc::call::RangeStreamResponse;
 use etcd_client::proto::{PbEvent, PbKeyValue, PbRangeResponse, PbResponseHeader, PbWatchResponse};
 use prost::Message;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::error::{RpcError, RpcFailure};
-use super::super::failover::AllEndpointsFailed;
-use super::super::tls::{TlsRefusal, TrustSource};
+use super::super::tls::{TlsFailure, TrustSource};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, SendState};
 use crate::id::ClusterId;
+use crate::rpc::AllEndpointsFailed;
 use etcdsh_base::test_errors::summarize_errors;
 
 fn endpoint_at(port: u16) -> Endpoint {
@@ -27,14 +27,14 @@ fn reset() -> Arc<io::Error> {
 
 #[test]
 fn failed_calls_have_codes_and_help() {
-    let bound = Duration::from_millis(1_999);
+    let timeout = Duration::from_millis(1_999);
     let lost = |during| RpcFailure::ConnectionLost { during, source: reset() };
     let failures = [
         RpcFailure::Dns { host: "etcd-1".to_owned(), source: reset() },
         RpcFailure::Unreachable { source: reset() },
-        RpcFailure::ConnectTimeout { waiting_for: "the address of the host", bound },
-        RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", bound },
-        RpcFailure::Timeout { waiting_for: "the answer to Status".to_owned(), bound },
+        RpcFailure::ConnectTimeout { waiting_for: "the address of the host", timeout },
+        RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", timeout },
+        RpcFailure::Timeout { waiting_for: "the answer to Status".to_owned(), timeout },
         RpcFailure::Authentication { why: "no answer within 2s".to_owned() },
         RpcFailure::PlainToTlsPort { endpoint: endpoint_at(2379) },
         RpcFailure::TlsToPlainPort { endpoint: endpoint_at(2379) },
@@ -108,24 +108,24 @@ fn tls_failures_have_codes_and_help() {
     let issuer = || "CN=etcd-ca".to_owned();
     let file = || TrustSource::File("/etc/ca.crt".to_owned());
     let (early, late) = (|| "2026-01-01T00:00:00Z".to_owned(), || "2026-02-01T00:00:00Z".to_owned());
-    let name = |names: &[&str]| TlsRefusal::Name {
+    let name = |names: &[&str]| TlsFailure::Name {
         wanted: "etcd-1".to_owned(),
         names: names.iter().map(|name| (*name).to_owned()).collect(),
     };
     let refusals = [
-        TlsRefusal::UnknownAuthority { issuer: issuer(), trusted: file() },
-        TlsRefusal::UnknownAuthority { issuer: issuer(), trusted: TrustSource::System },
-        TlsRefusal::OtherAuthority { issuer: issuer(), trusted: file() },
-        TlsRefusal::OtherAuthority { issuer: issuer(), trusted: TrustSource::System },
-        TlsRefusal::Expired { on: early(), now: late() },
-        TlsRefusal::NotYetValid { from: late(), now: early() },
+        TlsFailure::UnknownAuthority { issuer: issuer(), trusted: file() },
+        TlsFailure::UnknownAuthority { issuer: issuer(), trusted: TrustSource::System },
+        TlsFailure::OtherAuthority { issuer: issuer(), trusted: file() },
+        TlsFailure::OtherAuthority { issuer: issuer(), trusted: TrustSource::System },
+        TlsFailure::Expired { on: early(), now: late() },
+        TlsFailure::NotYetValid { from: late(), now: early() },
         name(&[]),
         name(&["etcd-2", "etcd-3"]),
-        TlsRefusal::Pin { found: "aa11".to_owned() },
-        TlsRefusal::Certificate { why: "it is for another use".to_owned(), found: "aa11".to_owned() },
-        TlsRefusal::ClientCertificateRequired,
-        TlsRefusal::ClientCertificateRejected { said: None },
-        TlsRefusal::Handshake { why: "no common version".to_owned() },
+        TlsFailure::Pin { found: "aa11".to_owned() },
+        TlsFailure::Certificate { why: "it is for another use".to_owned(), found: "aa11".to_owned() },
+        TlsFailure::ClientCertificateRequired,
+        TlsFailure::ClientCertificateRejected { said: None },
+        TlsFailure::Handshake { why: "no common version".to_owned() },
     ];
     let errors = refusals.map(|refusal| at(2379, RpcFailure::Tls(refusal)));
     insta::assert_snapshot!(summarize_errors(errors), @r#"
@@ -161,8 +161,8 @@ fn tls_failures_have_codes_and_help() {
 fn alerts_about_the_client_certificate_are_rejections() {
     use rustls::AlertDescription::{AccessDenied, BadCertificate, CertificateExpired, CertificateRevoked, UnknownCA};
     let alerts = [BadCertificate, CertificateExpired, CertificateRevoked, UnknownCA, AccessDenied];
-    let reason = |alert| match TlsRefusal::from_rustls(&rustls::Error::AlertReceived(alert), true, true) {
-        TlsRefusal::ClientCertificateRejected { said } => said,
+    let reason = |alert| match TlsFailure::from_rustls(&rustls::Error::AlertReceived(alert), true, true) {
+        TlsFailure::ClientCertificateRejected { said } => said,
         other => panic!("{other:?}"),
     };
     // Each alert has its own reason.

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::*;
 use super::{Cluster, StatusResponse};
 use crate::endpoint::Endpoint;
 use crate::error::Result;
@@ -163,4 +164,58 @@ async fn serve_tls_with(
 /// Replaces the temporary folder, which differs in every run.
 fn replace_folder(text: &str, folder: &TempDir) -> String {
     text.replace(&folder.path().display().to_string(), "DIR")
+}
+
+/// Queries mock endpoints that respond after some time, or never.
+async fn ask(
+    answers: &[(Option<u64>, Result<u32, &'static str>)],
+    asked: &Mutex<Vec<usize>>,
+) -> Result<u32, Vec<&'static str>> {
+    let one = |index: usize| async move {
+        asked.lock().unwrap().push(index);
+        let (after, answer) = &answers[index];
+        match after {
+            Some(after) => crate::wait::sleep(Duration::from_millis(*after)).await,
+            None => std::future::pending().await,
+        }
+        *answer
+    };
+    try_in_order((0..answers.len()).map(Ok), Duration::from_millis(30), one, |error| *error == "enough").await
+}
+
+#[tokio::test]
+async fn first_success_stops_the_search() {
+    let asked = Mutex::default();
+    assert_eq!(ask(&[(Some(0), Ok(1)), (Some(0), Ok(2))], &asked).await, Ok(1));
+    assert_eq!(*asked.lock().unwrap(), [0]);
+}
+
+#[tokio::test]
+async fn next_endpoint_is_tried_after_failure_or_delay() {
+    let asked = Mutex::default();
+    let start = Instant::now();
+    assert_eq!(ask(&[(None, Ok(1)), (Some(0), Err("dead")), (Some(0), Ok(3))], &asked).await, Ok(3));
+    assert_eq!(*asked.lock().unwrap(), [0, 1, 2]);
+    assert!(start.elapsed() >= Duration::from_millis(30));
+}
+
+#[tokio::test]
+async fn slow_response_still_counts() {
+    let asked = Mutex::default();
+    assert_eq!(ask(&[(Some(60), Ok(1)), (None, Ok(2))], &asked).await, Ok(1));
+}
+
+#[tokio::test]
+async fn failures_are_collected_until_a_user_error() {
+    let asked = Mutex::default();
+    assert_eq!(ask(&[(Some(0), Err("a")), (Some(0), Err("b"))], &asked).await, Err(vec!["a", "b"]));
+    assert_eq!(ask(&[(Some(0), Err("enough")), (Some(0), Ok(2))], &asked).await, Err(vec!["enough"]));
+    assert_eq!(ask(&[], &asked).await, Err(vec![]));
+}
+
+#[test]
+fn specific_errors_rank_first() {
+    let mut codes = ["dns", "timeout", "tls_expired", "unauthenticated", "unreachable"];
+    codes.sort_by_key(|code| rank_error_code(code));
+    assert_eq!(codes, ["unauthenticated", "tls_expired", "timeout", "unreachable", "dns"]);
 }

@@ -1,23 +1,79 @@
-//! TLS files of a profile, read and checked before connecting. rustls would report many problems late, as "unknown issuer", or not
-//! at all. Here each has its own message with the file's name.
+//! Certificates: what one says, and how they are read from the files of a profile and from the port of a server.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::RootCertStore;
+use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
+use rustls::{ClientConnection, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout_at;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use zeroize::Zeroizing;
 
-use super::certificate::CertificateFacts;
-use crate::error::ErrorInfo;
+use super::Cluster;
+use super::dial::{SocketStream, find_tls_error};
+use super::error::{RpcError, RpcFailure};
+use super::tls::{CertificatePolicy, ClientCertificateResolver, certificate_names, parse_server_name};
+use crate::endpoint::Endpoint;
+use crate::error::{ErrorInfo, Result};
 use crate::text_file::to_utf8;
+use crate::units::UtcTimestamp;
+
+/// Facts of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFacts {
+    /// Its subject, for example `CN=infra1`.
+    pub subject: String,
+    /// The authority that issued it.
+    pub issuer: String,
+    /// Host names and addresses that it is valid for.
+    pub names: Vec<String>,
+    /// Begin of its validity.
+    pub not_before: UtcTimestamp,
+    /// End of its validity.
+    pub not_after: UtcTimestamp,
+    der: CertificateDer<'static>,
+}
+
+impl CertificateFacts {
+    /// Reads a certificate; none if it is invalid.
+    pub fn from_der(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let time = |seconds: i64| UtcTimestamp(seconds.saturating_mul(1_000_000_000));
+        Some(CertificateFacts {
+            subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
+            names: certificate_names(certificate),
+            not_before: time(parsed.validity().not_before.timestamp()),
+            not_after: time(parsed.validity().not_after.timestamp()),
+            der: certificate.clone().into_owned(),
+        })
+    }
+
+    /// Returns the common name, which etcd takes for the name of a user.
+    pub(super) fn common_name(&self) -> Option<String> {
+        let (_, parsed) = X509Certificate::from_der(&self.der).ok()?;
+        parsed.subject().iter_common_name().last()?.as_str().ok().map(str::to_owned)
+    }
+
+    /// Returns whether the certificate is valid for a host name or address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let Some(name) = parse_server_name(host.trim_start_matches('[').trim_end_matches(']')) else { return false };
+        ParsedCertificate::try_from(&self.der).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+    }
+}
+
+// TLS files of a profile, read and checked before connecting. rustls would report many problems late, as "unknown issuer", or not
+// at all. Here each has its own message with the file's name.
 
 /// Maximum file size, far above that of any certificate or key.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -244,7 +300,81 @@ pub(super) fn unix_now() -> i64 {
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Formats a Unix time.
 pub(super) fn format_unix_time(seconds: i64) -> String {
     crate::units::format_rfc3339(seconds.saturating_mul(1_000_000_000))
+}
+
+/// Certificates that a server presents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PresentedCertificates {
+    /// The server's certificate, and those of its authorities that it sends.
+    pub chain: Vec<CertificateFacts>,
+    /// True if the server asks for a client certificate.
+    pub asks_for_certificate: bool,
+}
+
+impl Cluster {
+    /// Reads the certificates of a client or peer port. The server sees a connection that ends during the handshake.
+    ///
+    /// # Errors
+    /// The port does not answer in time, or not with TLS.
+    pub async fn read_certificates(&self, endpoint: &Endpoint) -> Result<PresentedCertificates> {
+        let dialer = &self.context.dialer;
+        let failed = |failure| RpcError::never_sent(endpoint, failure);
+        let (stream, deadline) = dialer.open_socket(endpoint).await.map_err(failed)?;
+        let timeout = dialer.timeout;
+        let timed_out = |_| failed(RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", timeout });
+        let read = timeout_at(deadline, read_chain(endpoint, stream)).await.map_err(timed_out)?;
+        let lost = |source: io::Error| match find_tls_error(&source) {
+            Some(rustls::Error::InvalidMessage(_)) => failed(RpcFailure::TlsToPlainPort { endpoint: endpoint.clone() }),
+            _ => failed(RpcFailure::ConnectionLost { during: "during the TLS handshake", source: source.into() }),
+        };
+        Ok(read.map_err(lost)?)
+    }
+}
+
+/// Ends a connection without a reset, which servers would log: the server closes it too, and everything that it sent is read.
+async fn end_quietly(mut stream: SocketStream) {
+    let rest = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    // The certificates are known already, so a server that does not close is left alone.
+    let _ = tokio::time::timeout(END_TIMEOUT, rest).await;
+}
+
+/// Time for the server to close its side.
+const END_TIMEOUT: Duration = Duration::from_millis(100);
+
+async fn read_chain(endpoint: &Endpoint, mut stream: SocketStream) -> io::Result<PresentedCertificates> {
+    let (chain, asked) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
+    let mut config = CertificatePolicy::Record(Arc::clone(&chain)).into_config().map_err(io::Error::other)?;
+    config.client_auth_cert_resolver =
+        Arc::new(ClientCertificateResolver { identity: None, asked: Arc::clone(&asked) });
+    config.alpn_protocols.push(b"http/1.1".to_vec());
+    let name = parse_server_name(endpoint.host()).ok_or_else(|| io::Error::other("the host name is invalid"))?;
+    let mut client = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+    let mut received = vec![0; 16 << 10];
+    loop {
+        while client.wants_write() {
+            let mut message = Vec::new();
+            client.write_tls(&mut message)?;
+            stream.write_all(&message).await?;
+        }
+        let length = stream.read(&mut received).await?;
+        let mut rest = received.get(..length).unwrap_or_default();
+        if rest.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        while !rest.is_empty() {
+            client.read_tls(&mut rest)?;
+            let step = client.process_new_packets();
+            // The verifier fails on purpose. The alert about that is never written, because servers would log it.
+            if let Some(chain) = chain.get().cloned() {
+                end_quietly(stream).await;
+                return Ok(PresentedCertificates { chain, asks_for_certificate: asked.load(Ordering::Relaxed) });
+            }
+            step.map_err(io::Error::other)?;
+        }
+    }
 }

@@ -1,0 +1,515 @@
+//! TLS of a connection: its configuration, the verification of the server, and the reasons why a handshake fails.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore,
+    SignatureScheme,
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::FromDer;
+
+use super::certificates::{CertificateFacts, format_unix_time, read_ca_file, read_client_certificate, unix_now};
+use crate::endpoint::Endpoint;
+use crate::error::{ErrorInfo, Result};
+use crate::profile::TlsSettings;
+
+/// TLS setup of a profile.
+pub(super) struct TlsSetup {
+    provider: Arc<CryptoProvider>,
+    trust: ServerTrust,
+    identity: Option<Arc<CertifiedKey>>,
+    server_name: Option<ServerName<'static>>,
+    /// Created with the first TLS connection. Reading the system's certificates is slow, and most clusters have their own CA.
+    config: OnceLock<ClientConfig>,
+}
+
+enum ServerTrust {
+    File { roots: Arc<RootCertStore>, certificates: Vec<CertificateDer<'static>>, path: String },
+    Pin(String),
+    System,
+}
+
+impl TlsSetup {
+    /// Reads and checks the TLS files and settings.
+    pub(super) fn new(tls: &TlsSettings) -> Result<Self> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let now = unix_now();
+        let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
+        // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
+        let file = match &tls.cacert {
+            Some(path) => {
+                let (roots, certificates) = read_ca_file(path, now)?;
+                Some(ServerTrust::File { roots: Arc::new(roots), certificates, path: path.display().to_string() })
+            }
+            None => None,
+        };
+        let trust = pin.map(ServerTrust::Pin).or(file).unwrap_or(ServerTrust::System);
+        let identity = read_client_certificate(tls.cert.as_deref(), tls.key.as_deref(), &provider, now)?;
+        let parse_name =
+            |name: &String| parse_server_name(name).ok_or_else(|| TlsSettingError::ServerName { name: name.clone() });
+        let server_name = tls.server_name.as_ref().map(parse_name).transpose()?;
+        Ok(TlsSetup { provider, trust, identity, server_name, config: OnceLock::new() })
+    }
+
+    /// Returns the name expected in a server's certificate.
+    pub(super) fn server_name(&self, endpoint: &Endpoint) -> Option<ServerName<'static>> {
+        self.server_name.clone().or_else(|| parse_server_name(endpoint.host()))
+    }
+
+    /// Returns true if a client certificate is configured.
+    pub(super) fn has_identity(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// Returns the configuration of one connection. `asked` is set when the server requests a client certificate.
+    pub(super) fn connection_config(&self, asked: &Arc<AtomicBool>) -> Result<ClientConfig, rustls::Error> {
+        let mut config = match self.config.get() {
+            Some(config) => config.clone(),
+            None => {
+                let new_config = self.build_config()?;
+                self.config.get_or_init(|| new_config).clone()
+            }
+        };
+        let identity = self.identity.clone();
+        config.client_auth_cert_resolver = Arc::new(ClientCertificateResolver { identity, asked: Arc::clone(asked) });
+        Ok(config)
+    }
+
+    fn build_config(&self) -> Result<ClientConfig, rustls::Error> {
+        let policy = match &self.trust {
+            ServerTrust::Pin(pin) => CertificatePolicy::Pin(pin.clone()),
+            ServerTrust::File { roots, certificates, path } => {
+                self.ca_policy(Arc::clone(roots), certificates.clone(), TrustSource::File(path.clone()))
+            }
+            ServerTrust::System => {
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                self.ca_policy(Arc::new(roots), Vec::new(), TrustSource::System)
+            }
+        };
+        policy.into_config()
+    }
+
+    fn ca_policy(
+        &self,
+        roots: Arc<RootCertStore>,
+        certificates: Vec<CertificateDer<'static>>,
+        trusted: TrustSource,
+    ) -> CertificatePolicy {
+        // The builder refuses an empty root store. Then no certificate is trusted.
+        match WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&self.provider)).build() {
+            Ok(webpki) => CertificatePolicy::Authorities { webpki, certificates, trusted },
+            Err(_) => CertificatePolicy::RejectAll,
+        }
+    }
+}
+
+pub(super) fn parse_server_name(name: &str) -> Option<ServerName<'static>> {
+    ServerName::try_from(name.to_owned()).ok()
+}
+
+/// Returns the client certificate on request, and records the request.
+#[derive(Debug)]
+pub(super) struct ClientCertificateResolver {
+    pub(super) identity: Option<Arc<CertifiedKey>>,
+    pub(super) asked: Arc<AtomicBool>,
+}
+
+impl ResolvesClientCert for ClientCertificateResolver {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.asked.store(true, Ordering::Relaxed);
+        self.identity.clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        // With `false`, rustls would not call `resolve`.
+        true
+    }
+}
+
+/// Error in a TLS setting other than a file, or in its combination with an endpoint.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+pub(super) enum TlsSettingError {
+    #[error("tls_pin is not a SHA-256 in hex")]
+    #[info(code = "invalid_config", argument = "tls_pin")]
+    #[help("use the fingerprint from `openssl x509 -in FILE -noout -fingerprint -sha256`")]
+    Pin,
+    #[error("server_name {name:?} is neither a host name nor an IP address")]
+    #[info(code = "invalid_config", argument = "server_name")]
+    #[help("use a name in the server's certificate")]
+    ServerName { name: String },
+    #[error("endpoint {endpoint} does not use TLS, so {settings} would have no effect")]
+    #[info(code = "plain_endpoint", argument = "endpoints", endpoint)]
+    #[help("use {}, or remove these settings", endpoint.with_tls(true))]
+    PlainEndpoint { endpoint: Endpoint, settings: String },
+    #[error("endpoint {endpoint} does not use TLS, so {secret} is not sent to it")]
+    #[info(code = "plaintext_credentials", argument = "endpoints", endpoint)]
+    #[help(
+        "use {}. If the cluster has no TLS, pass `--allow-plaintext-credentials`, or use local ports as endpoints that `ssh -L` \
+         forwards to the members",
+        endpoint.with_tls(true)
+    )]
+    PlaintextCredentials { endpoint: Endpoint, secret: String },
+}
+
+/// Checks that an endpoint may be used with the profile's settings. Without TLS, certificate files are ignored, as in etcdctl. A pin or
+/// a server name is an error, because only TLS can verify the server.
+pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Profile) -> Result<(), TlsSettingError> {
+    if endpoint.uses_tls() {
+        return Ok(());
+    }
+    let tls = &profile.tls;
+    let tls_only = [("server_name", tls.server_name.is_some()), ("tls_pin", tls.pin.is_some())];
+    let tls_only: Vec<_> = tls_only.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+    if !tls_only.is_empty() {
+        return Err(TlsSettingError::PlainEndpoint { endpoint: endpoint.clone(), settings: tls_only.join(", ") });
+    }
+    if tls.cacert.is_some() || tls.cert.is_some() || tls.key.is_some() {
+        tracing::debug!(%endpoint, "the endpoint does not use TLS: cacert, cert and key are ignored");
+    }
+    let secret = match (&profile.user, &profile.token) {
+        (None, None) => return Ok(()),
+        (Some(user), _) => format!("the password of {:?}", user.name),
+        (None, Some(_)) => "the token".to_owned(),
+    };
+    if endpoint.is_loopback() || profile.allow_plaintext_credentials {
+        return Ok(());
+    }
+    Err(TlsSettingError::PlaintextCredentials { endpoint: endpoint.clone(), secret })
+}
+
+/// Policy for accepting a server's certificate.
+#[derive(Debug)]
+pub(super) enum CertificatePolicy {
+    /// Accept certificates issued by a trusted CA. A server may also present one of the `certificates` of the cacert file itself.
+    Authorities { webpki: Arc<WebPkiServerVerifier>, certificates: Vec<CertificateDer<'static>>, trusted: TrustSource },
+    /// Accept only the certificate with this SHA-256, in lowercase hex.
+    Pin(String),
+    /// Accept none, as without root certificates.
+    RejectAll,
+    /// Accept none, and record the chain. The handshake ends there, so nothing is sent to the server.
+    Record(Arc<OnceLock<Vec<CertificateFacts>>>),
+}
+
+impl CertificatePolicy {
+    /// Returns a configuration for HTTP/2 that verifies servers by this policy.
+    pub(super) fn into_config(self) -> Result<ClientConfig, Error> {
+        let provider = Arc::new(default_provider());
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(ServerCertificateVerifier { policy: self, provider }))
+            .with_no_client_auth();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        // A resumed session would skip the request for a client certificate, which is recorded. Connections are reused anyway.
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+}
+
+/// Verifies certificates by a policy, and always the signature that proves possession of the key.
+#[derive(Debug)]
+pub(super) struct ServerCertificateVerifier {
+    pub(super) policy: CertificatePolicy,
+    pub(super) provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for ServerCertificateVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let failure = match &self.policy {
+            CertificatePolicy::Authorities { webpki, certificates, trusted } => {
+                let mut checked = webpki.verify_server_cert(leaf, intermediates, name, ocsp, now);
+                if checked.is_err() && certificates.contains(leaf) {
+                    checked = verify_listed(leaf, name, now);
+                }
+                match checked {
+                    Ok(verified) => return Ok(verified),
+                    Err(error) => explain_rejection(error, leaf, intermediates, name, now, trusted),
+                }
+            }
+            CertificatePolicy::Pin(pin) if fingerprint_of(leaf) == *pin => return Ok(ServerCertVerified::assertion()),
+            CertificatePolicy::Pin(_) => TlsFailure::Pin { found: fingerprint_of(leaf) },
+            CertificatePolicy::Record(chain) => {
+                chain.get_or_init(|| {
+                    std::iter::once(leaf).chain(intermediates).filter_map(CertificateFacts::from_der).collect()
+                });
+                return Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure));
+            }
+            CertificatePolicy::RejectAll => {
+                TlsFailure::UnknownAuthority { issuer: issuer_name(leaf, intermediates), trusted: TrustSource::System }
+            }
+        };
+        Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(failure)))))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Verifies a certificate that is itself in the cacert file. It needs no issuer, so it may be a CA certificate, as `openssl req -x509`
+/// generates. Go accepts it too.
+fn verify_listed(leaf: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<ServerCertVerified, Error> {
+    if find_expired(std::iter::once(leaf), now).is_some() {
+        return Err(Error::InvalidCertificate(CertificateError::Expired));
+    }
+    verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+    Ok(ServerCertVerified::assertion())
+}
+
+fn explain_rejection(
+    error: Error,
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    name: &ServerName<'_>,
+    now: UnixTime,
+    trusted: &TrustSource,
+) -> TlsFailure {
+    let Error::InvalidCertificate(error) = error else {
+        return TlsFailure::Certificate { why: error.to_string(), found: fingerprint_of(leaf) };
+    };
+    let (issuer, trusted) = (issuer_name(leaf, intermediates), trusted.clone());
+    match error {
+        CertificateError::UnknownIssuer => TlsFailure::UnknownAuthority { issuer, trusted },
+        // A recreated CA often keeps its name.
+        CertificateError::BadSignature => TlsFailure::OtherAuthority { issuer, trusted },
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            TlsFailure::Name { wanted: name.to_str().into_owned(), names: certificate_names(leaf) }
+        }
+        other => find_expired(std::iter::once(leaf).chain(intermediates), now)
+            .unwrap_or_else(|| TlsFailure::Certificate { why: describe_error(&other), found: fingerprint_of(leaf) }),
+    }
+}
+
+/// Returns an error for the first certificate outside its validity period.
+fn find_expired<'a>(mut chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> Option<TlsFailure> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    chain.find_map(|certificate| {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let (from, on) = (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp());
+        if now > on {
+            Some(TlsFailure::Expired { on: format_unix_time(on), now: format_unix_time(now) })
+        } else if now < from {
+            Some(TlsFailure::NotYetValid { from: format_unix_time(from), now: format_unix_time(now) })
+        } else {
+            None
+        }
+    })
+}
+
+fn describe_error(error: &CertificateError) -> String {
+    match error {
+        CertificateError::Other(other) if other.0.to_string().contains("CaUsedAsEndEntity") => {
+            "it is a CA certificate, as --auto-tls generates".to_owned()
+        }
+        CertificateError::Other(other) => other.0.to_string(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns the CA that would have to be trusted: the issuer of the last certificate in the chain.
+fn issuer_name(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> String {
+    let last = intermediates.last().unwrap_or(leaf);
+    X509Certificate::from_der(last).map(|(_, parsed)| parsed.issuer().to_string()).unwrap_or_default()
+}
+
+/// Returns the names that a certificate is valid for.
+pub(super) fn certificate_names(leaf: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(leaf) else { return Vec::new() };
+    let Ok(Some(found)) = parsed.subject_alternative_name() else { return Vec::new() };
+    let name = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => match (<[u8; 4]>::try_from(*bytes), <[u8; 16]>::try_from(*bytes)) {
+            (Ok(four), _) => Some(std::net::Ipv4Addr::from(four).to_string()),
+            (_, Ok(sixteen)) => Some(std::net::Ipv6Addr::from(sixteen).to_string()),
+            _ => None,
+        },
+        _ => None,
+    };
+    found.value.general_names.iter().filter_map(name).collect()
+}
+
+fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
+    crate::file::to_hex(digest(&SHA256, certificate).as_ref())
+}
+
+/// Parses a SHA-256 in hex, with or without colons, as openssl prints it.
+pub(super) fn parse_pin(text: &str) -> Option<String> {
+    let digits = text.replace(':', "").to_ascii_lowercase();
+    (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(digits)
+}
+
+/// Cause of a failed TLS handshake, on either side.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+pub(super) enum TlsFailure {
+    #[error("the server's certificate was issued by {issuer:?}, which {}", trusted.describe_absence())]
+    #[info(code = "tls_unknown_authority")]
+    #[help(if let TrustSource::System = trusted, "pass the cluster's CA certificate with `--cacert`")]
+    #[help("pass the certificate of that CA with `--cacert`")]
+    UnknownAuthority { issuer: String, trusted: TrustSource },
+    #[error("the server's certificate names {issuer:?} as its issuer, but the CA of that name in {} has another key", trusted.name())]
+    #[info(code = "tls_unknown_authority")]
+    #[help("the CA was recreated; pass its new certificate with `--cacert`")]
+    OtherAuthority { issuer: String, trusted: TrustSource },
+    #[error("the server's certificate expired on {on} (the local time is {now})")]
+    #[info(code = "tls_expired")]
+    #[help("renew the server's certificate, or correct this machine's clock")]
+    Expired { on: String, now: String },
+    #[error("the server's certificate is not valid before {from} (the local time is {now})")]
+    #[info(code = "tls_expired")]
+    #[help("correct the clock of this machine, or of the one that issued the certificate")]
+    NotYetValid { from: String, now: String },
+    #[error("the server's certificate is not valid for {wanted}{}", describe_names(names))]
+    #[info(code = "tls_name")]
+    #[help(if names.is_empty(), "create it again with a subjectAltName, or pass its SHA-256 as `--tls-pin`")]
+    #[help("use one of its names in the endpoint, or pass `--server-name`")]
+    Name { wanted: String, names: Vec<String> },
+    #[error("the server's certificate does not match tls_pin; its SHA-256 is {found}")]
+    #[info(code = "tls_pin")]
+    #[help("check that this is the right server before you change tls_pin")]
+    Pin { found: String },
+    #[error("the server's certificate is not accepted: {why}")]
+    #[info(code = "tls_certificate")]
+    #[help("compare its SHA-256 with the certificate file on the server; if they match, pass `--tls-pin {found}`")]
+    Certificate { why: String, found: String },
+    #[error("the server requires a client certificate")]
+    #[info(code = "tls_client_certificate_required")]
+    #[help("pass `--cert` and `--key`")]
+    ClientCertificateRequired,
+    /// The server rejected the client certificate.
+    #[error("{}", describe_rejection(said.as_deref()))]
+    #[info(code = "tls_client_certificate_rejected")]
+    #[help("pass a `--cert` for client use, issued by the CA in the servers' --trusted-ca-file")]
+    ClientCertificateRejected { said: Option<String> },
+    #[error("the TLS handshake failed: {why}")]
+    #[info(code = "tls")]
+    Handshake { why: String },
+}
+
+/// Source of the trusted CA certificates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum TrustSource {
+    /// The file in `cacert`.
+    File(String),
+    /// The system's root store.
+    System,
+}
+
+impl TrustSource {
+    fn name(&self) -> &str {
+        match self {
+            TrustSource::File(path) => path,
+            TrustSource::System => "this system's store",
+        }
+    }
+
+    fn describe_absence(&self) -> String {
+        match self {
+            TrustSource::File(path) => format!("is not in {path}"),
+            TrustSource::System => "this system does not trust".to_owned(),
+        }
+    }
+}
+
+fn describe_names(names: &[String]) -> String {
+    if names.is_empty() { ": it contains no names".to_owned() } else { format!(", only for {}", names.join(", ")) }
+}
+
+fn describe_rejection(reason: Option<&str>) -> String {
+    match reason {
+        Some(said) => format!("the server rejected the client certificate: {said}"),
+        None => "the server closed the connection after it received the client certificate".to_owned(),
+    }
+}
+
+impl TlsFailure {
+    /// Converts an error of rustls. `asked`: the server requested a client certificate. `has_certificate`: it received one.
+    pub(super) fn from_rustls(error: &rustls::Error, asked: bool, has_certificate: bool) -> TlsFailure {
+        match error {
+            rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {
+                match other.0.downcast_ref::<TlsFailure>() {
+                    Some(failure) => failure.clone(),
+                    None => TlsFailure::Handshake { why: error.to_string() },
+                }
+            }
+            rustls::Error::AlertReceived(alert) if asked => match alert {
+                AlertDescription::CertificateRequired => TlsFailure::ClientCertificateRequired,
+                AlertDescription::BadCertificate if !has_certificate => TlsFailure::ClientCertificateRequired,
+                AlertDescription::BadCertificate
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnknownCA
+                | AlertDescription::AccessDenied
+                | AlertDescription::DecryptError => {
+                    TlsFailure::ClientCertificateRejected { said: Some(describe_alert(*alert)) }
+                }
+                _ => TlsFailure::Handshake { why: error.to_string() },
+            },
+            _ => TlsFailure::Handshake { why: error.to_string() },
+        }
+    }
+}
+
+fn describe_alert(alert: AlertDescription) -> String {
+    match alert {
+        AlertDescription::BadCertificate => "it is invalid or not for client use".to_owned(),
+        AlertDescription::CertificateExpired => "it has expired".to_owned(),
+        AlertDescription::CertificateRevoked => "it is revoked".to_owned(),
+        AlertDescription::UnknownCA => "the server does not know its CA".to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pin_accepts_openssl_and_sha256sum_formats() {
+        let plain = "00ff".repeat(16);
+        let colons = "00:FF:".repeat(16);
+        assert_eq!(parse_pin(&plain), parse_pin(colons.trim_end_matches(':')));
+        assert_eq!(parse_pin(&plain), Some(plain));
+        for bad in ["", "00ff", &"zz".repeat(32), &"+1".repeat(32), &"0".repeat(65)] {
+            assert_eq!(parse_pin(bad), None, "{bad}");
+        }
+    }
+}
