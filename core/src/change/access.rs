@@ -202,11 +202,8 @@ fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefus
     }
     if before.auth_enabled {
         let message = "etcd would reject it: the user root needs the role root while authentication is enabled";
-        return Some(refusal(
-            RefusalCode::ServerWouldRefuse,
-            message,
-            "to change them anyway, run `auth disable` first",
-        ));
+        let remedy = "to change them anyway, run `auth disable` first";
+        return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
     let message = "authentication could not be enabled any more: it needs the user root with the role root";
     Some(refusal(RefusalCode::LastRoot, message, "keep them; without authentication, nobody has to log in as root"))
@@ -219,11 +216,8 @@ pub(crate) fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
     }
     if !access.users.contains_key(ROOT) {
         let message = "etcd would reject it: there is no user root";
-        return Some(refusal(
-            RefusalCode::ServerWouldRefuse,
-            message,
-            "run `user add root`, then `user grant root root`",
-        ));
+        let remedy = "run `user add root`, then `user grant root root`";
+        return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
     if !access.has_role(ROOT, ROOT) {
         let message = "etcd would reject it: the user root does not have the role root";
@@ -270,11 +264,8 @@ pub(crate) fn refuse_certificate(access: &AccessView) -> Option<StepRefusal> {
         "this connection would be locked out: its certificate names {}, who lacks the role root",
         escape_word(name)
     );
-    Some(refusal(
-        RefusalCode::OwnAccess,
-        message,
-        format!("if it is to keep its access, run {}", list_root_grants(access, name)),
-    ))
+    let remedy = format!("if it is to keep its access, run {}", list_root_grants(access, name));
+    Some(refusal(RefusalCode::OwnAccess, message, remedy))
 }
 
 /// Returns the commands that give the role root to the name in a certificate.

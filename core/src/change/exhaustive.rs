@@ -246,6 +246,43 @@ fn every_action_survives_the_journal() {
     }
 }
 
+/// Released versions wrote these. A resumed run compares them with its own steps.
+#[test]
+fn released_actions_keep_their_json() {
+    let released = r#"{"action":"save_snapshot","path":null,"except":"b"}
+        {"action":"add_member","name":"a","peer_urls":["u"],"learner":true}
+        {"action":"remove_member","id":"b"}
+        {"action":"promote_member","who":{"at":{"name":"a","peer_urls":["u"]}}}
+        {"action":"update_peer_urls","id":"b","peer_urls":["u"]}
+        {"action":"move_leader","to":"b","from":null}
+        {"action":"stop_member","id":"b","name":"a"}
+        {"action":"set_data_aside","name":"a","id":null}
+        {"action":"start_member","name":"a","peer_urls":["u"]}
+        {"action":"restart_member","id":"b","name":"a"}
+        {"action":"restart_member","id":"b","name":"a","defragment":true}
+        {"action":"defragment","id":"b"}
+        {"action":"defragment","id":"b","only_if_free":true}
+        {"action":"compact","revision":5,"physical":false}
+        {"action":"disarm_alarm","id":"b","kind":"nospace"}
+        {"action":"prove_write"}
+        {"action":"compare_hashes","all":false}
+        {"action":"await_healthy","who":{"id":"b"}}
+        {"action":"check_space","quota":null}
+        {"action":"enable_downgrade","version":"3.5"}
+        {"action":"cancel_downgrade"}
+        {"action":"put_key","key":"/a","unchanged":0,"revision":9}
+        {"action":"delete_keys","keys":{"prefix":"/a"},"revision":9}
+        {"action":"restore_keys","keys":{"key":"/a"},"source":{"revision":5},"since":9,"count":1}
+        {"action":"check_object","key":"/a","kind":"Pod"}
+        {"action":"revoke_lease","id":"7"}
+        {"action":"add_user","user":"ann","no_password":false}
+        {"action":"enable_auth"}"#;
+    for line in released.lines().map(str::trim) {
+        let action: ChangeAction = serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        assert_eq!(serde_json::to_string(&action).unwrap(), line);
+    }
+}
+
 #[test]
 fn stopped_member_can_be_removed_while_the_others_keep_quorum() {
     let mut view = build_view(build_voters(3));

@@ -468,7 +468,7 @@ pub(super) fn check_version_skew(view: &ClusterView, refusals: &mut Vec<StepRefu
 pub(super) fn check_no_version_change(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     check_version_skew(view, refusals);
     if let Some(version) = view.downgrade_target() {
-        let message = format!("a downgrade to {} is in progress", crate::units::escape_word(version));
+        let message = format!("a downgrade to {} is in progress", escape_word(version));
         refusals.push(refusal(RefusalCode::VersionSkew, message, "finish it, or cancel it with `downgrade cancel`"));
     }
 }

@@ -75,13 +75,13 @@ pub(crate) async fn compare_members(
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     revision: Option<Revision>,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<HashReport> {
-    let deadline = Instant::now() + bound;
+    let deadline = Instant::now() + timeout;
     let mut view = view.clone();
     let (mut tries, mut pause) = (1, FIRST_PAUSE);
     loop {
-        let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, bound).await else {
+        let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, timeout).await else {
             return Ok(compare_hashes(&view, None, &[]));
         };
         let answers = async {
@@ -89,7 +89,7 @@ pub(crate) async fn compare_members(
             // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a time.
             for member in view.voters().filter(|m| m.known_status().is_some()) {
                 let at = point.revision_for(member.member.id);
-                answers.push(request_hash(cluster, member, at, Instant::now() + bound).await);
+                answers.push(request_hash(cluster, member, at, Instant::now() + timeout).await);
             }
             answers
         };
@@ -166,7 +166,7 @@ impl CommonPoint {
         cluster: &Arc<Cluster>,
         view: &ClusterView,
         wanted: Option<Revision>,
-        bound: Duration,
+        timeout: Duration,
     ) -> Option<Self> {
         let newest = view.voters().filter_map(MemberView::known_status).map(|status| status.revision).max();
         let revision = wanted.or(newest).filter(|revision| revision.0 > 0)?;
@@ -177,7 +177,7 @@ impl CommonPoint {
         }
         let is_older = |m: &&MemberView| m.known_status().is_some_and(|status| status.revision < revision);
         let older: Vec<_> = view.voters().filter(is_older).collect();
-        let deadline = Instant::now() + bound;
+        let deadline = Instant::now() + timeout;
         let reads = join_all(older.iter().map(|member| read_confirmed_revision(cluster, member, deadline)));
         let what = format!("every member has revision {revision}");
         for (member, read) in older.iter().zip(await_response(ctx, &what, "some members are behind", reads).await) {
@@ -232,13 +232,15 @@ fn check_answering_member(id: MemberId, hash: StoreHash) -> MemberAnswer<StoreHa
 /// Returns true if a new request may succeed, because a member is slightly behind or a compaction runs.
 fn should_retry(answers: &[HashAnswer], revision: Revision, revision_is_given: bool) -> bool {
     let failed = answers.iter().filter_map(|asked| asked.answer.as_ref().err());
-    let hashes = || answers.iter().filter_map(|asked| asked.answer.as_ref().ok());
-    let unlike = hashes()
-        .zip(hashes().skip(1))
-        .any(|(a, b)| comparable_revisions(a, Some(revision)) != comparable_revisions(b, Some(revision)));
+    let unlike = has_unlike_revisions(answers, Some(revision));
     // A revision that all members have compacted stays unavailable.
     let gone = revision_is_given && answers.iter().all(|asked| has_error_code(asked, "compacted"));
     !gone && (unlike || failed.map(|failure| failure.code).any(|code| matches!(code, "future_revision" | "compacted")))
+}
+
+fn has_unlike_revisions(answers: &[HashAnswer], asked: Option<Revision>) -> bool {
+    let hashes = answers.iter().flat_map(|one| &one.answer);
+    hashes.map(|hash| comparable_revisions(hash, asked)).collect::<BTreeSet<_>>().len() > 1
 }
 
 fn has_error_code(asked: &HashAnswer, code: &str) -> bool {
@@ -307,8 +309,8 @@ fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[Ha
 }
 
 fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashAnswer]) -> Vec<HashedVoter<'v>> {
-    let hash = |id| answers.iter().find(|asked| asked.id == id).and_then(|asked| asked.answer.as_ref().ok());
-    view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *hash(voter.member.id)? })).collect()
+    let find_hash = |id| answers.iter().find(|asked| asked.id == id).and_then(|asked| asked.answer.as_ref().ok());
+    view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *find_hash(voter.member.id)? })).collect()
 }
 
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
@@ -316,9 +318,9 @@ fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashAnswer]) -> Vec<Hash
 fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashAnswer]) -> HashReport {
     let newest = |voter: &MemberView| point.newest_of(voter.member.id);
     let hashed = collect_hashes(view, answers);
-    let kind = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
-    let usual = find_most_frequent(&hashed, kind);
-    let majority = hashed.iter().filter(|one| Some(kind(one)) == usual).count() >= view.quorum_size();
+    let classify = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
+    let usual = find_most_frequent(&hashed, classify);
+    let majority = hashed.iter().filter(|one| Some(classify(one)) == usual).count() >= view.quorum_size();
     // Voters that lack writes were queried at different times, so different revisions alone do not prove a difference.
     let differs = |voter: &&MemberView| {
         let Some((usual_newest, compacted, hash)) = usual else { return false };
@@ -396,13 +398,9 @@ fn describe_difference(same: &str, others: &str, majority: bool) -> String {
 /// Returns true if nothing was written since a compaction to the newest revision. Servers of 3.4 return no hash then. Servers of 3.5 and
 /// later return the hash that they computed during the compaction, or another one if they were restarted since.
 fn is_compacted_to_newest(answers: &[HashAnswer], revision: Option<Revision>) -> bool {
-    let edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
-    let hashes = || answers.iter().filter_map(|asked| asked.answer.as_ref().ok());
-    let differ = hashes().any(|hash| {
-        hashes().any(|other| comparable_revisions(hash, revision) != comparable_revisions(other, revision))
-    });
+    let is_at_edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
     let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, "compacted"));
-    none || (differ && hashes().any(edge))
+    none || (has_unlike_revisions(answers, revision) && answers.iter().flat_map(|asked| &asked.answer).any(is_at_edge))
 }
 
 fn describe_compacted_store(revision: Option<Revision>) -> String {
@@ -416,31 +414,24 @@ fn describe_agreement(
     alike: &[&HashedVoter<'_>],
     unlike: &[&HashedVoter<'_>],
 ) -> (DataConsistency, String) {
-    let gave = |id| alike.iter().chain(unlike).any(|one| one.voter.member.id == id);
-    let silent: Vec<_> = view.voters().filter(|m| !gave(m.member.id)).map(|m| m.member.display_name()).collect();
-    let learners: Vec<_> = view.learners().map(|m| m.member.display_name()).collect();
-    let learners = match learners.is_empty() {
-        true => String::new(),
-        false => format!("; learners return no hash: {}", learners.join(", ")),
-    };
+    let has_hash = |id| alike.iter().chain(unlike).any(|one| one.voter.member.id == id);
+    let silent = view.join_names(|m| !m.member.is_learner && !has_hash(m.member.id));
+    let learners = view.join_names(|m| m.member.is_learner);
+    let learners = if learners.is_empty() { learners } else { format!("; learners return no hash: {learners}") };
     let so_far = match alike {
         [] => "no voter did".to_owned(),
         [one] => format!("only {} did", one.voter.member.display_name()),
         several => format!("the hashes of {} are equal", join_labels(several)),
     };
     if !silent.is_empty() {
-        return (DataConsistency::NotComparable, format!("{} returned no hash; {so_far}{learners}", silent.join(", ")));
+        return (DataConsistency::NotComparable, format!("{silent} returned no hash; {so_far}{learners}"));
     }
     if !unlike.is_empty() {
-        let all = alike
-            .iter()
-            .chain(unlike)
-            .map(|one| format!("{} {}", one.voter.member.display_name(), describe_compaction(&one.hash)));
-        let all = all.collect::<Vec<_>>().join(", ");
-        return (
-            DataConsistency::NotComparable,
-            format!("the members are compacted to different revisions: {all}{learners}"),
-        );
+        let describe =
+            |one: &&HashedVoter<'_>| format!("{} {}", one.voter.member.display_name(), describe_compaction(&one.hash));
+        let all = alike.iter().chain(unlike).map(describe).collect::<Vec<_>>().join(", ");
+        let reason = format!("the members are compacted to different revisions: {all}{learners}");
+        return (DataConsistency::NotComparable, reason);
     }
     let reason = match alike {
         [_] => format!("there is only one voter{learners}"),
@@ -461,9 +452,9 @@ const KEEPS_DELETIONS: [Version; 3] = [Version::new(3, 4, 34), Version::new(3, 5
 /// Finds a reason for different hashes of equal data: the versions of the members compact differently, and members that compact the same
 /// way have the same hash.
 fn find_version_difference(alike: &[&HashedVoter<'_>]) -> Option<String> {
-    let keeps =
+    let keeps_deletions =
         |one: &&HashedVoter<'_>| one.voter.etcd_version().is_some_and(|version| version.has_backport(&KEEPS_DELETIONS));
-    let (new, old): (Vec<&HashedVoter<'_>>, Vec<_>) = alike.iter().copied().partition(keeps);
+    let (new, old): (Vec<&HashedVoter<'_>>, Vec<_>) = alike.iter().copied().partition(keeps_deletions);
     let agree =
         |group: &[&HashedVoter<'_>]| group.iter().zip(group.iter().skip(1)).all(|(a, b)| a.hash.hash == b.hash.hash);
     let compacted = alike.iter().any(|one| one.hash.compact_revision.is_some());

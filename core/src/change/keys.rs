@@ -89,7 +89,7 @@ impl KeySelection {
     /// Returns the arguments that select the keys in a command.
     pub(crate) fn to_arguments(&self) -> String {
         let quote = |key: &KeyBytes| match printable_text(&key.0) {
-            Some(text) => crate::units::quote_argument(text),
+            Some(text) => quote_argument(text),
             None => "…".to_owned(),
         };
         match self {

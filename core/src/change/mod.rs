@@ -1,20 +1,20 @@
 //! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the cluster; the others are
 //! pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
 
-pub mod access;
+pub(crate) mod access;
 pub mod actions;
 pub mod engine;
 #[cfg(test)]
 pub(crate) mod exhaustive;
 pub mod guard;
-pub mod hash;
+pub(crate) mod hash;
 pub mod hosts;
 pub mod judge;
-pub mod keys;
+pub(crate) mod keys;
 pub mod observe;
 pub(crate) mod observe_keys;
 pub mod report;
-pub mod revision_samples;
+pub(crate) mod revision_samples;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unreachable_cluster;

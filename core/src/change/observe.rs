@@ -330,15 +330,15 @@ pub(super) fn collect_alarms(views: &[MemberView]) -> Vec<Alarm> {
 
 pub(crate) fn parse_alarm(text: &str) -> Option<Alarm> {
     // The text comes from a protobuf text printer, which varies its white space and omits a zero id.
-    let after = |label: &str| text.split_once(label).map(|(_, rest)| rest.trim_start());
+    let find_after = |label: &str| text.split_once(label).map(|(_, rest)| rest.trim_start());
     let word =
         |rest: &str| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default().to_owned();
-    let kind = match word(after("alarm:")?).as_str() {
+    let kind = match word(find_after("alarm:")?).as_str() {
         "NOSPACE" => AlarmKind::NoSpace,
         "CORRUPT" => AlarmKind::Corrupt,
         _ => AlarmKind::Unknown,
     };
-    let member_id = after("memberID:").map_or(Some(0), |rest| word(rest).parse().ok())?;
+    let member_id = find_after("memberID:").map_or(Some(0), |rest| word(rest).parse().ok())?;
     Some(Alarm { member_id: MemberId(member_id), kind })
 }
 
@@ -380,17 +380,17 @@ fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
 /// Returns the members that differ from the majority, or all if there is none. Both looks must agree on the member, and on the number of
 /// revisions: it stays the same, unless the members were only read between two steps.
 pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) -> Vec<MemberId> {
-    let minority = |view: &ClusterView| -> Vec<MemberId> {
+    let list_minority = |view: &ClusterView| -> Vec<MemberId> {
         let group = find_different_data(view).unwrap_or_default();
         let count = |revision: Revision| group.iter().filter(|(_, other)| *other == revision).count();
         let is_minority = |(_, revision): &&(MemberId, Revision)| count(*revision) * 2 <= group.len();
         group.iter().filter(is_minority).map(|(id, _)| *id).collect()
     };
-    let (before, offsets) = (minority(first), list_offsets(first));
+    let (before, offsets) = (list_minority(first), list_offsets(first));
     let is_lasting = |id: &MemberId| {
         before.contains(id) && list_offsets(later).iter().any(|now| now.0 == *id && offsets.contains(now))
     };
-    minority(later).into_iter().filter(is_lasting).collect()
+    list_minority(later).into_iter().filter(is_lasting).collect()
 }
 
 #[cfg(test)]

@@ -25,13 +25,13 @@ const MAX_FOLDERS: usize = 20;
 /// # Errors
 /// Both or none are given, or one is empty.
 pub(crate) fn select_keys(key: Option<KeyBytes>, prefix: Option<KeyBytes>) -> Result<KeySelection> {
-    let invalid = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
+    let reject = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
     match (key, prefix) {
-        (Some(_), Some(_)) => invalid("prefix", "cannot be combined with a key", "pass only one of them"),
-        (None, None) => invalid("key", "is missing", "pass a key, or `--prefix`"),
-        (Some(key), None) if key.0.is_empty() => invalid("key", "is empty", "pass a key, or `--prefix`"),
+        (Some(_), Some(_)) => reject("prefix", "cannot be combined with a key", "pass only one of them"),
+        (None, None) => reject("key", "is missing", "pass a key, or `--prefix`"),
+        (Some(key), None) if key.0.is_empty() => reject("key", "is empty", "pass a key, or `--prefix`"),
         (None, Some(prefix)) if prefix.0.is_empty() => {
-            invalid("prefix", "is empty, which would select every key", "pass the beginning of the keys")
+            reject("prefix", "is empty, which would select every key", "pass the beginning of the keys")
         }
         (Some(key), None) => Ok(KeySelection::Key(key)),
         (None, Some(prefix)) => Ok(KeySelection::Prefix(prefix)),

@@ -261,13 +261,13 @@ impl ChangeReport {
 
 /// Builds the table of a plan.
 pub fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedStep> {
-    let row = |(number, step): (usize, &PlanStep)| PlannedStep {
+    let build_row = |(number, step): (usize, &PlanStep)| PlannedStep {
         number: to_i64(number) + 1,
         step: step.action.word().to_owned(),
         target: step.action.target_label(view),
         reason: step.reason.clone(),
     };
-    plan.steps.iter().enumerate().map(row).collect()
+    plan.steps.iter().enumerate().map(build_row).collect()
 }
 
 /// Follows the command that resumes a run. A plain command writes its command line in place of it.
@@ -309,7 +309,7 @@ impl ChangeStopped {
         let full = self.source.code() == RefusalCode::SpaceNotFree.word();
         let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full);
         let closure = if self.by_closure { SAME_CLOSURE } else { "" };
-        let profile = self.profile.as_ref().map(|name| format!(" --profile {}", crate::units::quote_argument(name)));
+        let profile = self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name)));
         let profile = profile.unwrap_or_default();
         let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));
         match (help, resume) {
@@ -339,31 +339,33 @@ pub(crate) fn interrupted_after_end(operation: &'static str, report: Value) -> E
 /// values.
 fn describe_report(report: &Value) -> Option<String> {
     let Value::Record(report) = report else { return None };
-    let text = |record: &Record, name: &str| record.get(name).and_then(Value::as_text).unwrap_or_default().to_owned();
+    let read_text =
+        |record: &Record, name: &str| record.get(name).and_then(Value::as_text).unwrap_or_default().to_owned();
     let steps = match report.get("steps") {
         Some(Value::List(steps)) => steps.as_slice(),
         _ => &[],
     };
-    let step = |step: &Value| match step {
+    let describe_step = |step: &Value| match step {
         Value::Record(step) => {
-            let [what, target, outcome, detail] = ["step", "target", "outcome", "detail"].map(|name| text(step, name));
+            let [what, target, outcome, detail] =
+                ["step", "target", "outcome", "detail"].map(|name| read_text(step, name));
             let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
             let space = if target.is_empty() { "" } else { " " };
             Some(format!("{what}{space}{target}: {outcome}{detail}"))
         }
         _ => None,
     };
-    let journal = Some(text(report, "journal")).filter(|path| !path.is_empty());
+    let journal = Some(read_text(report, "journal")).filter(|path| !path.is_empty());
     let mut lines: Vec<_> =
-        steps.iter().filter_map(step).chain(journal.map(|path| format!("journal: {path}"))).collect();
+        steps.iter().filter_map(describe_step).chain(journal.map(|path| format!("journal: {path}"))).collect();
     if lines.is_empty() {
-        let fact = |(name, value): (&str, &Value)| match value {
+        let describe_field = |(name, value): (&str, &Value)| match value {
             Value::Bool(fact) => Some(format!("{name}: {fact}")),
             Value::Int(fact) => Some(format!("{name}: {fact}")),
             Value::Text(fact) | Value::Message(fact) => Some(format!("{name}: {fact}")),
             _ => None,
         };
-        lines = report.iter().filter_map(fact).collect();
+        lines = report.iter().filter_map(describe_field).collect();
     }
     (!lines.is_empty()).then(|| lines.join("\n"))
 }

@@ -149,13 +149,13 @@ fn most_common_cluster(hosts: &[HostObservation]) -> Option<ClusterId> {
 
 /// Returns the stored members. Older versions do not store the name of an added member, so the host with its data provides it.
 fn name_members(stored: StoredState, hosts: &[HostObservation]) -> Vec<Member> {
-    let name = |member: &Member| {
+    let find_name = |member: &Member| {
         let has_own_data =
             |host: &&HostObservation| matches!(host.view.data, DataOwner::Member { member: id, .. } if id == member.id);
         hosts.iter().find(has_own_data).map(|host| host.view.name.clone()).unwrap_or_default()
     };
     let members = stored.members.into_iter();
-    members.map(|m| if m.has_started() { m } else { Member { name: name(&m), ..m } }).collect()
+    members.map(|m| if m.has_started() { m } else { Member { name: find_name(&m), ..m } }).collect()
 }
 
 fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) -> MemberView {

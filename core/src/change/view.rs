@@ -67,8 +67,8 @@ impl MemberView {
 
     /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
     pub fn is_serving(&self) -> bool {
-        let good = |answer: &Option<MemberAnswer<()>>| matches!(answer, Some(Ok(())));
-        let reads = if self.member.is_learner { good(&self.serializable) } else { good(&self.linearizable) };
+        let is_ok = |answer: &Option<MemberAnswer<()>>| matches!(answer, Some(Ok(())));
+        let reads = if self.member.is_learner { is_ok(&self.serializable) } else { is_ok(&self.linearizable) };
         self.known_status().is_some_and(|status| status.leader.is_some()) && reads
     }
 
@@ -377,11 +377,11 @@ impl ClusterView {
 
     /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
     pub fn common_revision(&self) -> Option<Revision> {
-        let least = |led: bool| {
+        let find_lowest = |led: bool| {
             let known = self.voters().filter_map(MemberView::known_status);
             known.filter(|status| !led || status.leader.is_some()).map(|status| status.revision).min()
         };
-        least(true).or_else(|| least(false)).filter(|revision| revision.0 > 0)
+        find_lowest(true).or_else(|| find_lowest(false)).filter(|revision| revision.0 > 0)
     }
 
     /// Returns the oldest known version of a member.
@@ -432,19 +432,19 @@ impl ClusterView {
     /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a request for a
     /// learner, which is only the usual first step. An existing learner does not satisfy a request for a voter.
     pub fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
-        let waits = |m: &&MemberView| !m.member.has_started() && (learner || !m.member.is_learner);
-        self.members.iter().filter(waits).find(|m| same_urls(&m.member.peer_urls, peer_urls))
+        let is_waiting = |m: &&MemberView| !m.member.has_started() && (learner || !m.member.is_learner);
+        self.members.iter().filter(is_waiting).find(|m| same_urls(&m.member.peer_urls, peer_urls))
     }
 }
 
 /// Returns whether two lists have the same URLs, in any order.
 pub fn same_urls(a: &[String], b: &[String]) -> bool {
-    let sorted = |urls: &[String]| {
+    let sort_urls = |urls: &[String]| {
         let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
         urls.sort();
         urls
     };
-    sorted(a) == sorted(b)
+    sort_urls(a) == sort_urls(b)
 }
 
 /// Returns the quorum for a number of voters.

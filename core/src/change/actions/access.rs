@@ -72,7 +72,7 @@ async fn is_password_set(change: &AccessChange, run: &Executor<'_>, view: &Clust
 impl AccessView {
     /// Returns why a change has nothing to do, if so.
     pub(crate) fn find_reason_to_skip(&self, change: &AccessChange) -> Option<String> {
-        let permission = |role: &str, key: &[u8], end: &[u8]| {
+        let find_permission = |role: &str, key: &[u8], end: &[u8]| {
             self.roles.get(role).and_then(|all| all.iter().find(|known| known.covers_exactly(key, end)))
         };
         let reason = match change {
@@ -85,12 +85,12 @@ impl AccessView {
             AccessChange::AddRole { role } if self.roles.contains_key(role) => "it already exists",
             AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "it does not exist",
             AccessChange::GrantPermission { role, access, key, range_end }
-                if permission(role, &key.0, &range_end.0).is_some_and(|known| known.access == *access) =>
+                if find_permission(role, &key.0, &range_end.0).is_some_and(|known| known.access == *access) =>
             {
                 "it already has the permission"
             }
             AccessChange::RevokePermission { role, key, range_end }
-                if permission(role, &key.0, &range_end.0).is_none() =>
+                if find_permission(role, &key.0, &range_end.0).is_none() =>
             {
                 "it does not have the permission"
             }
@@ -179,7 +179,7 @@ impl PasswordRequest {
     pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
         let secret = match &self.file {
             Some(file) => read_password_file(file)?,
-            None => ctx.read_secret(&format!("New password of the user {}", crate::units::escape_word(&self.user)))?,
+            None => ctx.read_secret(&format!("New password of the user {}", escape_word(&self.user)))?,
         };
         match check_password(secret.expose_secret()) {
             Some(problem) => Err(InvalidPassword { problem, file: self.file.clone() }.into()),

@@ -1,7 +1,7 @@
 //! Adds a member to the member list.
 
+use super::start_member::build_start_config;
 use super::*;
-use crate::change::actions::start_member::build_start_config;
 use crate::member::find_local_only;
 
 /// The first versions in which a member can be added while another one is down, if a quorum of the new size is connected. Before, every
@@ -118,8 +118,9 @@ impl Action for AddMember {
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
         let settings = report.start.as_ref()?.as_record().filter(|_| !run.plan().has_step(|it| it.starts_process))?;
-        let line = |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
-        let lines = settings.iter().filter_map(line).collect::<Vec<_>>().join("\n");
+        let format_line =
+            |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
+        let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
         Some(format!("{}\nStart the new member with these settings:\n{lines}", report.describe_voters()))
     }
 }
@@ -158,12 +159,12 @@ pub(super) fn check_peer_url_scheme<'a>(
     urls: &[String],
     refusals: &mut Vec<StepRefusal>,
 ) {
-    let scheme = |url: &String| url.split_once("://").map(|(scheme, _)| scheme.to_owned());
-    let mut used: Vec<_> = others.flat_map(|m| m.member.peer_urls.iter().filter_map(scheme)).collect();
+    let find_scheme = |url: &String| url.split_once("://").map(|(scheme, _)| scheme.to_owned());
+    let mut used: Vec<_> = others.flat_map(|m| m.member.peer_urls.iter().filter_map(find_scheme)).collect();
     used.sort();
     used.dedup();
     let [only] = used.as_slice() else { return };
-    if let Some(url) = urls.iter().find(|url| scheme(url).as_ref() != Some(only)) {
+    if let Some(url) = urls.iter().find(|url| find_scheme(url).as_ref() != Some(only)) {
         let message = format!("all other peer URLs use {only}, but {url} does not");
         refusals.push(refusal(
             RefusalCode::PeerSchemeDiffers,
@@ -213,7 +214,7 @@ pub(super) fn check_urls_free<'a>(
 }
 
 /// Returns whether a rejection depends on a setting that servers do not report. Then only a request shows the real response.
-pub fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
+pub(crate) fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
     answer == TOO_MANY_LEARNERS && view.oldest_version().is_some_and(|version| version >= HAS_MAX_LEARNERS)
 }
 

@@ -1,7 +1,6 @@
 //! Archives the data dir of a removed member: renames it, and deletes nothing.
 
 use super::*;
-use crate::change::hosts::find_foreign_data;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveData {

@@ -70,31 +70,20 @@ pub(crate) fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Op
 
 /// Refuses to continue while members do not report their database size or quota.
 pub(crate) fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
-    let started = || view.members.iter().filter(|m| m.member.has_started());
-    let silent: Vec<_> = started().filter(|m| m.known_status().is_none()).map(|m| m.member.display_name()).collect();
-    let no_quota = |m: &&MemberView| m.known_status().is_some() && m.size_and_quota(quota).is_none();
-    let unlimited: Vec<_> = started().filter(no_quota).map(|m| m.member.display_name()).collect();
-    let (message, remedy) = if !silent.is_empty() {
-        let message =
-            format!("the free space of these members is unknown, because they do not respond: {}", silent.join(", "));
-        (
-            message,
-            if silent == view.list_not_reached() {
-                REACH_ALL
-            } else {
-                "make them healthy first; `health` shows the cause"
-            },
-        )
+    let silent = view.join_names(|m| m.member.has_started() && m.known_status().is_none());
+    let unlimited = view.join_names(|m| m.member.has_started() && m.size_and_quota(quota).is_none());
+    let (cause, remedy) = if !silent.is_empty() {
+        let is_not_reached = silent == view.list_not_reached().join(", ");
+        let remedy = if is_not_reached { REACH_ALL } else { "make them healthy first; `health` shows the cause" };
+        (format!("they do not respond: {silent}"), remedy)
     } else if !unlimited.is_empty() {
-        let message = format!(
-            "the free space of these members is unknown, because they do not report a quota: {}",
-            unlimited.join(", ")
-        );
-        (message, "pass `--quota` with the value of their --quota-backend-bytes, which is 2 GiB by default")
+        let remedy = "pass `--quota` with the value of their --quota-backend-bytes, which is 2 GiB by default";
+        (format!("they do not report a quota: {unlimited}"), remedy)
     } else {
         return None;
     };
-    Some(StepRefusal { code: RefusalCode::SpaceNotFree, message, remedy: remedy.to_owned() })
+    let message = format!("the free space of these members is unknown, because {cause}");
+    Some(refusal(RefusalCode::SpaceNotFree, message, remedy))
 }
 
 /// Suggests how to free space, and names the largest prefix. Kubernetes objects must be deleted through the Kubernetes API server, which

@@ -1,7 +1,6 @@
 //! Checks with which a plan ends: the cluster accepts writes, its members hold the same data, a member is healthy, an object is readable.
 
 use super::*;
-use crate::change::engine::describe_health;
 use crate::change::hash::{DataConsistency, compare_members};
 use crate::kube::object::StoredObjectError;
 use crate::kube::stored_value::is_damaged;

@@ -1,9 +1,6 @@
 //! Defragments a member's database. The member serves no requests meanwhile.
 
 use super::*;
-use crate::change::engine::judge_serving;
-use crate::change::guard::{MAX_OTHERS_LAG, check_others_available};
-use crate::change::hosts::to_refusal;
 
 /// The first versions in which applying a raft snapshot during a defragmentation does not corrupt data (etcd pull requests 20650 and
 /// 20653).

@@ -147,52 +147,48 @@ pub(crate) fn derive_progress(view: &ClusterView) -> DowngradeProgress {
 }
 
 fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeStage, String) {
-    let line = |version: Version| (version.major, version.minor);
-    let older = |m: &MemberView| m.etcd_version().is_some_and(|version| line(version) <= line(target));
-    let storage = |m: &MemberView| m.known_status().and_then(|s| s.storage_version.as_deref()).and_then(Version::parse);
-    let ready = |m: &MemberView| older(m) || storage(m).is_some_and(|version| line(version) <= line(target));
-    let labels = |wanted: &dyn Fn(&MemberView) -> bool| {
-        view.members.iter().filter(|m| wanted(m)).map(|m| m.member.display_name()).collect::<Vec<_>>()
-    };
-    let (target_line, target) = (line(target), format!("{}.{}", target.major, target.minor));
-    let far = labels(&|m| m.etcd_version().is_some_and(|version| line(version) > (target_line.0, target_line.1 + 1)));
+    let to_minor = |version: Version| (version.major, version.minor);
+    let is_older = |m: &MemberView| m.etcd_version().is_some_and(|version| to_minor(version) <= to_minor(target));
+    let parse_storage =
+        |m: &MemberView| m.known_status().and_then(|s| s.storage_version.as_deref()).and_then(Version::parse);
+    let is_ready =
+        |m: &MemberView| is_older(m) || parse_storage(m).is_some_and(|version| to_minor(version) <= to_minor(target));
+    let (major, minor) = to_minor(target);
+    let target = format!("{major}.{minor}");
+    let far = view.join_names(|m| m.etcd_version().is_some_and(|version| to_minor(version) > (major, minor + 1)));
     if !far.is_empty() {
-        let far = far.join(", ");
         let reason = format!(
             "{far} is more than one minor version above {target} and could not join members of {target}; run `downgrade cancel`"
         );
         return (DowngradeStage::Preparing, reason);
     }
-    let (waiting, done) = (labels(&|m| !ready(m)), labels(&|m| older(m)));
+    let waiting = view.join_names(|m| !is_ready(m));
     if !waiting.is_empty() {
-        let waiting = waiting.join(", ");
-        return (
-            DowngradeStage::Preparing,
-            format!(
-                "the data of {waiting} are not known to be ready for {target}; wait before you restart members with it"
-            ),
+        let reason = format!(
+            "the data of {waiting} are not known to be ready for {target}; wait before you restart members with it"
         );
+        return (DowngradeStage::Preparing, reason);
     }
-    let left = labels(&|m| !older(m)).join(", ");
-    let reason = match (done.len(), left.is_empty()) {
-        (0, _) => format!("the data of all members are ready for {target}; restart the members with it, one at a time"),
-        (_, true) => format!("all members run {target}; the cluster ends the downgrade by itself within seconds"),
-        (done, false) => {
-            format!("{done} of {} members run {target}; restart the others with it: {left}", view.members.len())
+    let (left, all) = (view.join_names(|m| !is_older(m)), view.members.len());
+    let reason = match view.members.iter().filter(|m| is_older(m)).count() {
+        0 => format!("the data of all members are ready for {target}; restart the members with it, one at a time"),
+        _ if left.is_empty() => {
+            format!("all members run {target}; the cluster ends the downgrade by itself within seconds")
         }
+        done => format!("{done} of {all} members run {target}; restart the others with it: {left}"),
     };
     (DowngradeStage::Ready, reason)
 }
 
 fn build_member_row(member: &MemberView) -> DowngradeMember {
     let status = member.known_status();
-    let word = |text: &Option<String>| text.as_deref().map(escape_word);
+    let escape = |text: &Option<String>| text.as_deref().map(escape_word);
     DowngradeMember {
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
         version: status.map(|status| escape_word(&status.version)),
-        storage_version: status.and_then(|status| word(&status.storage_version)),
-        target: status.and_then(|status| word(&status.downgrade_target)),
+        storage_version: status.and_then(|status| escape(&status.storage_version)),
+        target: status.and_then(|status| escape(&status.downgrade_target)),
         error: member.first_failure().map(|failure| failure.message.clone()),
     }
 }
@@ -202,24 +198,20 @@ fn build_member_row(member: &MemberView) -> DowngradeMember {
 pub(crate) fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRefusal> {
     let oldest = view.oldest_version()?;
     let newest = view.members.iter().filter_map(MemberView::etcd_version).max()?;
-    let refuse = |code, message, remedy: &str| Some(StepRefusal { code, message, remedy: remedy.to_owned() });
     if oldest < FIRST_WITH_DOWNGRADE {
         let message = format!("etcd supports downgrades from 3.6 on, and a member runs {oldest}");
         let remedy = match oldest.minor {
             5 => DOWNGRADE_3_5_HELP,
             _ => "restore a snapshot that was saved by the older version",
         };
-        return refuse(RefusalCode::ServerWouldRefuse, message, remedy);
+        return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
     if (newest.major, newest.minor) > (oldest.major, oldest.minor) {
         let message = format!(
             "members run etcd {oldest} and {newest}, and a downgrade needs the same minor version on all members"
         );
-        return refuse(
-            RefusalCode::VersionSkew,
-            message,
-            "finish the upgrade first, or restart the newer members with the older version",
-        );
+        let remedy = "finish the upgrade first, or restart the newer members with the older version";
+        return Some(refusal(RefusalCode::VersionSkew, message, remedy));
     }
     None
 }
@@ -309,9 +301,8 @@ mod tests {
     #[test]
     fn unsupported_downgrades_are_refused() {
         let code = |versions: [&str; 3]| {
-            let objection =
-                super::refuse_unsupported_downgrade(&cluster(versions.map(|version| (version, None, None))));
-            objection.map(|found| found.code.word())
+            let refused = super::refuse_unsupported_downgrade(&cluster(versions.map(|version| (version, None, None))));
+            refused.map(|found| found.code.word())
         };
         assert_eq!([["3.6.16"; 3], ["3.7.2", "3.7.3", "3.7.3"]].map(code), [None, None]);
         assert_eq!([["3.4.23"; 3], ["3.5.35"; 3]].map(code), [Some("server_would_refuse"); 2]);

@@ -1,34 +1,36 @@
 //! The actions of which plans consist. Each has one file, which answers the questions of [`Action`], and one line in the list below.
 
-pub mod access;
-pub mod add_member;
-pub mod archive_data;
-pub mod check_space;
-pub mod checks;
-pub mod compact;
-pub mod defragment;
-pub mod disarm_alarm;
-pub mod downgrade;
-pub mod move_leader;
-pub mod promote_member;
-pub mod remove_member;
-pub mod restart_member;
-pub mod restore_keys;
-pub mod revoke_lease;
-pub mod save_snapshot;
-pub mod start_member;
-pub mod stop_member;
-pub mod update_peer_urls;
-pub mod write_keys;
+pub(crate) mod access;
+pub(crate) mod add_member;
+pub(crate) mod archive_data;
+pub(crate) mod check_space;
+pub(crate) mod checks;
+pub(crate) mod compact;
+pub(crate) mod defragment;
+pub(crate) mod disarm_alarm;
+pub(crate) mod downgrade;
+pub(crate) mod move_leader;
+pub(crate) mod promote_member;
+pub(crate) mod remove_member;
+pub(crate) mod restart_member;
+pub(crate) mod restore_keys;
+pub(crate) mod revoke_lease;
+pub(crate) mod save_snapshot;
+pub(crate) mod start_member;
+pub(crate) mod stop_member;
+pub(crate) mod update_peer_urls;
+pub(crate) mod write_keys;
 
 use async_trait::async_trait;
 
-use super::engine::{Executor, RunningStep, StepEffect};
+// What every action may use, by `use super::*`.
+use super::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, describe_health, judge_serving};
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
+use super::guard::*;
+use super::hosts::*;
+use super::keys::*;
 use super::*;
-use crate::change::guard::check_no_version_change;
-use crate::change::hosts::{call_host_closure, find_driver};
 use crate::change::view::quorum_of;
 use crate::host::HostWork;
 use crate::rpc::AccessChange;

@@ -1,7 +1,6 @@
 //! Transfers leadership.
 
 use super::*;
-use crate::change::guard::MAX_LAG;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveLeader {

@@ -1,8 +1,6 @@
 //! Promotes a learner to a voter.
 
 use super::*;
-use crate::change::engine::NoHealthyVoter;
-use crate::change::guard::MAX_LAG;
 
 /// The share of the leader's log that a learner needs for its promotion.
 const PROMOTION_LOG_SHARE: f64 = 0.9;

@@ -1,7 +1,6 @@
 //! Removes a member from the member list. This cannot be undone.
 
 use super::*;
-use crate::change::guard::check_quorum_not_corrupt;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMember {

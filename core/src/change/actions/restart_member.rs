@@ -2,13 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::checks::MemberHasAlarm;
+use super::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
+use super::downgrade::{DowngradeStage, derive_progress};
 use super::*;
-use crate::change::actions::checks::MemberHasAlarm;
-use crate::change::actions::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
-use crate::change::actions::downgrade::{DowngradeStage, derive_progress};
 use crate::change::engine::describe_wait;
-use crate::change::guard::{MAX_OTHERS_LAG, check_others_available, check_version_skew};
-use crate::change::hosts::{NoHostDriver, RestartTask, check_data_present, check_host_identity};
 use crate::host::defragment_flag;
 
 /// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
@@ -255,11 +253,8 @@ impl DowntimeWatcher {
 fn check_downgrade_ready(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let progress = derive_progress(view);
     if progress.stage == DowngradeStage::Preparing {
-        refusals.push(refusal(
-            RefusalCode::VersionSkew,
-            progress.reason,
-            "wait until `downgrade status` shows that it is ready",
-        ));
+        let remedy = "wait until `downgrade status` shows that it is ready";
+        refusals.push(refusal(RefusalCode::VersionSkew, progress.reason, remedy));
     }
 }
 

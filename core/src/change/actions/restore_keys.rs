@@ -6,10 +6,9 @@ use std::collections::HashSet;
 use futures_util::FutureExt;
 use tokio::task::JoinSet;
 
+use super::write_keys::{explain_denial, find_no_keys, is_too_large, read_revision};
 use super::*;
-use crate::change::actions::write_keys::{explain_denial, find_no_keys, is_too_large, read_revision};
-use crate::change::engine::{NoHealthyVoter, OutcomeUnknown, WritePermit};
-use crate::change::keys::{DeletedKeys, ValueSource, format_key_count, read_stored_keys};
+use crate::change::engine::{OutcomeUnknown, WritePermit};
 use crate::change::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
 use crate::change::report::to_i64;
 use crate::rpc::CreatedKeys;

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::change::engine::lock::LOCK_KEY;
-use crate::change::keys::NAMED_KEYS;
 use crate::change::observe_keys::find_kubernetes_use;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,10 +72,8 @@ impl LeaseView {
         let keys = self.keys.as_deref().unwrap_or_default();
         let (message, remedy) = if keys.iter().any(|key| key == LOCK_KEY.as_bytes()) {
             let message = "a change in progress holds its lock with it; a second change could then start";
-            (
-                message.to_owned(),
-                "`change list` shows the change; the lock ends with it, or 30 s after its program died",
-            )
+            let remedy = "`change list` shows the change; the lock ends with it, or 30 s after its program died";
+            (message.to_owned(), remedy)
         } else {
             let count = keys.iter().filter(|key| find_kubernetes_use(key).is_some()).count();
             if count == 0 {
@@ -85,7 +82,7 @@ impl LeaseView {
             let message = format!("a Kubernetes API server uses it: {count} of its keys are those of Kubernetes");
             (message, "delete the objects with kubectl; the API server renews or drops its leases by itself")
         };
-        Some(StepRefusal { code: RefusalCode::LeaseInUse, message, remedy: remedy.to_owned() })
+        Some(refusal(RefusalCode::LeaseInUse, message, remedy))
     }
 }
 

@@ -171,7 +171,7 @@ pub(crate) async fn save_to_file(
         source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
     let node = cluster.node(endpoint)?;
     let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
-    let etcd = source.known_status().map(|status| crate::units::escape_word(&status.version)).unwrap_or_default();
+    let etcd = source.known_status().map(|status| escape_word(&status.version)).unwrap_or_default();
     Ok(SavedSnapshot {
         path: path.to_string_lossy().into_owned(),
         size: ByteSize::new(finished.size),
@@ -181,7 +181,7 @@ pub(crate) async fn save_to_file(
         revision,
         member_id: source.member.id,
         member: source.member.display_name(),
-        version: if version.is_empty() { etcd } else { crate::units::escape_word(&version) },
+        version: if version.is_empty() { etcd } else { escape_word(&version) },
         took: start.elapsed().into(),
     })
 }
@@ -196,25 +196,22 @@ pub(crate) fn choose_member<'v>(
     wanted: Option<&MemberRef>,
     except: Option<MemberId>,
 ) -> Result<(&'v MemberView, Revision)> {
-    let revision = |m: &MemberView| m.known_status().map(|status| status.revision);
+    let find_revision = |m: &MemberView| m.known_status().map(|status| status.revision);
     if let Some(wanted) = wanted {
         let member = view.select_member(wanted)?;
-        let revision = revision(member).ok_or_else(|| MemberNotResponding { member: member.member.display_name() })?;
+        let revision =
+            find_revision(member).ok_or_else(|| MemberNotResponding { member: member.member.display_name() })?;
         return Ok((member, revision));
     }
     let leader = view.find_leader().map(|m| m.member.id);
-    let fit = |m: &&MemberView| {
+    let is_fit = |m: &&MemberView| {
         m.is_serving() && Some(m.member.id) != except && !view.has_alarm(m.member.id, AlarmKind::Corrupt)
     };
     // Only a learner responded if there are no voters: it does not know them.
     let has_voters = view.voters().next().is_some();
-    let best = view
-        .members
-        .iter()
-        .filter(|m| !has_voters || !m.member.is_learner)
-        .filter(fit)
-        .filter_map(|m| revision(m).map(|revision| (m, revision)))
-        .max_by_key(|(m, revision)| (Some(m.member.id) != leader, *revision));
+    let fit = view.members.iter().filter(|m| !has_voters || !m.member.is_learner).filter(is_fit);
+    let known = fit.filter_map(|m| Some((m, find_revision(m)?)));
+    let best = known.max_by_key(|(m, revision)| (Some(m.member.id) != leader, *revision));
     Ok(best.ok_or(NoSnapshotSource)?)
 }
 
@@ -222,14 +219,13 @@ pub(crate) fn choose_member<'v>(
 async fn copy_stream(
     ctx: &CallContext<'_>,
     node: &Arc<Node>,
-    file: NewFile,
+    mut file: NewFile,
     deadline: Instant,
     idle: Duration,
 ) -> Result<(SavedFileInfo, String)> {
     let mut stream = node.request_snapshot(deadline, idle).await?;
     let _leftover = file.part_file_guard();
     let (sender, mut chunks) = tokio::sync::mpsc::channel::<Vec<u8>>(CHUNKS_AHEAD);
-    let mut file = file;
     let mut next = stream.next().await?;
     // The announced size does not include the SHA-256 that follows the data.
     let data = next.as_ref().map_or(0, |first| first.remaining.saturating_add(first.blob.len() as u64));
@@ -239,7 +235,7 @@ async fn copy_stream(
         while let Some(chunk) = chunks.blocking_recv() {
             file.write(&chunk)?;
         }
-        Ok::<_, crate::Error>(file)
+        Ok::<_, Error>(file)
     });
     let mut version = String::new();
     let (mut done, mut reported) = (0_u64, 0_u64);
@@ -251,19 +247,15 @@ async fn copy_stream(
         }
         if done - reported >= PROGRESS_INTERVAL {
             reported = done;
-            let what = "snapshot".to_owned();
-            ctx.send_event(&OperationEvent::Progress {
-                what,
-                done: ByteSize::new(done),
-                total: Some(ByteSize::new(total)),
-            });
+            let (done, total) = (ByteSize::new(done), Some(ByteSize::new(total)));
+            ctx.send_event(&OperationEvent::Progress { what: "snapshot".to_owned(), done, total });
         }
         next = stream.next().await.map_err(|source| SnapshotInterrupted::add_progress(done, total, source))?;
     }
     drop(sender);
-    let file = writer.await.map_err(crate::Error::internal)??;
+    let file = writer.await.map_err(Error::internal)??;
     let finished = tokio::task::spawn_blocking(move || file.finish_snapshot(total)).await;
-    Ok((finished.map_err(crate::Error::internal)??, version))
+    Ok((finished.map_err(Error::internal)??, version))
 }
 
 /// The length of the SHA-256 after the announced data.
@@ -285,12 +277,12 @@ struct SnapshotInterrupted {
     done: u64,
     total: u64,
     stalled: bool,
-    source: crate::Error,
+    source: Error,
 }
 
 impl SnapshotInterrupted {
     /// Adds the progress to connection errors. Errors of the server are not changed.
-    fn add_progress(done: u64, total: u64, source: crate::Error) -> crate::Error {
+    fn add_progress(done: u64, total: u64, source: Error) -> Error {
         let stalled = source.code() == "timeout";
         if stalled || source.code() == "connection_lost" {
             SnapshotInterrupted { done, total, stalled, source }.into()
@@ -329,12 +321,12 @@ fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
 /// Lists the saved snapshots of a cluster, each with its time in nanoseconds.
 pub(crate) fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
     let files = std::fs::read_dir(snapshot_folder(state)).into_iter().flatten().flatten().map(|file| file.path());
-    let time = |path: &Path| {
+    let parse_time = |path: &Path| {
         let name = path.file_name()?.to_str().filter(|name| has_generated_name(name, cluster))?;
         let time = name.strip_prefix(&format!("{cluster}-"))?.split('-').next()?;
         NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).ok()?.and_utc().timestamp_nanos_opt()
     };
-    files.filter_map(|path| Some((time(&path)?, path))).collect()
+    files.filter_map(|path| Some((parse_time(&path)?, path))).collect()
 }
 
 /// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who repeats a change instead

@@ -1,8 +1,6 @@
 //! Starts an added member, or a stopped one with its data.
 
 use super::*;
-use crate::change::engine::judge_serving;
-use crate::change::hosts::{check_data_present, find_foreign_data};
 use crate::member::{StartConfiguration, check_member_name};
 use crate::restore::WAL_SIZE;
 

@@ -1,8 +1,6 @@
 //! Stops a member's process, temporarily or permanently.
 
 use super::*;
-use crate::change::guard::check_quorum_not_corrupt;
-use crate::change::hosts::check_host_identity;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopMember {

@@ -1,9 +1,7 @@
 //! Changes the peer URLs of a member.
 
+use super::add_member::{check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free};
 use super::*;
-use crate::change::actions::add_member::{
-    check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free,
-};
 use crate::change::view::same_urls;
 
 /// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a voter (etcd pull

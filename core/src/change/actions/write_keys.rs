@@ -1,9 +1,8 @@
 //! Writes a key or deletes keys, if nobody else has written them since they were read. After a lost response, the key history shows
 //! whether the request was applied.
 
+use super::restore_keys::BATCH_KEYS;
 use super::*;
-use crate::change::actions::restore_keys::BATCH_KEYS;
-use crate::change::keys::{FirstChange, KeyScan, format_key_count, read_listed_keys};
 use crate::change::report::to_i64;
 use crate::rpc::KeyChange;
 
