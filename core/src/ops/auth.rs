@@ -1,10 +1,46 @@
-//! The operation `auth enable`.
+//! Operations on authentication.
 
+use std::sync::Arc;
+
+use super::prelude::*;
 use crate::change::access::{
-    add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
+    add_access_inputs, add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
 };
-use crate::ops::prelude::*;
-use crate::rpc::AccessChange;
+use crate::rpc::{AccessChange, Node};
+use crate::units::escape_word;
+
+record! {
+    /// Authentication of a cluster.
+    pub struct AuthReport {
+        /// True if authentication is enabled. Otherwise everybody who reaches the members has full access.
+        enabled: bool,
+        /// User of this connection; null if it has none.
+        user: Option<String>,
+    }
+}
+
+pub struct AuthStatus;
+
+impl Operation for AuthStatus {
+    const CARD: OperationCard = OperationCard {
+        name: "auth status",
+        summary: "Show whether authentication is enabled.",
+        details: "`user list` and `role list` show who may do what.",
+        search: &["etcdctl", "login", "rbac", "security"],
+        examples: &[example!("Check whether users need a password")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = AuthReport;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<AuthReport> {
+        let cluster = ctx.require_cluster()?;
+        let deadline = cluster.call_deadline();
+        let ask = |node: Arc<Node>| async move { node.is_auth_enabled(deadline).await };
+        let enabled = cluster.read_any(deadline, ask).await?;
+        Ok(AuthReport { enabled, user: cluster.profile().user.as_ref().map(|user| escape_word(&user.name)) })
+    }
+}
 
 pub struct AuthEnable;
 
@@ -51,6 +87,37 @@ impl ClusterChange for AuthEnable {
         plan.refusals.extend(refuse_certificate(access));
         plan.refusals.extend(refuse_api_server_lockout(view, access));
         Ok(plan)
+    }
+}
+
+pub struct AuthDisable;
+
+impl ClusterChange for AuthDisable {
+    const CARD: OperationCard = OperationCard {
+        name: "auth disable",
+        summary: "Disable authentication.",
+        details: "Everybody who can connect to a member then reads and writes all keys, and changes members and users. Users \
+                  and roles are kept for the next `auth enable`.",
+        search: &["etcdctl", "login", "rbac", "security", "off"],
+        examples: &[example!("Show what it opens", dry_run = true), example!("Disable authentication")],
+        ..changes(Capability::Auth)
+    };
+    type Args = NoArgs;
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
+        add_access_inputs(ctx, view).await?;
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
+        let urls: Vec<&str> = view.members.iter().flat_map(|m| &m.member.client_urls).map(String::as_str).collect();
+        let who = match urls.iter().all(|url| url.starts_with("https://")) {
+            true => "everybody with a certificate that the members accept",
+            false => "everybody",
+        };
+        let reason = format!("{who} who reaches {} then has full access to all keys and members", urls.join(", "));
+        let action = AccessChange::DisableAuth;
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
     }
 }
 
@@ -101,5 +168,12 @@ mod tests {
         login_unverified:
           help: `--allow login_unverified` `--password-file` `--user root`
         ");
+    }
+
+    #[test]
+    fn plan_names_what_it_opens() {
+        let view = view_with_users(true, "root");
+        let step = approve(&view, AuthDisable::plan(&view, NoArgs {})).unwrap();
+        assert!(step.starts_with("disable_auth: everybody who reaches http://10.0.0.1:2379, "), "{step}");
     }
 }

@@ -1,5 +1,0 @@
-//! Operations on authentication.
-
-pub mod disable;
-pub mod enable;
-pub mod status;

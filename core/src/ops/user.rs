@@ -1,0 +1,436 @@
+//! Operations on users.
+
+use futures_util::future::try_join_all;
+
+use super::prelude::*;
+use crate::change::PasswordRequest;
+use crate::change::access::{
+    ROOT, UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password,
+};
+use crate::change::actions::access::SecretFile;
+use crate::format::schema::ClusterRecords;
+use crate::offline;
+use crate::rpc::AccessChange;
+use crate::units::{escape_word, quote_argument};
+
+/// Checks the name of a new user or role.
+pub(crate) fn check_new_name(argument: &str, name: &str) -> Result<(), BadArgument> {
+    let problem = match name {
+        "" => "is empty",
+        _ if name.contains(':') => "contains a colon, which separates a user from the password",
+        _ if name.contains(char::is_control) => "contains a control character",
+        _ => return Ok(()),
+    };
+    Err(BadArgument::invalid(argument, problem, "use letters, digits and hyphens"))
+}
+
+record! {
+    /// A user.
+    pub struct UserRow {
+        /// User name.
+        name: String,
+        /// Roles of the user.
+        roles: Vec<String>,
+        /// True if the user has a password, false if a certificate is needed. Null for a cluster, which does not report it.
+        has_password: Option<bool>,
+    }
+}
+
+impl UserRow {
+    fn new(name: &str, roles: &[String], has_password: Option<bool>) -> Self {
+        let roles = roles.iter().map(|role| escape_word(role)).collect();
+        UserRow { name: escape_word(name), roles, has_password }
+    }
+}
+
+pub struct UserList;
+
+impl Operation for UserList {
+    const CARD: OperationCard = OperationCard {
+        name: "user list",
+        summary: "List users and their roles.",
+        details: "Passwords and their hashes are never shown. Users can exist while authentication is disabled.",
+        search: &["etcdctl", "auth", "accounts", "rbac"],
+        target: OperationTarget::ClusterOrFile,
+        examples: &[example!("List the users"), example!("List the users in a snapshot", db = "backup.db")],
+        ..READS
+    };
+    type Args = NoArgs;
+    type Report = Vec<UserRow>;
+
+    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<UserRow>> {
+        let cluster = match ctx.read_source()? {
+            ReadSource::Cluster(cluster) => cluster,
+            ReadSource::File(path) => {
+                let records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
+                let users = records.users.iter();
+                return Ok(users.map(|user| UserRow::new(&user.name, &user.roles, Some(user.has_password))).collect());
+            }
+        };
+        let deadline = cluster.call_deadline();
+        let read = |node: std::sync::Arc<crate::rpc::Node>| async move {
+            let users = node.user_names(deadline).await?;
+            let roles = users.iter().map(|user| node.user_roles(user, deadline));
+            let roles = try_join_all(roles).await?;
+            Ok(users.iter().zip(roles).map(|(user, roles)| UserRow::new(user, &roles, None)).collect())
+        };
+        cluster.read_any(deadline, read).await
+    }
+}
+
+args! {
+    pub struct UserAddArgs(
+        /// Name of the user.
+        name: String,
+    ) {
+        /// File with the password. Without it, the password is read from the terminal or the standard input.
+        new_password_file: Option<SecretFile>,
+        /// Add the user without a password, for a login with a client certificate.
+        no_password: bool,
+    }
+}
+
+pub struct UserAdd;
+
+impl ClusterChange for UserAdd {
+    const CARD: OperationCard = OperationCard {
+        name: "user add",
+        summary: "Add a user.",
+        details: "The password is never an argument, and is not stored on this machine. To resume an interrupted run, enter it \
+                  again. The user may do nothing until it has a role. While authentication is disabled, users have no effect.",
+        search: &["etcdctl", "auth", "account", "create", "rbac"],
+        examples: &[
+            example!("Add a user, and enter the password", name = "ann"),
+            example!("Add a user with the password in a file", name = "ann", new_password_file = "ann.password"),
+        ],
+        ..changes(Capability::Auth)
+    };
+    type Args = UserAddArgs;
+
+    fn password_request(args: &UserAddArgs) -> Option<PasswordRequest> {
+        (!args.no_password).then(|| PasswordRequest::new(&args.name, args.new_password_file.as_ref()))
+    }
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserAddArgs) -> Result<UserAddArgs> {
+        add_access_inputs(ctx, view).await?;
+        Ok(args)
+    }
+
+    fn plan(
+        view: &ClusterView,
+        UserAddArgs { name, new_password_file, no_password }: UserAddArgs,
+    ) -> Result<ChangePlan> {
+        check_new_name("name", &name)?;
+        if no_password && new_password_file.is_some() {
+            let problem = "is combined with a file that has a password";
+            return Err(BadArgument::invalid("no_password", problem, "pass only one of them").into());
+        }
+        if view.require_access_view()?.users.contains_key(&name) {
+            return Err(UserExists { user: name }.into());
+        }
+        let reason = match no_password {
+            true => "it logs in with a certificate whose common name is the user, if every member runs with --client-cert-auth"
+                .to_owned(),
+            false => format!("it may do nothing before `user grant {} ROLE`", quote_argument(&name)),
+        };
+        let action = AccessChange::AddUser { user: name, no_password };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+    }
+}
+
+args! {
+    pub struct UserPasswordArgs(
+        /// Name of the user.
+        name: String,
+    ) {
+        /// File with the new password. Without it, the password is read from the terminal or the standard input.
+        new_password_file: Option<SecretFile>,
+    }
+}
+
+pub struct UserPassword;
+
+impl ClusterChange for UserPassword {
+    const CARD: OperationCard = OperationCard {
+        name: "user password",
+        summary: "Set the password of a user.",
+        details: "Programs that use the old password cannot log in any more. The password is never an argument, and is not \
+                  stored on this machine. To resume an interrupted run, enter it again.",
+        search: &["etcdctl", "passwd", "auth", "change", "reset", "rotate"],
+        examples: &[
+            example!("Enter a new password", name = "ann"),
+            example!("Set the password in a file", name = "ann", new_password_file = "ann.password"),
+        ],
+        listed_by: &[("name", "user list")],
+        ..changes(Capability::Auth)
+    };
+    type Args = UserPasswordArgs;
+
+    fn password_request(args: &UserPasswordArgs) -> Option<PasswordRequest> {
+        Some(PasswordRequest::new(&args.name, args.new_password_file.as_ref()))
+    }
+
+    async fn prepare_args(
+        ctx: &CallContext<'_>,
+        view: &mut ClusterView,
+        args: UserPasswordArgs,
+    ) -> Result<UserPasswordArgs> {
+        add_access_inputs(ctx, view).await?;
+        let access = view.require_access_view()?;
+        if let Some(roles) = access.users.get(&args.name)
+            && lacks_password(ctx, view, &args.name).await?
+        {
+            let is_needed = args.name == ROOT || access.certificate.as_ref() == Some(&args.name);
+            return Err(UserWithoutPassword { user: args.name, roles: roles.clone(), is_needed }.into());
+        }
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, UserPasswordArgs { name, .. }: UserPasswordArgs) -> Result<ChangePlan> {
+        let access = view.require_access_view()?;
+        access.check_user(&name)?;
+        let reason = match access.caller.as_deref() {
+            Some(caller) if caller == name => {
+                "this connection uses the user: change the password in its profile afterwards"
+            }
+            _ => "programs that use the old password cannot log in any more",
+        };
+        let action = AccessChange::SetUserPassword { user: name };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+    }
+}
+
+args! {
+    pub struct UserDeleteArgs(
+        /// Name of the user.
+        name: String,
+    ) {}
+}
+
+pub struct UserDelete;
+
+impl ClusterChange for UserDelete {
+    const CARD: OperationCard = OperationCard {
+        name: "user delete",
+        summary: "Delete a user.",
+        details: "Programs that use it lose their access at once. The user of this connection is not deleted, and neither is \
+                  root, which etcd needs for authentication.",
+        search: &["etcdctl", "auth", "account", "remove", "rbac"],
+        examples: &[example!("Delete a user", name = "ann")],
+        listed_by: &[("name", "user list")],
+        ..destroys(Capability::Auth)
+    };
+    type Args = UserDeleteArgs;
+
+    async fn prepare_args(
+        ctx: &CallContext<'_>,
+        view: &mut ClusterView,
+        args: UserDeleteArgs,
+    ) -> Result<UserDeleteArgs> {
+        add_lockout_inputs(ctx, view).await?;
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, UserDeleteArgs { name }: UserDeleteArgs) -> Result<ChangePlan> {
+        let access = view.require_access_view()?;
+        access.check_user(&name)?;
+        let action = AccessChange::DeleteUser { user: name };
+        let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
+        Ok(plan.with_access_refusals(access))
+    }
+}
+
+args! {
+    pub struct UserGrantArgs(
+        /// Name of the user.
+        name: String,
+        /// Role to grant. The role root has full access.
+        role: String,
+    ) {}
+}
+
+pub struct UserGrant;
+
+impl ClusterChange for UserGrant {
+    const CARD: OperationCard = OperationCard {
+        name: "user grant",
+        summary: "Grant a role to a user.",
+        search: &["etcdctl", "grant-role", "auth", "permission", "rbac", "add"],
+        examples: &[example!("Grant a role to a user", name = "ann", role = "reader")],
+        listed_by: &[("name", "user list"), ("role", "role list")],
+        ..changes(Capability::Auth)
+    };
+    type Args = UserGrantArgs;
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserGrantArgs) -> Result<UserGrantArgs> {
+        add_access_inputs(ctx, view).await?;
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, UserGrantArgs { name, role }: UserGrantArgs) -> Result<ChangePlan> {
+        let access = view.require_access_view()?;
+        access.check_user(&name)?;
+        access.check_role(&role)?;
+        let reason = if role == ROOT { "it then has full access to the cluster" } else { "requested" };
+        let action = AccessChange::GrantUserRole { user: name, role };
+        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+    }
+}
+
+args! {
+    pub struct UserRevokeArgs(
+        /// Name of the user.
+        name: String,
+        /// Role to revoke.
+        role: String,
+    ) {}
+}
+
+pub struct UserRevoke;
+
+impl ClusterChange for UserRevoke {
+    const CARD: OperationCard = OperationCard {
+        name: "user revoke",
+        summary: "Revoke a role from a user.",
+        details: "The user keeps the permissions of its other roles.",
+        search: &["etcdctl", "revoke-role", "auth", "permission", "rbac", "remove"],
+        examples: &[example!("Revoke a role from a user", name = "ann", role = "reader")],
+        listed_by: &[("name", "user list"), ("role", "role list")],
+        ..changes(Capability::Auth)
+    };
+    type Args = UserRevokeArgs;
+
+    async fn prepare_args(
+        ctx: &CallContext<'_>,
+        view: &mut ClusterView,
+        args: UserRevokeArgs,
+    ) -> Result<UserRevokeArgs> {
+        add_lockout_inputs(ctx, view).await?;
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, UserRevokeArgs { name, role }: UserRevokeArgs) -> Result<ChangePlan> {
+        let access = view.require_access_view()?;
+        access.check_user(&name)?;
+        access.check_role(&role)?;
+        let action = AccessChange::RevokeUserRole { user: name, role };
+        let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
+        Ok(plan.with_access_refusals(access))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::change::access::AccessView;
+    use crate::change::exhaustive::{build_view, build_voters};
+    use crate::change::guard::approve_plan;
+    use crate::change::{ChangePlan, ClusterView};
+    use crate::error::{Error, Result};
+    use crate::format::schema::{KeyAccess, PermissionRecord};
+    use crate::tests::summarize_errors;
+
+    /// Builds a cluster with the users root and ann, and the role reader, which ann has.
+    pub(crate) fn view_with_users(auth_enabled: bool, caller: &str) -> ClusterView {
+        let permission = PermissionRecord { access: KeyAccess::Read, key: b"/a/".to_vec(), range_end: b"/a0".to_vec() };
+        let roles = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let access = AccessView {
+            auth_enabled,
+            users: [("ann".to_owned(), roles(&["reader"])), ("root".to_owned(), roles(&["root"]))].into(),
+            roles: [("reader".to_owned(), vec![permission])].into(),
+            caller: Some(caller.to_owned()).filter(|caller| !caller.is_empty()),
+            ..AccessView::default()
+        };
+        let mut view = build_view(build_voters(3));
+        view.inputs.access = Some(access);
+        view
+    }
+
+    /// Returns the step of an approved plan with its reason, or the error.
+    pub(crate) fn approve(view: &ClusterView, plan: Result<ChangePlan>) -> Result<String> {
+        let plan = plan?;
+        let steps = plan.steps.iter().map(|step| format!("{}: {}", step.action.word(), step.reason));
+        let steps = steps.collect::<Vec<_>>().join("\n");
+        approve_plan(plan, view, &[]).map(|_| steps).map_err(Error::from)
+    }
+
+    #[test]
+    fn names_that_cannot_log_in_are_refused() {
+        for name in ["", "a:b", "a\nb"] {
+            assert!(check_new_name("name", name).is_err(), "{name:?}");
+        }
+        assert!(check_new_name("name", "ann@example.org").is_ok());
+    }
+
+    #[test]
+    fn only_a_new_user_is_added() {
+        let view = view_with_users(true, "root");
+        let add = |name: &str, file: Option<&str>, no_password| {
+            let new_password_file = file.map(|file| SecretFile(file.into()));
+            approve(&view, UserAdd::plan(&view, UserAddArgs { name: name.to_owned(), new_password_file, no_password }))
+        };
+        assert_eq!(add("bob", None, false).unwrap(), "add_user: it may do nothing before `user grant bob ROLE`");
+        assert!(add("bob", None, true).unwrap().contains("certificate"));
+        let errors = [add("ann", None, false).unwrap_err(), add("bob", Some("p"), true).unwrap_err()];
+        insta::assert_snapshot!(summarize_errors(errors), @r#"
+        user_exists (name): "ann"
+          help: `user password ann`
+        invalid_argument (no_password):
+          help:
+        "#);
+    }
+
+    #[test]
+    fn user_must_exist_and_own_password_is_noted() {
+        let view = view_with_users(true, "root");
+        let set = |name: &str| {
+            approve(
+                &view,
+                UserPassword::plan(&view, UserPasswordArgs { name: name.to_owned(), new_password_file: None }),
+            )
+        };
+        assert!(set("root").unwrap().contains("profile"));
+        assert!(!set("ann").unwrap().contains("profile"));
+        let error = set("bob").unwrap_err();
+        assert!(error.code() == "user_not_found" && error.help().unwrap().contains("`user list`"), "{error:?}");
+    }
+
+    #[test]
+    fn own_user_and_last_root_are_kept() {
+        let delete = |enabled, caller, name: &str| {
+            let view = view_with_users(enabled, caller);
+            approve(&view, UserDelete::plan(&view, UserDeleteArgs { name: name.to_owned() }))
+                .map_err(|error| error.code())
+        };
+        assert_eq!(delete(true, "root", "ann").unwrap(), "delete_user: requested");
+        assert_eq!(delete(true, "ann", "ann"), Err("own_access"));
+        assert_eq!(delete(true, "ann", "root"), Err("server_would_refuse"));
+        assert_eq!(delete(false, "", "root"), Err("last_root"));
+        assert_eq!(delete(false, "", "nobody"), Err("user_not_found"));
+    }
+
+    #[test]
+    fn user_and_role_must_exist() {
+        let view = view_with_users(true, "root");
+        let grant = |name: &str, role: &str| {
+            let args = UserGrantArgs { name: name.to_owned(), role: role.to_owned() };
+            approve(&view, UserGrant::plan(&view, args)).map_err(|error| error.code())
+        };
+        assert_eq!(grant("ann", "reader").unwrap(), "grant_user_role: requested");
+        // etcd does not store the role root before somebody adds it.
+        assert!(grant("ann", "root").unwrap().contains("full access"));
+        assert_eq!([grant("bob", "reader"), grant("ann", "writer")], [Err("user_not_found"), Err("role_not_found")]);
+    }
+
+    #[test]
+    fn own_role_root_is_kept() {
+        let revoke = |enabled, caller, name: &str, role: &str| {
+            let view = view_with_users(enabled, caller);
+            let args = UserRevokeArgs { name: name.to_owned(), role: role.to_owned() };
+            approve(&view, UserRevoke::plan(&view, args)).map_err(|error| error.code())
+        };
+        assert_eq!(revoke(true, "root", "ann", "reader").unwrap(), "revoke_user_role: requested");
+        assert_eq!(revoke(true, "root", "root", "root"), Err("own_access"));
+        assert_eq!(revoke(false, "", "root", "root"), Err("last_root"));
+    }
+}
