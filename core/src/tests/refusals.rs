@@ -179,7 +179,7 @@ fn corrupt_alarm_and_downgrade_block_changes() {
     ");
 }
 
-fn objections(view: &ClusterView, args: Args) -> String {
+fn refuse_replacement(view: &ClusterView, args: Args) -> String {
     let plan = MemberReplace::plan(view, args).unwrap();
     approve_plan(plan, view, &[]).err().map(|refused| format_refusals(&refused.refusals)).unwrap_or_default()
 }
@@ -192,7 +192,7 @@ fn replace_refuses_learners_unknown_members_and_unknown_processes() {
     // The run stopped before it removed the member, and is resumed after the member has moved.
     let mut moved = view(healthy(), vec![host(9, HostProcessState::Stopped, DataOwner::None)]);
     let by_id = || Args { name: Some("infra9".to_owned()), peer_urls: vec![url(9)], ..args("dead") };
-    let not_removed = objections(&moved, by_id());
+    let not_removed = refuse_replacement(&moved, by_id());
     moved.inputs.removed = vec![MemberId(0xdead)];
     let lost_host =
         HostObservation { ..host(2, HostProcessState::Unknown, DataOwner::Unknown("ssh said no".to_owned())) };
@@ -200,8 +200,12 @@ fn replace_refuses_learners_unknown_members_and_unknown_processes() {
     let HostAccess::Drivers(hosts) = &mut gone.hosting else { unreachable!() };
     hosts.push(HostObservation { peer_urls: None, ..host(4, HostProcessState::Stopped, DataOwner::None) });
     let elsewhere = Args { name: Some("infra4".to_owned()), peer_urls: vec![url(4)], ..args("infra2") };
-    let all =
-        [objections(&learner, args("infra4")), not_removed, objections(&moved, by_id()), objections(&gone, elsewhere)];
+    let all = [
+        refuse_replacement(&learner, args("infra4")),
+        not_removed,
+        refuse_replacement(&moved, by_id()),
+        refuse_replacement(&gone, elsewhere),
+    ];
     insta::assert_snapshot!(all.join("--\n"), @"
     not_a_voter: infra4 (4) is a learner, its replacement would be a voter, and 4 voters tolerate no more failures than 3
       remedy: to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`
