@@ -185,7 +185,7 @@ fn a_unit_with_a_configuration_file_is_replaced() {
     let lines = flags.split_whitespace().map(|flag| flag.trim_start_matches('-').replacen('=', ": ", 1) + "\n");
     let old = "name: infra4\ninitial-cluster: >-\n  infra4=http://127.0.0.1:1,\n  infra5=http://127.0.0.1:2\n";
     let settings = unit.machine_folder().join("etcd.yml");
-    std::fs::write(&settings, old.to_owned() + &lines.collect::<String>()).unwrap();
+    std::fs::write(&settings, old.to_owned() + lines.collect::<String>().as_str()).unwrap();
     unit.write_file("command", &format!("{program} --data-dir=/none --config-file={}", settings.display()));
     check_member_lifecycle(&cluster, &unit.blocking_host(""), "infra4", &unit.peer_url);
 }

@@ -20,7 +20,7 @@ fn check_prediction(cluster: &TestCluster, action: &ChangeAction) -> bool {
     let start = Instant::now();
     loop {
         let view = cluster.observe().unwrap();
-        let predicted = check_accepted(action, &view);
+        let predicted = action.check_accepted(&view);
         let answered = send_action(cluster, action, &view);
         match (&predicted, &answered) {
             (Ok(()), Ok(_)) => return true,

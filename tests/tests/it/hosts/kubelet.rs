@@ -85,7 +85,7 @@ impl<'c> KubeletHost<'c> {
             "    volumeMounts:\n    - mountPath: {home}/{inside}\n      name: etcd-data\n  volumes:\n  - name: etcd-data\n    hostPath:\n      \
              path: {home}/data\n      type: DirectoryOrCreate\n"
         );
-        std::fs::write(&parked, text + &volumes).unwrap();
+        std::fs::write(&parked, text + volumes.as_str()).unwrap();
     }
 }
 

@@ -238,7 +238,7 @@ fn a_separate_wal_dir_must_be_in_the_profile() {
         let old = fleet.member_ids();
         let wals = fleet.cluster.home().join("wals");
         let all = format!("wal_dir = \"{}\"\n", wals.display());
-        fleet.write_profile(|name| without(name) + &all);
+        fleet.write_profile(|name| without(name) + all.as_str());
         let error = expect_refusal(&fleet, "member replace", replace.clone());
         assert_eq!(error.code(), "host_data_dir", "{error:?}");
         // No WAL dir was moved.
