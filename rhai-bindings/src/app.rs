@@ -14,6 +14,7 @@ use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
 
 use crate::cli::{AllowFlag, CliArgs, CliCommand, ConnectionFlags, merge_settings};
+use crate::cluster::selects_source;
 use crate::commands::call::{PlainCall, check_dry_run};
 use crate::commands::complete;
 use crate::commands::execute::{PlainFailure, PlainRunner};
@@ -41,6 +42,8 @@ struct CommandRunner {
     output: Arc<OutputStreams>,
     interrupt: Arc<InterruptState>,
     received: Arc<ReceivedSignals>,
+    /// True if scripts run inside of the interactive shell, which goes on after them.
+    has_shell: bool,
 }
 
 /// A parsed command line.
@@ -142,7 +145,7 @@ fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, 
     let interrupt = Arc::new(InterruptState::default());
     let received = signals::handle_signals(Arc::clone(&interrupt), shell, leave);
     let received = received.map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let app = CommandRunner { output: Arc::clone(output), interrupt, received };
+    let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell };
     match command {
         ParsedCommand::Operation(call) => Ok(app.run_operation(call)),
         ParsedCommand::Program(cli) => app.run_program(cli, shell),
@@ -196,7 +199,8 @@ impl CommandRunner {
                     Arc::clone(&self.interrupt),
                 );
                 let run_program = |mut cli: CliArgs, settings| {
-                    cli.connection.0 = merge_settings(settings, cli.connection.0);
+                    let own = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+                    cli.connection.0 = if selects_source(&own) { own } else { merge_settings(settings, own) };
                     self.run_program(cli, false)
                 };
                 let ended =

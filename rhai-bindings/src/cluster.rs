@@ -75,11 +75,10 @@ impl Cluster {
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_with_options(&self, options: Record) -> Result<DataSource> {
         let ClusterHandleState { session, settings, .. } = &*self.0;
-        let has_any = |names: &[&str]| names.iter().any(|name| options.get(name).is_some());
         let is_file = || matches!(self.resolve_subject(), Ok(DataSource::File(_)));
         if options.is_empty() {
             self.resolve_subject()
-        } else if has_any(&["profile", "db", "discovery_srv"]) || (has_any(&["endpoints"]) && is_file()) {
+        } else if selects_source(&options) || (options.get("endpoints").is_some() && is_file()) {
             session.resolve_with_environment(options)
         } else if let Some(settings) = settings {
             session.resolve_subject(merge_settings(settings.clone(), options))
@@ -103,6 +102,11 @@ impl Cluster {
             }
         })
     }
+}
+
+/// Reports whether options select a cluster or file by themselves.
+pub(crate) fn selects_source(options: &Record) -> bool {
+    ["profile", "db", "discovery_srv"].iter().any(|name| options.get(name).is_some())
 }
 
 impl fmt::Display for Cluster {

@@ -66,7 +66,9 @@ impl CommandRunner {
             Err(failure) => self.report_failure(&interpreter, failure, explain_language(&job.text)),
         };
         // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
-        std::mem::forget(interpreter);
+        if !self.has_shell {
+            std::mem::forget(interpreter);
+        }
         code
     }
 

@@ -33,8 +33,27 @@ const KEYWORDS: &[&str] = &[
 ];
 
 /// Functions without a receiver.
-const GLOBAL_FUNCTIONS: &[&str] =
-    &["connect", "debug", "exit", "now", "parse_json", "print", "range", "run", "sleep", "timestamp", "type_of"];
+const GLOBAL_FUNCTIONS: &[&str] = &[
+    "connect",
+    "debug",
+    "exit",
+    "now",
+    "parse_json",
+    "print",
+    "range",
+    "run",
+    "sleep",
+    "timestamp",
+    "type_of",
+    "ask",
+    "confirm",
+    "file_exists",
+    "read_file",
+    "write_file",
+    "table",
+    "wait_until",
+    "webhook",
+];
 
 /// What the shell has defined so far.
 #[derive(Default)]

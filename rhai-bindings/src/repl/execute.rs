@@ -26,7 +26,7 @@ use crate::language::CommandLanguage;
 use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::stop_reason::StopReason;
 use crate::stream::Rows;
-use crate::value::{from_dynamic, to_dynamic};
+use crate::value::{from_dynamic_with_units, to_dynamic};
 
 /// Source name of all input. Its lines are numbered across inputs.
 const SHELL_SOURCE: &str = "repl";
@@ -147,7 +147,7 @@ impl InteractiveShell<'_> {
             }
             Some(rows) => {
                 let first = rows.take(MAX_STREAM_ROWS).or_else(report)?;
-                let values: Vec<_> = first.iter().map(from_dynamic).collect();
+                let values: Vec<_> = first.iter().map(from_dynamic_with_units).collect();
                 if first.len() == MAX_STREAM_ROWS && destination != Destination::Screen {
                     (ResultData::Rows(Box::new(values.into_iter().map(Ok).chain(rows.into_values()))), None)
                 } else {
@@ -159,7 +159,7 @@ impl InteractiveShell<'_> {
                     (ResultData::Value(Value::List(values)), Some(Dynamic::from_array(first)))
                 }
             }
-            None => (ResultData::Value(from_dynamic(&value)), Some(value)),
+            None => (ResultData::Value(from_dynamic_with_units(&value)), Some(value)),
         };
         let writer = ResultWriter { format, layout: target.layout, columns: None, language: CommandLanguage::Rhai };
         target.format = format;
