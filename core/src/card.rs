@@ -114,4 +114,6 @@ pub enum ExampleValue {
     List(&'static [&'static str]),
     /// A closure that reads its record and does nothing.
     Closure,
+    /// A closure that hands a task on a member's host to a script.
+    HostClosure,
 }

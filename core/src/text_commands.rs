@@ -142,6 +142,9 @@ pub fn parse_value(kind: Kind, text: &str) -> Value {
     }
 }
 
+/// The number that [`ExampleValue::HostClosure`] has as a value.
+pub const HOST_CLOSURE: usize = 1;
+
 fn convert_sample(sample: ExampleValue) -> Value {
     match sample {
         ExampleValue::Text(text) => Value::from(text),
@@ -149,6 +152,7 @@ fn convert_sample(sample: ExampleValue) -> Value {
         ExampleValue::On => Value::Bool(true),
         ExampleValue::List(texts) => Value::List(texts.iter().map(|text| Value::from(*text)).collect()),
         ExampleValue::Closure => Value::Closure(0),
+        ExampleValue::HostClosure => Value::Closure(HOST_CLOSURE),
     }
 }
 

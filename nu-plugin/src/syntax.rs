@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::text_commands::{CommandArgument, TextCommand, rewrite_commands};
+use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Returns the flag name of a parameter, without dashes.
@@ -60,6 +60,7 @@ fn format_value(kind: Kind, value: &Value) -> String {
             let items: Vec<_> = items.iter().map(|item| format_value(kind, item)).collect();
             format!("[{}]", items.join(", "))
         }
+        Value::Closure(HOST_CLOSURE) => "{|it| with-env $it.start { ^./member.sh $it.task $it.name } }".to_owned(),
         Value::Closure(_) => "{|it| null }".to_owned(),
         _ => format_text(kind, value.as_text().unwrap_or_default()),
     }

@@ -1,6 +1,6 @@
 //! Formats commands as command lines of a shell, for examples and texts of core.
 
-use etcdsh_core::text_commands::{CommandArgument, TextCommand, rewrite_commands};
+use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Command line in examples, where other languages have a closure.
@@ -45,6 +45,7 @@ fn format_value(value: &Value) -> String {
     match value {
         Value::Int(number) => number.to_string(),
         Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(","),
+        Value::Closure(HOST_CLOSURE) => "ssh {name} sudo env {start} member.sh {task}".to_owned(),
         Value::Closure(_) => EXAMPLE_TEMPLATE.to_owned(),
         _ => value.as_text().unwrap_or_default().to_owned(),
     }

@@ -2,7 +2,7 @@
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::text_commands::{CommandArgument, rewrite_commands};
+use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Returns a text of core with its commands in Rhai's syntax.
@@ -72,6 +72,9 @@ fn format_value(value: &Value) -> String {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
         Value::List(items) => format!("[{}]", items.iter().map(format_value).collect::<Vec<_>>().join(", ")),
+        Value::Closure(HOST_CLOSURE) => {
+            r#"|it| if !run(["member.sh", it.task, it.name, it.start.to_json()]).success { throw it.task }"#.to_owned()
+        }
         Value::Closure(_) => "|it| ()".to_owned(),
         _ => format!("{:?}", value.as_text().unwrap_or_default()),
     }

@@ -54,8 +54,8 @@ crate::record! {
         name: String,
         /// The member's ID, in hex, if it has one.
         member_id: Option<MemberId>,
-        /// For start: the start settings of the member, as environment variables.
-        start: Option<Value>,
+        /// The start settings of the member, as environment variables; empty unless the task is start.
+        start: Value,
     }
 }
 
@@ -68,6 +68,7 @@ pub(super) fn call_host_closure(
     member_id: Option<MemberId>,
     start: Option<Value>,
 ) -> Result<StepEffect> {
+    let start = start.unwrap_or_else(|| Value::Record(Default::default()));
     let answer =
         ctx.call_closure(closure, &HostTask { task: task.to_owned(), name: name.to_owned(), member_id, start })?;
     Ok(StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() })

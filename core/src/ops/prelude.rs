@@ -49,6 +49,7 @@ pub(crate) use example;
 
 /// A closure in an example.
 pub(crate) const CLOSURE: ExampleValue = ExampleValue::Closure;
+pub(crate) const HOST_CLOSURE: ExampleValue = ExampleValue::HostClosure;
 
 /// Chooses the kind of an example's value by its type. A trait cannot do that in a constant.
 pub(crate) struct ExampleLiteral<T>(pub T);

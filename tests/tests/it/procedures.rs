@@ -233,13 +233,13 @@ fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
     let report = match front_end {
         "nu" => run_nu(
             &cluster,
-            "etcd member replace infra3 --host {|todo|
+            "etcd member replace infra3 --host {|todo| with-env $todo.start {
                 match $todo.task {
                     stop => (etcd sandbox stop $todo.name)
                     set_data_aside => (etcd sandbox wipe $todo.name)
-                    start => (etcd sandbox join $todo.name --initial-cluster $todo.start.ETCD_INITIAL_CLUSTER --wait 0sec)
+                    start => (etcd sandbox join $todo.name --initial-cluster $env.ETCD_INITIAL_CLUSTER --wait 0sec)
                 }
-            }",
+            } }",
         ),
         _ => run_rhai(
             &cluster,

@@ -52,7 +52,7 @@ impl ClusterChange for MemberReplace {
                   Alarms of removed members are disarmed, and the data of all members are compared. The profile says \
                   under `hosts` how members are stopped and started; a sandbox needs no such setting. Otherwise pass \
                   a closure with `--host`. It gets a record {task, name, member_id, start}, where task is stop, \
-                  set_data_aside or start. Data is never deleted. After an interruption, run the command again or \
+                  set_data_aside or start, and start has the settings of the new member as variables. Data is never deleted. After an interruption, run the command again or \
                   use `change resume`: completed steps are detected and skipped.",
         search: &["recover", "repair", "broken", "rejoin", "wipe", "heal", "swap"],
         examples: &[
@@ -64,6 +64,7 @@ impl ClusterChange for MemberReplace {
                 name = "infra4",
                 peer_urls = &["https://10.0.0.4:2380"]
             ),
+            example!("Replace a member with a script of your own", member = "infra2", host = HOST_CLOSURE),
         ],
         ..destroys(Capability::Membership)
     };
