@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use etcdsh_core::error::Result;
 use etcdsh_core::profile::Profile;
@@ -318,7 +318,7 @@ impl HostedCluster {
         if self.kind.is_unit() {
             self.run_systemctl(name, "start");
         } else if self.kind.is_script() {
-            assert!(Command::new(self.script(name)).args(["start", name]).status().unwrap().success());
+            self.run_script(name, "start");
         } else {
             std::fs::rename(removed_manifest(&place.unit_or_manifest), &place.unit_or_manifest).unwrap();
         }
@@ -330,11 +330,16 @@ impl HostedCluster {
         if self.kind.is_unit() {
             self.run_systemctl(name, "stop");
         } else if self.kind.is_script() {
-            assert!(Command::new(self.script(name)).args(["stop", name]).status().unwrap().success());
+            self.run_script(name, "stop");
         } else {
             std::fs::rename(&place.unit_or_manifest, removed_manifest(&place.unit_or_manifest)).unwrap();
         }
         wait_until("it has ended", || self.process_id(name).map_or(Ok(()), |pid| Err(pid.to_string())));
+    }
+
+    fn run_script(&self, name: &str, task: &str) {
+        let done = Command::new(self.script(name)).args([task, name]).stderr(Stdio::null()).status().unwrap();
+        assert!(done.success(), "{task} {name}: {done}");
     }
 
     fn run_systemctl(&self, name: &str, verb: &str) {

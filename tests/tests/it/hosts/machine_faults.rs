@@ -102,6 +102,46 @@ fn commands_are_tried_before_anything_is_stopped() {
     super::standins::compare_with_real(&machines);
 }
 
+const OWN_COMMANDS: &str = r#"driver = "command"
+start = "systemctl start etcd"
+stop = "systemctl stop etcd"
+state = "systemctl is-active etcd"
+data_dir = "/var/lib/etcd"
+members.infra1 = { host = "root@10.99.0.1", env_file = "/etc/etcd/etcd.env" }
+members.infra2 = { host = "root@10.99.0.2", config_file = "/etc/etcd/etcd.yaml" }
+members.infra3 = { host = "ops@10.99.0.3", sudo = true, start = "/start-etcd", stop = "pkill -x etcd", state = "pgrep -x etcd" }
+"#;
+
+#[test]
+fn own_commands_found_no_cluster_after_a_power_cut() {
+    let Some(machines) = RealMachines::boot("3.6") else { return };
+    machines.remove_initial_cluster();
+    let profile = std::fs::read_to_string(machines.home.path().join("config/etcdsh/config.toml")).unwrap();
+    let profile = [profile.split_once("driver =").unwrap().0, OWN_COMMANDS].concat();
+    machines.home.write_file("config/etcdsh/config.toml", &profile);
+    carry_out(&machines, "member replace infra1 --allow member_healthy");
+    carry_out(&machines, "member replace infra2 --allow member_healthy");
+
+    machines.run_shell(3, "printf '#!/bin/sh\\necho not yet; exit 7\\n' >/start-etcd; chmod +x /start-etcd; sync");
+    let failed = machines.run_etcdsh("member replace infra3 --allow member_healthy");
+    assert!(!failed.status.success() && failed.stderr.contains("not yet"), "{failed:?}");
+    // The unit is still enabled, and has no initial cluster.
+    machines.cut_power(3);
+    machines.power_on(3);
+    wait_until("etcd has failed to start", || {
+        let log = machines.try_shell(3, "journalctl -b -u etcd | grep 'not a directory'");
+        if log.status.success() { Ok(()) } else { Err(format!("{log:?}")) }
+    });
+    machines.run_shell(
+        3,
+        "systemctl stop etcd; test -f /var/lib/etcd/member; echo '#!/bin/sh' >/start-etcd
+         sed -n '/^Restart/q; s/^ExecStart=/setpriv --reuid=etcd --regid=etcd --clear-groups /; /--/p' \
+             /etc/systemd/system/etcd.service >>/start-etcd",
+    );
+    carry_out(&machines, &format!("change resume {}", machines.read_result("change list")[0]["id"].as_str().unwrap()));
+    machines.wait_for_one_cluster();
+}
+
 #[test]
 fn full_disks_are_refused_and_explained() {
     let Some(machines) = RealMachines::boot("3.7") else { return };
