@@ -40,7 +40,7 @@ struct PageRow {
 }
 
 fn add_row(rows: &mut Vec<PageRow>, code: &str, messages: &[String], remedies: &[String]) {
-    let remedies = without_duplicates(remedies.iter().filter(|text| !text.starts_with("did you mean")));
+    let remedies = without_duplicates(remedies);
     match rows.iter_mut().find(|row| row.code == code && row.remedies == remedies) {
         Some(row) => row.messages = without_duplicates(row.messages.iter().chain(messages)),
         None => rows.push(PageRow { code: code.to_owned(), messages: without_duplicates(messages), remedies }),

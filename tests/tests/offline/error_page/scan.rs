@@ -39,16 +39,21 @@ pub(super) struct CodeScan {
 }
 
 impl CodeScan {
-    /// Reads files twice, because constants are used before their definition.
+    /// Reads files more than once, because constants are used before their definition. A name in the same file counts first.
     pub(super) fn of_files(files: &[(PathBuf, String)]) -> Self {
+        let parse = |(_, text): &(PathBuf, String)| text.parse::<TokenStream>().unwrap().into_iter().collect();
+        let files: Vec<Vec<TokenTree>> = files.iter().map(parse).collect();
         let mut scan = CodeScan::default();
-        for _ in 0..2 {
-            scan = CodeScan { constants: scan.constants, ..CodeScan::default() };
-            for (_, text) in files {
-                let tokens: Vec<TokenTree> = text.parse::<TokenStream>().unwrap().into_iter().collect();
-                scan.read_items(&tokens, "");
+        files.iter().for_each(|tokens| scan.read_items(tokens, ""));
+        let mut problems = Vec::new();
+        for tokens in &files {
+            for _ in 0..2 {
+                scan.problems.clear();
+                scan.read_items(tokens, "");
             }
+            problems.append(&mut scan.problems);
         }
+        scan.problems = problems;
         scan
     }
 
@@ -60,6 +65,11 @@ impl CodeScan {
             if word == "#" {
                 attributes = ItemAttributes::read(tokens, &mut index);
                 continue;
+            }
+            if let ("finding_codes", Some(TokenTree::Group(codes))) = (word.as_str(), tokens.get(index + 2)) {
+                for code in inner_tokens(codes).iter().filter_map(string_value) {
+                    self.constants.insert(format!("FindingCode::{}", code.to_uppercase()), vec![code]);
+                }
             }
             let is_value = ["const", "static"].contains(&word.as_str()) && name_at(tokens, index + 1) != "fn";
             let is_item = ["struct", "enum", "impl", "fn", "mod", ";"].contains(&word.as_str());
@@ -113,8 +123,6 @@ impl CodeScan {
         if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "RefusalCode") {
             self.descriptions.insert(code.clone(), vec![attributes.doc]);
             self.constants.insert(key, vec![code]);
-        } else if let Some(code) = tokens.last().and_then(string_value).filter(|_| owner == "FindingCode") {
-            self.constants.insert(key, vec![code]);
         } else {
             self.read_error(owner, &attributes, defaults);
         }
@@ -136,8 +144,9 @@ impl CodeScan {
             messages.push(error.doc.clone());
         }
         let inherited = defaults.remedies.iter().filter(|_| error.code.is_none());
-        let remedies: Vec<_> =
+        let mut remedies: Vec<_> =
             error.remedies.iter().chain(inherited).flat_map(|help| self.read_template(help, owner)).collect();
+        remedies.retain(|remedy| !remedy.starts_with("did you mean"));
         // One condition can choose both the code and the remedy.
         if is_chosen && codes.len() == remedies.len() {
             let pairs = codes.into_iter().zip(remedies);
