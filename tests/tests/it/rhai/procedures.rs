@@ -141,7 +141,7 @@ fn example_of_the_manual_works_step_by_step() {
         let mut command = cluster.command(find_program("etcdsh"));
         command.args(line.split_whitespace()).current_dir(home).env("SSL_CERT_FILE", &cacert);
         let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.folder.parent().unwrap()));
-        (code, out + &err)
+        (code, out + err.as_str())
     };
     assert_eq!(run("etcdsh backup run --profile prod").0, 0);
     std::fs::write(home.join("replace_test.rhai"), &scripts[3]).unwrap();
