@@ -10,7 +10,9 @@ use nu_plugin::EngineInterface;
 use nu_protocol::{HandlerGuard, ListStream, PipelineData, PipelineMetadata, Span, Value as NuValue};
 
 use crate::call::ArgumentSpans;
+use crate::column_order::{ColumnOrder, TableStyle, arrange_result};
 use crate::error::to_labeled_error;
+use crate::progress_output::find_terminal_width;
 use crate::value::to_nu;
 
 /// Limits for buffering the first rows of a stream, to see whether it ends soon.
@@ -32,8 +34,13 @@ pub fn to_pipeline(
     interrupts: HandlerGuard,
 ) -> Result<PipelineData> {
     let metadata = table_metadata(shape, spans.head_span());
+    let styles = TableStyle::list_for_terminal(find_terminal_width());
+    let to_complete = |mut value| {
+        arrange_result(&mut value, shape.columns(), &styles);
+        Ok(PipelineData::value(value, metadata.clone()))
+    };
     let mut stream = match answer {
-        OperationOutput::Value(value) => return Ok(PipelineData::value(to_nu(value, spans.head_span()), metadata)),
+        OperationOutput::Value(value) => return to_complete(to_nu(value, spans.head_span())),
         OperationOutput::Stream(stream) => stream,
     };
     // Nobody knows when the first row of a live stream comes.
@@ -41,10 +48,14 @@ pub fn to_pipeline(
         if stream.is_live() { Ok(BufferedRows::default()) } else { buffer_rows(&mut stream, spans.head_span()) };
     let BufferedRows { rows, ended } = buffered?;
     if ended {
-        return Ok(PipelineData::value(NuValue::list(rows, spans.head_span()), metadata));
+        return to_complete(NuValue::list(rows, spans.head_span()));
     }
+    let order = ColumnOrder::choose(&rows, shape.columns(), &styles);
     let rest = RemainingRows { stream, spans: spans.clone(), _interrupts: interrupts };
-    let rows = rows.into_iter().chain(rest);
+    let rows = rows.into_iter().chain(rest).map(move |mut row| {
+        order.apply(&mut row);
+        row
+    });
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
 }
 

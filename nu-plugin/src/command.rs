@@ -34,16 +34,21 @@ pub struct OperationCommand {
 impl OperationCommand {
     /// Creates the command of an operation.
     pub fn new(entry: &'static CatalogueEntry) -> Self {
-        let examples = entry.card.examples.iter().map(|example| {
-            let command = TextCommand::from_example(entry, example);
-            (syntax::format_command(&command), example.about)
+        let format_example = |example| syntax::format_command(&TextCommand::from_example(entry, example));
+        let examples = entry.card.examples.iter().map(|example| (format_example(example), example.about));
+        let to_csv = entry.card.examples.first().zip(signature::build_csv_pipeline(entry.shape));
+        let to_csv = to_csv.map(|(example, pipeline)| {
+            (
+                format!("{} | {pipeline}", format_example(example)),
+                "The first example as CSV, which cannot hold lists or records",
+            )
         });
         OperationCommand {
             entry,
             name: format!("etcd {}", entry.card.name),
             summary: syntax::translate_text(entry.card.summary),
             extra: signature::extra_description(entry),
-            examples: examples.collect(),
+            examples: examples.chain(to_csv).collect(),
         }
     }
 

@@ -6,6 +6,7 @@
 
 pub mod answer;
 pub mod call;
+pub mod column_order;
 pub mod command;
 pub mod complete;
 pub mod error;

@@ -27,7 +27,9 @@ impl ProgressOutput {
     pub fn show_event(&self, event: &OperationEvent) {
         let event = event.map_messages(translate_text);
         match self.lock_progress() {
-            Some(mut progress) => write_stderr(&progress.render_event(&event, terminal_width())),
+            Some(mut progress) => {
+                write_stderr(&progress.render_event(&event, find_terminal_width().unwrap_or(DEFAULT_WIDTH)))
+            }
             None if matches!(event, OperationEvent::Warning { .. }) => write_stderr(&format!("{}\n", event.to_line())),
             None => {}
         }
@@ -62,7 +64,7 @@ fn write_stderr(text: &str) {
     let _ = std::io::stderr().write_all(text.as_bytes());
 }
 
-fn terminal_width() -> usize {
+pub(crate) fn find_terminal_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(std::io::stderr());
-    size.map(|size| usize::from(size.ws_col)).ok().filter(|width| *width > 0).unwrap_or(DEFAULT_WIDTH)
+    size.map(|size| usize::from(size.ws_col)).ok().filter(|width| *width > 0)
 }

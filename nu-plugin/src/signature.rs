@@ -2,7 +2,7 @@
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{Column, ReportShape};
+use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use nu_protocol::{Category, Completion, Flag, PositionalArg, Signature, Span, SyntaxShape, Type};
 
 use crate::syntax::{to_flag_name, translate_text};
@@ -17,6 +17,11 @@ of a stream. To make the pipeline fail if rows are missing, end it with `collect
 const NESTED_TABLE_HELP: &str = "\
 Nushell abbreviates tables and records inside a record. To show all of them, use `table --expand`. To show one, \
 use Nushell's get command with the name of the field.";
+
+/// Help for commands that return a table.
+const COLUMN_ORDER_HELP: &str = "\
+Long and empty columns come last, so that a row fits into a line. To see a hidden column, or to fix the order, use Nushell's \
+select command.";
 
 /// Returns the category of all etcd commands in `help commands`.
 pub fn command_category() -> Category {
@@ -147,6 +152,9 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     if let ReportShape::Stream(_) = entry.shape {
         parts.push(STREAM_HELP.to_owned());
     }
+    if let ReportShape::Table(_) | ReportShape::Stream(_) = entry.shape {
+        parts.push(COLUMN_ORDER_HELP.to_owned());
+    }
     let folds = |column: &Column| matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
     if matches!(entry.shape, ReportShape::Record(columns) if columns.iter().any(folds)) {
         parts.push(NESTED_TABLE_HELP.to_owned());
@@ -166,6 +174,26 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
         parts.push(std::iter::once(title.to_owned()).chain(columns.iter().map(line)).collect());
     }
     parts.join("\n\n")
+}
+
+/// Returns the pipeline that makes CSV of a result, if `to csv` alone would refuse it. Of a record with tables, the last one is written.
+pub fn build_csv_pipeline(shape: ReportShape) -> Option<String> {
+    let find_table = |column: &'static Column| match column.kind {
+        Kind::List(&Kind::Record(inner)) if column.role != ColumnRole::Detail => Some((column.name, inner)),
+        _ => None,
+    };
+    let table = shape.columns().iter().rev().find_map(find_table).filter(|_| matches!(shape, ReportShape::Record(_)));
+    let mut commands: Vec<_> = table.iter().map(|(name, _)| format!("get {name}")).collect();
+    for column in table.map_or(shape.columns(), |(_, inner)| inner) {
+        match column.kind {
+            Kind::Record(_) | Kind::Map | Kind::List(Kind::Record(_)) => {
+                commands.push(format!("reject {}", column.name))
+            }
+            Kind::List(_) => commands.push(format!("update {} {{ str join ', ' }}", column.name)),
+            _ => {}
+        }
+    }
+    (!commands.is_empty()).then(|| format!("{} | to csv", commands.join(" | ")))
 }
 
 /// Returns the type name of a column for the help.

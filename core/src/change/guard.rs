@@ -143,9 +143,28 @@ impl RefusalCode {
     }
 }
 
+/// A refusal of a step.
+#[derive(Debug, Clone, serde::Serialize)]
+#[serde(into = "RefusalRow")]
+pub struct StepRefusal {
+    pub code: RefusalCode,
+    pub message: String,
+    pub remedy: String,
+}
+
+impl crate::args::Typed for StepRefusal {
+    const KIND: crate::args::Kind = <RefusalRow as crate::args::Typed>::KIND;
+}
+
+impl From<StepRefusal> for RefusalRow {
+    fn from(StepRefusal { code, message, remedy }: StepRefusal) -> Self {
+        RefusalRow { code, message, remedy, waits: code.is_temporary() }
+    }
+}
+
 crate::record! {
-    /// A refusal of a step.
-    pub struct StepRefusal {
+    /// A refusal in a result.
+    pub struct RefusalRow {
         /// The code, for `--allow`.
         code: RefusalCode,
         /// The reason, with numbers.
@@ -154,6 +173,9 @@ crate::record! {
         /// The advice for the user.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
+        /// True if a change that meets this between two steps first waits for it to pass.
+        #[role(Detail)]
+        waits: bool,
     }
 }
 

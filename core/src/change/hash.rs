@@ -489,6 +489,6 @@ fn build_hash_row(member: &MemberView, answers: &[HashAnswer], comparable: bool)
         hash_revision: hash.and_then(|hash| hash.hash_revision),
         compact_revision: hash.and_then(|hash| hash.compact_revision),
         comparable,
-        error: silent,
+        error: silent.map(|why| super::view::shorten_failure(member, &why)),
     }
 }

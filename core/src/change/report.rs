@@ -49,6 +49,10 @@ record! {
         /// True if every member is healthy and no alarm is active.
         #[role(Detail)]
         healthy: bool,
+        /// The members that are down, waiting or not reached, in one text; null if there are none.
+        #[role(Detail)]
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        reason: Option<String>,
     }
 }
 
@@ -81,7 +85,16 @@ impl QuorumReport {
             }
             _ => Some(ReleaseSeverity::Error),
         };
+        let voting_waiters = to_i64(waiting.iter().filter(|m| !m.member.is_learner).count());
+        let (down, waiting): (Vec<String>, Vec<String>) = (list_names(&down), list_names(&waiting));
+        let not_reached = view.list_not_reached();
+        let groups = [("down", &down), ("waiting", &waiting), ("not reached", &not_reached)];
+        let named = groups
+            .iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(state, names)| format!("{state}: {}", names.join(", ")));
         QuorumReport {
+            reason: named.reduce(|all, next| format!("{all}; {next}")),
             cluster_id: view.cluster_id,
             healthy: verdict == QuorumVerdict::Healthy,
             verdict,
@@ -89,13 +102,13 @@ impl QuorumReport {
             healthy_voters,
             quorum,
             severity,
-            tolerance: healthy_voters + to_i64(waiting.iter().filter(|m| !m.member.is_learner).count()) - quorum,
+            tolerance: healthy_voters + voting_waiters - quorum,
             learners: to_i64(view.learners().count()),
             leader: view.find_leader().map(|m| m.member.display_name()),
             revision: view.newest_revision(),
-            down: list_names(&down),
-            waiting: list_names(&waiting),
-            not_reached: view.list_not_reached(),
+            down,
+            waiting,
+            not_reached,
         }
     }
 }
@@ -227,7 +240,10 @@ impl ChangeReport {
                 let quorum = self.describe_new_quorum();
                 format!("dry run of {operation}: no check refuses it, and nothing was changed{quorum}")
             }
-            (false, false) => format!("dry run of {operation}: {checks} would refuse it, and nothing was changed"),
+            (false, false) => {
+                let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();
+                format!("dry run of {operation}: nothing was changed, and {checks} would refuse it{first}")
+            }
             (true, false) => format!("{operation} stopped after {} of {planned} steps", self.count_done()),
             (true, true) => return self,
         };

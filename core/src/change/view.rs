@@ -124,6 +124,14 @@ impl MemberFailure {
     }
 }
 
+/// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a system error.
+pub(crate) fn shorten_failure(member: &MemberView, message: &str) -> String {
+    let own = member.endpoint.as_ref().and_then(|endpoint| message.strip_prefix(&format!("{endpoint}: ")));
+    let cause = own.unwrap_or(message);
+    let parts = cause.split_once(" (os error ").and_then(|(before, rest)| Some((before, rest.split_once(')')?.1)));
+    parts.map_or_else(|| cause.to_owned(), |(before, after)| format!("{before}{after}"))
+}
+
 impl From<Error> for MemberFailure {
     fn from(error: Error) -> Self {
         let sent = error.send_state().unwrap_or(SendState::Answered);

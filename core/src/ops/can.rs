@@ -66,6 +66,10 @@ record! {
         /// Steps of the change.
         #[role(Detail)]
         plan: Vec<PlannedStep>,
+        /// Message of the first refusal; null if the change is allowed.
+        #[role(Detail)]
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        reason: Option<String>,
     }
 }
 
@@ -120,6 +124,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan) -> Ch
     let refusals = approve_plan(plan, view, &[]).err().map(|refused| refused.refusals).unwrap_or_default();
     ChangeCheck {
         allowed: refusals.is_empty(),
+        reason: refusals.first().map(|refusal| refusal.message.clone()),
         server_accepts,
         action,
         member: label,

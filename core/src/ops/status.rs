@@ -13,7 +13,7 @@ use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::unreachable_cluster::{
     add_known_rows, has_running_quorum, is_no_answer, observe_with_hosts, view_of_hosts,
 };
-use crate::change::view::{MemberRole, MemberVerdict, MemberView};
+use crate::change::view::{MemberRole, MemberVerdict, MemberView, shorten_failure};
 use crate::endpoint::Endpoint;
 use crate::id::MemberId;
 use crate::rpc::AlarmKind;
@@ -113,12 +113,14 @@ fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>)
         lag: view.member_lag(member),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: describe_failure(view, member).or_else(|| complaint.map(|text| crate::units::escape_word(text))),
+        error: describe_failure(view, member)
+            .map(|why| shorten_failure(member, &why))
+            .or_else(|| complaint.map(|text| crate::units::escape_word(text))),
     }
 }
 
 record! {
-    /// The health of a member. The important columns come first, because Nushell hides the last columns of a wide table.
+    /// The health of a member.
     pub struct HealthRow {
         /// Member name; null until the first start.
         name: Option<String>,
@@ -221,7 +223,7 @@ fn build_health_row(
         linearizable: matches!(member.linearizable, Some(Ok(()))),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: match (describe_problem(view, member, findings), why) {
+        error: match (describe_problem(view, member, findings).map(|why| shorten_failure(member, &why)), why) {
             (Some(problem), Some(why)) => Some(format!("{problem}; {why}")),
             (problem, why) => problem.or(why),
         },

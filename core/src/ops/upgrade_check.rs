@@ -51,6 +51,10 @@ record! {
         /// Findings, the most severe first.
         #[role(Verdict)]
         findings: Vec<VersionFinding>,
+        /// Member and message of the first error; null if there is none.
+        #[role(Detail)]
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        reason: Option<String>,
     }
 }
 
@@ -105,7 +109,11 @@ pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &
         check_faults(facts, to, &mut findings);
     }
     findings.sort_by_key(|finding| finding.severity);
+    let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
     UpgradeReport {
+        reason: first_error.map(|VersionFinding { member, message, .. }| {
+            member.as_ref().map_or_else(|| message.clone(), |member| format!("{member}: {message}"))
+        }),
         ok: from.is_some() && findings.iter().all(|finding| finding.severity != ReleaseSeverity::Error),
         from: from.map(|version| version.to_string()),
         to: to.to_string(),

@@ -7,8 +7,6 @@ use etcdsh_core::units::format_rfc3339;
 use etcdsh_core::value::Value;
 
 use super::{RowResult, WriteResultError, column_names, list_cells};
-use crate::language::CommandLanguage;
-use crate::value::SerializedValue;
 
 /// Writes rows with a header. Live rows do not wait in the buffer.
 pub(super) fn write_csv<E>(
@@ -29,8 +27,7 @@ pub(super) fn write_csv<E>(
     }
     for row in rows {
         let row = row?;
-        let cells = list_cells(&names, &row).into_iter().map(format_cell).collect::<io::Result<Vec<_>>>()?;
-        csv.write_record(cells).map_err(to_io_error)?;
+        csv.write_record(list_cells(&names, &row).into_iter().map(format_cell)).map_err(to_io_error)?;
         if is_live {
             csv.flush()?;
         }
@@ -45,21 +42,53 @@ fn to_io_error(error: csv::Error) -> io::Error {
     }
 }
 
-/// Formats a value as in JSON output: bytes, nanoseconds, and times in RFC 3339. Lists and records are JSON.
-fn format_cell(value: &Value) -> io::Result<String> {
-    Ok(match value {
+fn format_cell(value: &Value) -> String {
+    match value {
+        Value::Text(text) | Value::Message(text) => protect_text(text),
+        Value::List(_) | Value::Record(_) => protect_text(&format_value(value)),
+        _ => format_value(value),
+    }
+}
+
+/// Formats a value in the units of JSON output: bytes, nanoseconds, and times in RFC 3339. A list is `a, b`, a record `x=1 y.z=2`, and a
+/// list of records `x=1; x=2`.
+fn format_value(value: &Value) -> String {
+    match value {
         Value::Null | Value::Closure(_) => String::new(),
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) | Value::Size(number) | Value::Elapsed(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
         Value::Time(time) => format_rfc3339(*time),
-        Value::Text(text) | Value::Message(text) => protect_text(text),
+        Value::Text(text) | Value::Message(text) => text.clone(),
         // With a prefix, a spreadsheet does not take the digits for a number.
-        Value::Blob(bytes) => bytes.iter().fold("0x".to_owned(), |text, byte| format!("{text}{byte:02x}")),
-        Value::List(_) | Value::Record(_) => {
-            protect_text(&serde_json::to_string(&SerializedValue(value, CommandLanguage::Plain))?)
+        Value::Blob(bytes) => format!("0x{}", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(if items.iter().any(is_nested) {
+            "; "
+        } else {
+            ", "
+        }),
+        Value::Record(record) => {
+            record.iter().flat_map(|(name, field)| list_fields(name, field)).collect::<Vec<_>>().join(" ")
         }
-    })
+    }
+}
+
+fn is_nested(value: &Value) -> bool {
+    matches!(value, Value::List(_) | Value::Record(_))
+}
+
+/// Returns `path=value` for each value in a field. Null and empty lists have none.
+fn list_fields(path: &str, value: &Value) -> Vec<String> {
+    match value {
+        Value::Null => Vec::new(),
+        Value::Record(record) => {
+            record.iter().flat_map(|(name, field)| list_fields(&format!("{path}.{name}"), field)).collect()
+        }
+        Value::List(items) if items.is_empty() || items.iter().any(is_nested) => {
+            items.iter().enumerate().flat_map(|(place, item)| list_fields(&format!("{path}.{place}"), item)).collect()
+        }
+        _ => vec![format!("{path}={}", format_value(value))],
+    }
 }
 
 /// Puts an apostrophe before text that a spreadsheet would take for a formula. One that is set to another separator than the
@@ -110,6 +139,22 @@ mod tests {
 
     #[test]
     fn blobs_are_hexadecimal() {
-        assert_eq!(format_cell(&Value::Blob(vec![0, 255])).unwrap(), "0x00ff");
+        assert_eq!(format_cell(&Value::Blob(vec![0, 255])), "0x00ff");
+    }
+
+    #[test]
+    fn lists_and_records_are_safe_text() {
+        let list = |items: &[&str]| Value::List(items.iter().map(|item| Value::from(*item)).collect());
+        let record = |fields: Vec<(&'static str, Value)>| Value::Record(fields.into_iter().collect());
+        assert_eq!(format_cell(&list(&[])), "");
+        assert_eq!(format_cell(&list(&["nospace", "corrupt"])), "nospace, corrupt");
+        assert_eq!(format_cell(&list(&["=1+1", "a;@b"])), "'=1+1, a;'@b");
+        let member =
+            |name: &str| record(vec![("name", name.into()), ("size", Value::Size(1500)), ("error", Value::Null)]);
+        let members = Value::List(vec![member("a"), member("b")]);
+        assert_eq!(format_cell(&members), "name=a size=1500; name=b size=1500");
+        let nested =
+            record(vec![("=x", record(vec![("urls", list(&["u", "v"])), ("none", list(&[]))])), ("all", members)]);
+        assert_eq!(format_cell(&nested), "'=x.urls=u, v all.0.name=a all.0.size=1500 all.1.name=b all.1.size=1500");
     }
 }

@@ -49,6 +49,7 @@ mod nu_install;
 mod nu_interrupt;
 mod nu_probe;
 mod nu_settings;
+mod nu_tables;
 mod offline;
 mod operators;
 mod parity;

@@ -8,11 +8,6 @@ use serde_json::{Value, json};
 /// The reading commands that need no argument.
 const READING: &[&str] = &["status", "health", "quorum", "member list", "alarm list", "keys", "sandbox list"];
 
-fn list_columns(name: &str) -> Vec<Value> {
-    let entry = etcdsh_core::catalogue::find_entry(name).unwrap();
-    entry.shape.columns().iter().map(|column| json!(column.name)).collect()
-}
-
 /// Checks whether a column may have a value with this description from Nushell.
 fn fits_column(kind: Kind, optional: bool, described: &str) -> bool {
     let expected = match kind {
@@ -45,8 +40,10 @@ fn columns_and_types_match_the_catalogue() {
         assert!(!rows.as_array().unwrap().is_empty() || *name == "alarm list", "{name}");
         for row in rows.as_array().unwrap() {
             let row = row.as_array().unwrap();
-            assert_eq!(row.iter().map(|cell| cell[0].clone()).collect::<Vec<_>>(), list_columns(name), "{name}");
-            for (cell, column) in row.iter().zip(entry.shape.columns()) {
+            assert_eq!(row.len(), entry.shape.columns().len(), "{name}");
+            for column in entry.shape.columns() {
+                // The order of the columns depends on their values.
+                let cell = row.iter().find(|cell| cell[0] == column.name).expect(column.name);
                 let described = cell[1].as_str().unwrap();
                 assert!(fits_column(column.kind, column.optional, described), "{name} {}: {described}", column.name);
             }

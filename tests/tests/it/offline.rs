@@ -78,7 +78,7 @@ fn operations_return_the_same_on_a_snapshot() {
             ("keys", json!({ "from": "/k/05", "revision": 30 }), &[]),
             ("keys", json!({ "prefix": "/nothing" }), &[]),
             ("alarm list", json!({}), &[]),
-            ("member list", json!({}), &["is_leader"]),
+            ("member list", json!({}), &["is_leader", "reachable", "role", "version"]),
             ("role list", json!({}), &[]),
             ("user list", json!({}), &["has_password"]),
             ("lease list", json!({}), &["remaining"]),

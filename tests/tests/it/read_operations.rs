@@ -106,7 +106,7 @@ fn healthy_cluster_matches_etcdctl(
     let revision = &status[0]["Status"]["header"]["revision"];
     let expected = json!({
         "cluster_id": format_hex(&theirs["header"]["cluster_id"]), "healthy": true, "verdict": "healthy", "voters": 3,
-        "healthy_voters": 3, "quorum": 2, "tolerance": 1, "learners": 0, "leader": leader, "revision": revision, "down": [],
+        "healthy_voters": 3, "quorum": 2, "tolerance": 1, "learners": 0, "leader": leader, "revision": revision, "reason": null, "down": [],
         "severity": null, "waiting": [], "not_reached": [],
     });
     assert_eq!(quorum, expected);

@@ -117,7 +117,8 @@ fn stopped_member_behind_a_shared_address_is_down() {
     assert_eq!(get_column(&health, "verdict"), ["down", "healthy", "healthy"], "{health}");
     let stopped = get_row(&health, "infra2");
     assert_eq!(stopped["endpoint"], format!("http://127.0.0.1:{stopped_port}"), "{health}");
-    assert!(stopped["error"].as_str().unwrap().contains(&format!("http://127.0.0.1:{stopped_port}: ")), "{health}");
+    // The error of any other URL than the endpoint would begin with that URL.
+    assert!(stopped["error"].as_str().unwrap().starts_with("cannot connect: "), "{health}");
 }
 
 /// In a cluster of 3.4 and 3.5, a token is valid only on members of the version that issued it.

@@ -189,7 +189,7 @@ fn build_member_row(member: &MemberView) -> DowngradeMember {
         version: status.map(|status| escape_word(&status.version)),
         storage_version: status.and_then(|status| escape(&status.storage_version)),
         target: status.and_then(|status| escape(&status.downgrade_target)),
-        error: member.first_failure().map(|failure| failure.message.clone()),
+        error: member.first_failure().map(|failure| crate::change::view::shorten_failure(member, &failure.message)),
     }
 }
 

@@ -5,11 +5,13 @@ pub mod replace;
 use super::prelude::*;
 use crate::change::actions::disarm_alarm::plan_disarming;
 use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
+use crate::change::view::{MemberRole, MemberView};
 use crate::endpoint::parse_peer_urls;
 use crate::format::schema::ClusterRecords;
 use crate::id::MemberId;
 use crate::member::{Member, MemberRef, check_member_name};
 use crate::offline;
+use crate::units::escape_word;
 
 choice! {
     /// Start state of a member.
@@ -38,6 +40,21 @@ record! {
         peer_urls: Vec<String>,
         /// Client URLs.
         client_urls: Vec<String>,
+        /// True if the member answered; null for a file.
+        #[role(Detail)]
+        reachable: Option<bool>,
+        /// Role: leader, follower, learner, unstarted or unknown; null for a file.
+        #[role(Detail)]
+        role: Option<MemberRole>,
+        /// Version of etcd; null if the member did not answer, and for a file.
+        #[role(Detail)]
+        version: Option<String>,
+        /// First peer URL, as a text.
+        #[role(Detail)]
+        peer_url: Option<String>,
+        /// First client URL, as a text; null until the first start.
+        #[role(Detail)]
+        client_url: Option<String>,
     }
 }
 
@@ -58,36 +75,43 @@ impl Operation for MemberList {
     type Report = Vec<MemberListRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<MemberListRow>> {
-        let mut promoted = Vec::new();
-        let (leader, members) = match ctx.read_source()? {
+        let view = match ctx.read_source()? {
             ReadSource::File(path) => {
                 let mut records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 records.members.sort_by(Member::compare_by_name);
-                promoted = records.promoted;
-                (None, records.members)
+                let build_row = |m: &Member| build_member_row(m, records.promoted.contains(&m.id));
+                return Ok(records.members.iter().map(build_row).collect());
             }
-            ReadSource::Cluster(cluster) => {
-                let view = observe_cluster(cluster, ObserveDepth::Status).await?;
-                let leader = view.find_leader().map(|leader| leader.member.id);
-                (leader, view.members.into_iter().map(|view| view.member).collect::<Vec<_>>())
-            }
+            ReadSource::Cluster(cluster) => observe_cluster(cluster, ObserveDepth::Status).await?,
         };
-        let clean = |urls: &[String]| urls.iter().map(|url| crate::units::escape_word(url)).collect();
-        let row = |m: &Member| MemberListRow {
-            member_id: m.id,
-            name: m.has_started().then(|| m.display_name()),
-            // A promoted member has run, even if no name is stored.
-            status: if m.has_started() || promoted.contains(&m.id) {
-                StartState::Started
-            } else {
-                StartState::Unstarted
-            },
-            is_leader: leader == Some(m.id),
-            is_learner: m.is_learner,
-            peer_urls: clean(&m.peer_urls),
-            client_urls: clean(&m.client_urls),
+        let build_row = |m: &MemberView| MemberListRow {
+            is_leader: view.find_leader().is_some_and(|leader| leader.member.id == m.member.id),
+            reachable: Some(m.known_status().is_some()),
+            role: Some(view.member_role(m)),
+            version: m.known_status().map(|status| escape_word(&status.version)),
+            ..build_member_row(&m.member, false)
         };
-        Ok(members.iter().map(row).collect())
+        Ok(view.members.iter().map(build_row).collect())
+    }
+}
+
+/// Returns what the membership list says of a member. One that was promoted has run, even if no name is stored.
+fn build_member_row(member: &Member, was_promoted: bool) -> MemberListRow {
+    let [peer_urls, client_urls]: [Vec<String>; 2] =
+        [&member.peer_urls, &member.client_urls].map(|urls| urls.iter().map(|url| escape_word(url)).collect());
+    MemberListRow {
+        member_id: member.id,
+        name: member.has_started().then(|| member.display_name()),
+        status: if member.has_started() || was_promoted { StartState::Started } else { StartState::Unstarted },
+        is_leader: false,
+        is_learner: member.is_learner,
+        reachable: None,
+        role: None,
+        version: None,
+        peer_url: peer_urls.first().cloned(),
+        client_url: client_urls.first().cloned(),
+        peer_urls,
+        client_urls,
     }
 }
 

@@ -1,0 +1,408 @@
+//! Orders the columns of a result so that Nushell draws one line for each row.
+//!
+//! A plugin cannot draw its tables, and Nushell fills a line from the left: the first column that does not fit is wrapped into the room
+//! that is left, even if that is one letter. Only the order is ours. Short columns come first, long and empty ones last, and columns
+//! change places where that saves lines or shows what is wrong. No name, type or value changes.
+
+use etcdsh_core::args::{Column, ColumnRole, Kind};
+use etcdsh_core::judgement::Judgement;
+use nu_protocol::{Config, Record, Value};
+
+/// Width from which a text is long.
+const LONG_TEXT: usize = 41;
+/// Width at which measuring stops. A value may have megabytes.
+const MAX_MEASURED: usize = 600;
+/// Number of rows that are measured.
+const MEASURED_ROWS: usize = 1000;
+/// Width of the terminal from which Nushell expands nested values by default.
+const EXPANDS_FROM: usize = 100;
+/// Width that a column takes besides its text: two blanks and a line.
+const FRAME: usize = 3;
+/// Width of the column `...`, which stands for the hidden ones.
+const ELLIPSIS: usize = 3 + FRAME;
+/// Least width into which a table that is not expanded wraps a column.
+const MIN_WRAPPED: usize = 5 + FRAME;
+
+// Costs of an order. One further line in a row is worse than a hidden sentence, and nothing is worse than not to know who it is about.
+const HIDDEN_SUBJECT: usize = 1_000_000;
+const FURTHER_LINE: usize = 1000;
+const FURTHER_LINE_OF_PROBLEM: usize = 400;
+const HIDDEN_PROBLEM: usize = 300;
+const FURTHER_LINE_OF_HEADER: usize = 250;
+const HIDDEN_CAUSE: usize = 200;
+const HIDDEN_FIRST_VALUE: usize = 40;
+const SHOWN_EMPTY: usize = 10;
+
+/// A way in which Nushell draws a table, with the width that it has.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum TableStyle {
+    /// As `table`: a nested value is named by its type.
+    Folded(usize),
+    /// As `table --expand`.
+    Expanded(usize),
+}
+
+impl TableStyle {
+    /// Returns the style for a terminal of this width, or without one the usual styles.
+    pub fn list_for_terminal(width: Option<usize>) -> Vec<TableStyle> {
+        match width {
+            Some(width) if width < EXPANDS_FROM => vec![TableStyle::Folded(width)],
+            Some(width) => vec![TableStyle::Expanded(width)],
+            None => vec![TableStyle::Folded(80), TableStyle::Folded(120), TableStyle::Expanded(120)],
+        }
+    }
+
+    /// Returns the style of a table in a record. A folded one is only seen by itself, after `get`.
+    fn nest(self, name_width: usize) -> TableStyle {
+        match self {
+            TableStyle::Expanded(width) => TableStyle::Expanded(width.saturating_sub(name_width + 2 * FRAME + 1)),
+            folded @ TableStyle::Folded(_) => folded,
+        }
+    }
+}
+
+/// Orders the columns of a table, or the fields of a record and of the tables in it.
+pub fn arrange_result(value: &mut Value, columns: &'static [Column], styles: &[TableStyle]) {
+    match value {
+        Value::List { vals, .. } => {
+            let order = ColumnOrder::choose(vals, columns, styles);
+            vals.to_mut().iter_mut().for_each(|row| order.apply(row));
+        }
+        Value::Record { val, .. } => {
+            let record = val.to_mut();
+            let name_width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
+            let nested: Vec<_> = styles.iter().map(|style| style.nest(name_width)).collect();
+            for column in columns {
+                if let (Kind::Record(inner) | Kind::List(&Kind::Record(inner)), Some(field)) =
+                    (column.kind, record.get_mut(column.name))
+                {
+                    arrange_result(field, inner, &nested);
+                }
+            }
+            ColumnOrder::for_record(record, columns).apply(value);
+        }
+        _ => {}
+    }
+}
+
+/// Names of columns in the order to show. Without names, nothing changes.
+pub struct ColumnOrder(Vec<&'static str>);
+
+impl ColumnOrder {
+    /// Chooses the order for a table that begins with these rows.
+    pub fn choose(rows: &[Value], columns: &'static [Column], styles: &[TableStyle]) -> Self {
+        let records: Vec<&Record> = rows.iter().take(MEASURED_ROWS).filter_map(|row| row.as_record().ok()).collect();
+        if records.is_empty() {
+            return ColumnOrder(Vec::new());
+        }
+        let measured = measure_columns(&records, columns);
+        let index_width = (rows.len() - 1).to_string().len();
+        let rate = |order: &[&MeasuredColumn]| rate_order(order, index_width, styles);
+        let mut order: Vec<&MeasuredColumn> = measured.iter().collect();
+        while let Some(better) = find_better_order(&order, &rate) {
+            order = better;
+        }
+        ColumnOrder(order.iter().map(|column| column.name).collect())
+    }
+
+    /// Orders the fields of a record. They stand below each other and the last ones stay on the screen, so the tables that matter come
+    /// last, and those that only repeat them first.
+    fn for_record(record: &Record, columns: &'static [Column]) -> Self {
+        let mut follows_empty = true;
+        let rank = |column: &Column| {
+            let is_empty = record.get(column.name).is_none_or(is_empty);
+            let is_detail = column.role == ColumnRole::Detail || column.role == ColumnRole::Fallback && !follows_empty;
+            follows_empty = is_empty;
+            let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
+            match (is_empty, is_table, is_detail) {
+                (false, true, true) => 0,
+                (false, false, _) => 1,
+                (true, ..) => 2,
+                (false, true, false) => 3,
+            }
+        };
+        let mut ranked: Vec<_> = columns.iter().map(rank).zip(columns).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ColumnOrder(ranked.iter().map(|(_, column)| column.name).collect())
+    }
+
+    /// Puts the fields of a row into this order.
+    pub fn apply(&self, row: &mut Value) {
+        let Value::Record { val, .. } = row else { return };
+        if self.0.is_empty() || val.columns().map(String::as_str).eq(self.0.iter().copied()) {
+            return;
+        }
+        let mut fields: Vec<_> = std::mem::take(val.to_mut()).into_iter().collect();
+        fields.sort_by_cached_key(|(name, _)| self.0.iter().position(|known| known == name));
+        *val.to_mut() = fields.into_iter().collect();
+    }
+}
+
+/// Groups of columns, in their natural order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ColumnGroup {
+    Short,
+    Detail,
+    Long,
+    Empty,
+}
+
+struct MeasuredColumn {
+    name: &'static str,
+    group: ColumnGroup,
+    /// Position in the natural order.
+    place: usize,
+    folded: CellSize,
+    expanded: CellSize,
+    /// True for the first column with sentences.
+    is_problem: bool,
+    hidden_cost: usize,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct CellSize {
+    width: usize,
+    lines: usize,
+}
+
+impl CellSize {
+    fn cover(self, other: CellSize) -> CellSize {
+        CellSize { width: self.width.max(other.width), lines: self.lines.max(other.lines) }
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    value.is_nothing() || !matches!(value, Value::Binary { .. }) && value.is_empty()
+}
+
+/// Measures the columns, and returns them in their natural order.
+fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<MeasuredColumn> {
+    let config = Config::default();
+    let mut has_problem = false;
+    let measure = |(position, column): (usize, &Column)| {
+        let cells = || rows.iter().filter_map(|row| row.get(column.name));
+        let [folded, expanded] = [false, true].map(|expands| {
+            cells().map(|cell| measure_cell(cell, expands, &config)).fold(CellSize::default(), CellSize::cover)
+        });
+        let group = match column.role {
+            _ if cells().all(is_empty) => ColumnGroup::Empty,
+            _ if expanded.width >= LONG_TEXT || expanded.lines > 1 => ColumnGroup::Long,
+            ColumnRole::Detail => ColumnGroup::Detail,
+            _ => ColumnGroup::Short,
+        };
+        let is_bad = |cell: &Value| cell.as_str().is_ok_and(|word| Judgement::of_word(word) > Some(Judgement::Good));
+        let is_problem =
+            column.kind == Kind::Message && group != ColumnGroup::Empty && !std::mem::replace(&mut has_problem, true);
+        let hidden_cost = match (column.name, column.kind) {
+            _ if group == ColumnGroup::Empty => 0,
+            ("code", _) => HIDDEN_CAUSE,
+            // A finding says nothing without its message.
+            ("name" | "member" | "target" | "key" | "message", _) => HIDDEN_SUBJECT,
+            _ if position == 0 || column.role == ColumnRole::Verdict => HIDDEN_SUBJECT,
+            _ if is_problem => HIDDEN_PROBLEM,
+            ("reachable", _) if cells().any(|cell| cell.is_false()) => HIDDEN_CAUSE,
+            (_, Kind::Choice(_)) if cells().any(is_bad) => HIDDEN_CAUSE,
+            _ if column.role == ColumnRole::Detail => 1,
+            _ => HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2),
+        };
+        MeasuredColumn { name: column.name, group, place: position, folded, expanded, is_problem, hidden_cost }
+    };
+    let mut measured: Vec<_> = columns.iter().enumerate().map(measure).collect();
+    measured.sort_by_key(|column| column.group);
+    measured.iter_mut().enumerate().for_each(|(place, column)| column.place = place);
+    measured
+}
+
+fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
+    let measure_text = |text: &str| {
+        let start = text.get(..text.floor_char_boundary(MAX_MEASURED)).unwrap_or(text);
+        let width = start.lines().map(|line| line.chars().count()).max().unwrap_or_default();
+        CellSize { width, lines: start.lines().count().max(1) }
+    };
+    let measure_box = |cells: &mut dyn Iterator<Item = (usize, &Value)>| {
+        cells.take(MEASURED_ROWS).fold(CellSize { width: 0, lines: 2 }, |size, (name_width, cell)| {
+            let CellSize { width, lines } = measure_cell(cell, true, config);
+            CellSize { width: size.width.max(name_width + width + 2 * FRAME + 1), lines: size.lines + lines }
+        })
+    };
+    match value {
+        Value::String { val, .. } => measure_text(val),
+        Value::Binary { val, .. } if val.len() > MAX_MEASURED => CellSize { width: MAX_MEASURED, lines: 1 },
+        Value::Float { val, .. } => measure_text(&format!("{val:.2}")),
+        Value::List { vals, .. } if expands && !vals.is_empty() => measure_box(&mut vals.iter().map(|item| (1, item))),
+        Value::Record { val, .. } if expands && !val.is_empty() => {
+            measure_box(&mut val.iter().map(|(name, field)| (name.len(), field)))
+        }
+        other => measure_text(&other.to_abbreviated_string(config)),
+    }
+}
+
+/// Finds the best of the similar orders, if it is better. Where lines are still lost, a short column may also give up its place.
+fn find_better_order<'c>(
+    order: &[&'c MeasuredColumn],
+    rate: &impl Fn(&[&MeasuredColumn]) -> usize,
+) -> Option<Vec<&'c MeasuredColumn>> {
+    let cost = rate(order);
+    let find_best = |start: &[&'c MeasuredColumn]| {
+        let rated = list_similar_orders(start).map(|other| (rate(&other), other));
+        rated.filter(|(lower, _)| *lower < cost).min_by_key(|(lower, _)| *lower)
+    };
+    let short = order.iter().rposition(|column| column.group < ColumnGroup::Long).map_or(0, |last| last + 1);
+    let give_up_place = |place: usize| {
+        let mut start = order.to_vec();
+        start.get_mut(place..short)?.rotate_left(1);
+        find_best(&start)
+    };
+    let find_further = || {
+        (1..short).filter(|_| cost >= FURTHER_LINE_OF_HEADER).filter_map(give_up_place).min_by_key(|(lower, _)| *lower)
+    };
+    find_best(order).or_else(find_further).map(|(_, better)| better)
+}
+
+/// Returns the orders in which one column has moved, or two have changed places. No empty column comes before a short one.
+fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item = Vec<&'c MeasuredColumn>> {
+    let pairs = (0..order.len()).flat_map(|from| (0..order.len()).map(move |to| (from, to)));
+    let orders = pairs.flat_map(|(from, to)| {
+        let (mut moved, mut swapped) = (order.to_vec(), order.to_vec());
+        let column = moved.remove(from);
+        moved.insert(to, column);
+        swapped.swap(from, to);
+        [moved, swapped]
+    });
+    orders.filter(|order| {
+        order.iter().skip_while(|column| column.group != ColumnGroup::Empty).all(|c| c.group >= ColumnGroup::Long)
+    })
+}
+
+fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyle]) -> usize {
+    let distance: usize = order.iter().enumerate().map(|(place, column)| place.abs_diff(column.place)).sum();
+    // The first column tells what a row is about.
+    let moved_first = order.first().filter(|first| first.place != 0).map_or(0, |_| HIDDEN_FIRST_VALUE);
+    let rate_style = |style: &TableStyle| {
+        let (widths, expands) = match *style {
+            TableStyle::Folded(width) => (fit_folded(order, width.saturating_sub(1 + index_width + FRAME)), false),
+            TableStyle::Expanded(width) => (fit_expanded(order, width.saturating_sub(1 + index_width + FRAME)), true),
+        };
+        let (mut wrapped, mut other) = (0, 0);
+        for (column, width) in order.iter().zip(&widths) {
+            let size = if expands { column.expanded } else { column.folded };
+            let count_lines = |natural: usize| natural.div_ceil((*width).max(1)).max(1);
+            let line = if column.is_problem { FURTHER_LINE_OF_PROBLEM } else { FURTHER_LINE };
+            wrapped += (size.lines * count_lines(size.width)).saturating_sub(1) * line;
+            other += (count_lines(column.name.len()) - 1) * FURTHER_LINE_OF_HEADER;
+            other += usize::from(column.group == ColumnGroup::Empty) * SHOWN_EMPTY;
+        }
+        // Rows that take several lines anyway have no reason to hide the problem.
+        let rate_hidden = |column: &&MeasuredColumn| {
+            if column.is_problem && wrapped > 0 { HIDDEN_SUBJECT } else { column.hidden_cost }
+        };
+        wrapped + other + order.iter().skip(widths.len()).map(rate_hidden).sum::<usize>()
+    };
+    distance / 2 + moved_first + styles.iter().map(rate_style).sum::<usize>()
+}
+
+/// Predicts the widths of the columns that `table` shows in this room.
+fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
+    let mut natural = order.iter().map(|column| column.folded.width.max(column.name.len())).peekable();
+    let mut widths = Vec::new();
+    while let Some(width) = natural.next_if(|width| width + FRAME <= room) {
+        room -= width + FRAME;
+        widths.push(width);
+    }
+    match natural.collect::<Vec<_>>()[..] {
+        [] => {}
+        [_] if room >= MIN_WRAPPED => widths.push(room - FRAME),
+        [_, last] if room >= MIN_WRAPPED + last + FRAME => widths.extend([room - last - 2 * FRAME, last]),
+        [_, _, ..] if room >= MIN_WRAPPED + ELLIPSIS => widths.push(room - ELLIPSIS - FRAME),
+        _ if room >= ELLIPSIS => {}
+        // The last column gives way to the ellipsis, with a part of its width if it can.
+        _ => {
+            let narrowed = widths.pop().map(|last| (last + room).saturating_sub(ELLIPSIS));
+            widths.extend(narrowed.filter(|width| width + FRAME >= MIN_WRAPPED));
+        }
+    }
+    widths
+}
+
+/// Predicts the widths of the columns that `table --expand` shows in this room.
+fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
+    let mut widths = Vec::new();
+    for (place, column) in order.iter().enumerate() {
+        if room <= FRAME {
+            while room < ELLIPSIS - 1
+                && let Some(width) = widths.pop()
+            {
+                room += width + FRAME;
+            }
+            break;
+        }
+        let reserved = match order.len() - place {
+            1 => 0,
+            2 => FRAME + 1,
+            _ => ELLIPSIS,
+        };
+        let most = if room - FRAME > reserved { room - FRAME - reserved } else { room - FRAME };
+        let width = column.expanded.width.max(column.name.len()).min(most);
+        room -= width + FRAME;
+        widths.push(width);
+    }
+    widths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcdsh_core::catalogue::find_entry;
+
+    fn columns_of(operation: &str) -> &'static [Column] {
+        find_entry(operation).unwrap().shape.columns()
+    }
+
+    /// Returns a record with all columns: these with a value, and the others null.
+    fn build_row(columns: &[Column], given: &[(&str, Value)]) -> Value {
+        let find = |name| given.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
+        let cells = columns.iter().map(|c| (c.name.to_owned(), find(c.name).unwrap_or_else(Value::test_nothing)));
+        Value::test_record(cells.collect())
+    }
+
+    fn list_names(row: &Value) -> Vec<&str> {
+        row.as_record().unwrap().columns().map(String::as_str).collect()
+    }
+
+    #[test]
+    fn long_and_empty_columns_come_last_and_no_value_changes() {
+        let columns = columns_of("keys");
+        let given = [
+            ("key", Value::test_string("/a")),
+            ("value", Value::test_string("é".repeat(1_000_000))),
+            ("version", Value::test_int(1)),
+        ];
+        let before = build_row(columns, &given);
+        let mut table = Value::test_list(vec![before.clone()]);
+        arrange_result(&mut table, columns, &TableStyle::list_for_terminal(None));
+        let row = &table.as_list().unwrap()[0];
+        assert_eq!(list_names(row)[..2], ["key", "version"]);
+        assert_eq!(list_names(row).len(), columns.len());
+        assert!(columns.iter().all(|c| row.get_data_by_key(c.name) == before.get_data_by_key(c.name)));
+    }
+
+    #[test]
+    fn the_plan_of_a_dry_run_comes_last() {
+        let columns = columns_of("defrag");
+        let record = || Value::test_record([("voters".to_owned(), Value::test_int(3))].into_iter().collect());
+        let given = [("plan", Value::test_list(vec![record()])), ("before", record()), ("after", record())];
+        let mut report = build_row(columns, &given);
+        arrange_result(&mut report, columns, &[TableStyle::Expanded(120)]);
+        let names = list_names(&report);
+        assert_eq!((&names[..2], names.last()), (&["before", "after"][..], Some(&"plan")));
+    }
+
+    #[test]
+    fn a_terminal_without_room_is_no_error() {
+        let columns = columns_of("health");
+        let rows = [build_row(columns, &[("name", Value::test_string("infra1"))])];
+        for style in (0..30).flat_map(|width| [TableStyle::Folded(width), TableStyle::Expanded(width)]) {
+            assert_eq!(ColumnOrder::choose(&rows, columns, &[style]).0.len(), columns.len());
+        }
+    }
+}
