@@ -22,7 +22,7 @@ record! {
     }
 }
 
-pub struct AlarmList;
+pub(crate) struct AlarmList;
 
 impl Operation for AlarmList {
     const CARD: OperationCard = OperationCard {
@@ -49,13 +49,13 @@ impl Operation for AlarmList {
                 (view.alarms, view.members.into_iter().map(|view| view.member).collect::<Vec<_>>())
             }
         };
-        let named = |id: MemberId| members.iter().find(|member| member.id == id && member.has_started());
-        let row = |a: &Alarm| AlarmRow {
+        let find_started = |id: MemberId| members.iter().find(|member| member.id == id && member.has_started());
+        let build_row = |a: &Alarm| AlarmRow {
             member_id: a.member_id,
-            name: named(a.member_id).map(Member::display_name),
+            name: find_started(a.member_id).map(Member::display_name),
             alarm: a.kind,
         };
-        Ok(alarms.iter().map(row).collect())
+        Ok(alarms.iter().map(build_row).collect())
     }
 }
 
@@ -81,7 +81,7 @@ args! {
     }
 }
 
-pub struct AlarmDisarm;
+pub(crate) struct AlarmDisarm;
 
 impl ClusterChange for AlarmDisarm {
     const CARD: OperationCard = OperationCard {

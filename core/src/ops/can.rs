@@ -73,7 +73,7 @@ record! {
     }
 }
 
-pub struct CanOperation;
+pub(crate) struct CanOperation;
 
 impl Operation for CanOperation {
     const CARD: OperationCard = OperationCard {

@@ -24,7 +24,7 @@ args! {
     }
 }
 
-pub struct CompactOperation;
+pub(crate) struct CompactOperation;
 
 impl ClusterChange for CompactOperation {
     const CARD: OperationCard = OperationCard {

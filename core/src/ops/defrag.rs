@@ -30,7 +30,7 @@ args! {
     }
 }
 
-pub struct DefragOperation;
+pub(crate) struct DefragOperation;
 
 impl ClusterChange for DefragOperation {
     const CARD: OperationCard = OperationCard {
@@ -177,8 +177,8 @@ const ASSUMED_COPY_SPEED: i64 = 50_000_000;
 pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
     let runs = list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| {
-        let field = |name: &str| step.result.get(name).and_then(serde_json::Value::as_i64);
-        let (copied, stalled) = (field("db_size_after")?, field("stalled")?);
+        let read_field = |name: &str| step.result.get(name).and_then(serde_json::Value::as_i64);
+        let (copied, stalled) = (read_field("db_size_after")?, read_field("stalled")?);
         // Small or quick copies measure the network instead of the disk.
         (stalled > 1_000_000 && copied >= MIN_MEASURED_SIZE)
             .then(|| copied.saturating_mul(1000) / (stalled / 1_000_000))

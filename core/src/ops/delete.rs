@@ -43,7 +43,7 @@ args! {
     }
 }
 
-pub struct DeleteOperation;
+pub(crate) struct DeleteOperation;
 
 impl ClusterChange for DeleteOperation {
     const CARD: OperationCard = OperationCard {

@@ -38,7 +38,7 @@ args! {
     }
 }
 
-pub struct DoctorOperation;
+pub(crate) struct DoctorOperation;
 
 /// Time limits of the first look. A member that hangs then costs less than the time between the looks.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -82,8 +82,8 @@ impl Operation for DoctorOperation {
         let ctx = &ctx.with_cluster(cluster);
         crate::change::unreachable_cluster::find_other_members(ctx).await?;
         let cluster = ctx.require_cluster()?;
-        let backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
-        let (findings, members) = match facts::gather_facts(ctx, sample.to_duration(), backups).await {
+        let read_own_backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
+        let (findings, members) = match facts::gather_facts(ctx, sample.to_duration(), read_own_backups).await {
             Ok(facts) => judge_and_record(ctx, facts).await?,
             Err(error) if is_no_answer(&error) => {
                 (vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))], 0)
@@ -98,8 +98,15 @@ impl Operation for DoctorOperation {
         };
         let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
         if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
-            let message = format!("nothing is wrong with the {members} members");
-            let message = if members == 1 { "nothing is wrong with the only member".to_owned() } else { message };
+            let Profile { name, endpoints, .. } = cluster.profile();
+            let name = name
+                .as_deref()
+                .map(crate::units::escape_word)
+                .or_else(|| Some(endpoints.first()?.to_address()))
+                .unwrap_or_default();
+            let message = format!("nothing is wrong with the {members} members of {name}");
+            let message =
+                if members == 1 { format!("nothing is wrong with the only member of {name}") } else { message };
             ctx.send_event(&OperationEvent::Summary { message });
         }
         Ok(rows)
@@ -109,14 +116,14 @@ impl Operation for DoctorOperation {
 /// Completes the facts and notes the visit. Returns the findings, and the number of members.
 async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Result<(Vec<ClusterFinding>, usize)> {
     facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
-    let has = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
-    if has(&facts, FindingCode::DB_NEAR_QUOTA)
+    let has_finding = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
+    if has_finding(&facts, FindingCode::DB_NEAR_QUOTA)
         && let Ok(space) = timeout(KEY_SCAN_TIMEOUT, analyze_space(ctx, &facts.view)).await
     {
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
     // A lower revision would replace the note that shows the loss.
-    if !has(&facts, FindingCode::REVISION_LOST) {
+    if !has_finding(&facts, FindingCode::REVISION_LOST) {
         record_revision(ctx.caller_dirs(), facts.newest_view());
     }
     visit::record_visit(ctx.caller_dirs(), &facts);

@@ -17,7 +17,7 @@ use crate::rpc::Node;
 use crate::units::escape_word;
 use crate::version::{Version, VersionSpec};
 
-pub struct DowngradeStatus;
+pub(crate) struct DowngradeStatus;
 
 impl Operation for DowngradeStatus {
     const CARD: OperationCard = OperationCard {
@@ -66,7 +66,7 @@ record! {
     }
 }
 
-pub struct DowngradeValidate;
+pub(crate) struct DowngradeValidate;
 
 impl Operation for DowngradeValidate {
     const CARD: OperationCard = OperationCard {
@@ -152,7 +152,7 @@ args! {
     ) {}
 }
 
-pub struct DowngradeEnable;
+pub(crate) struct DowngradeEnable;
 
 impl ClusterChange for DowngradeEnable {
     const CARD: OperationCard = OperationCard {
@@ -210,7 +210,7 @@ impl ClusterChange for DowngradeEnable {
     }
 }
 
-pub struct DowngradeCancel;
+pub(crate) struct DowngradeCancel;
 
 impl ClusterChange for DowngradeCancel {
     const CARD: OperationCard = OperationCard {

@@ -23,7 +23,7 @@ args! {
     }
 }
 
-pub struct HashOperation;
+pub(crate) struct HashOperation;
 
 impl Operation for HashOperation {
     const CARD: OperationCard = OperationCard {

@@ -111,7 +111,7 @@ record! {
 /// Value of a version.
 #[derive(Debug, Clone, serde::Serialize)]
 #[serde(untagged)]
-pub enum HistoryValue {
+pub(crate) enum HistoryValue {
     /// The value as it is stored.
     Bytes(KeyBytes),
     /// The Kubernetes object in the value.
@@ -184,7 +184,7 @@ impl HistoryRow {
     }
 }
 
-pub struct HistoryOperation;
+pub(crate) struct HistoryOperation;
 
 impl Operation for HistoryOperation {
     const CARD: OperationCard = OperationCard {

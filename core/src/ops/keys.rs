@@ -28,7 +28,7 @@ args! {
     }
 }
 
-pub struct GetOperation;
+pub(crate) struct GetOperation;
 
 impl Operation for GetOperation {
     const CARD: OperationCard = OperationCard {
@@ -133,7 +133,7 @@ impl KeyRow {
     }
 }
 
-pub struct KeysOperation;
+pub(crate) struct KeysOperation;
 
 impl Operation for KeysOperation {
     const CARD: OperationCard = OperationCard {
@@ -166,8 +166,8 @@ impl Operation for KeysOperation {
                 let file_query = query.to_file_query(limit);
                 offline::stream_rows(ctx, "db", path, move |image, send_page| {
                     let keys_only = file_query.keys_only;
-                    let row = |item: StoredKey| KeyRow::new(item.into(), keys_only);
-                    view::read_keys(image, file_query, |page| send_page(page.into_iter().map(row).collect()))?;
+                    let build_row = |item: StoredKey| KeyRow::new(item.into(), keys_only);
+                    view::read_keys(image, file_query, |page| send_page(page.into_iter().map(build_row).collect()))?;
                     Ok(())
                 })
                 .await

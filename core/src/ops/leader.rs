@@ -13,7 +13,7 @@ args! {
     ) {}
 }
 
-pub struct LeaderMove;
+pub(crate) struct LeaderMove;
 
 impl ClusterChange for LeaderMove {
     const CARD: OperationCard = OperationCard {

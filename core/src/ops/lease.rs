@@ -59,7 +59,7 @@ impl From<LeaseKeyCount> for LeaseRow {
     }
 }
 
-pub struct LeaseList;
+pub(crate) struct LeaseList;
 
 impl Operation for LeaseList {
     const CARD: OperationCard = OperationCard {
@@ -114,7 +114,7 @@ args! {
     ) {}
 }
 
-pub struct LeaseRevoke;
+pub(crate) struct LeaseRevoke;
 
 impl ClusterChange for LeaseRevoke {
     const CARD: OperationCard = OperationCard {

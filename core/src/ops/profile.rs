@@ -23,7 +23,7 @@ record! {
     }
 }
 
-pub struct ProfileList;
+pub(crate) struct ProfileList;
 
 impl Operation for ProfileList {
     const CARD: OperationCard = OperationCard {
@@ -41,14 +41,14 @@ impl Operation for ProfileList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ProfileRow>> {
         let settings = ctx.require_settings()?;
         let profiles = describe_profiles(&settings.shell_profiles, ctx.caller_dirs())?;
-        let row = |profile: crate::profile::ProfileSummary| ProfileRow {
+        let build_row = |profile: crate::profile::ProfileSummary| ProfileRow {
             selected: settings.name.as_ref() == Some(&profile.name),
             name: profile.name,
             endpoints: profile.endpoints,
             source: profile.source,
             error: profile.error,
         };
-        Ok(profiles.into_iter().map(row).collect())
+        Ok(profiles.into_iter().map(build_row).collect())
     }
 }
 
@@ -64,7 +64,7 @@ record! {
     }
 }
 
-pub struct ProfileShow;
+pub(crate) struct ProfileShow;
 
 impl Operation for ProfileShow {
     const CARD: OperationCard = OperationCard {
@@ -84,12 +84,12 @@ impl Operation for ProfileShow {
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<SettingRow>> {
         let settings = ctx.require_settings()?.settings.iter();
-        let row = |setting: &crate::profile::EffectiveSetting| SettingRow {
+        let build_row = |setting: &crate::profile::EffectiveSetting| SettingRow {
             setting: setting.name.clone(),
             value: escape_word(&setting.value),
             source: escape_word(&setting.source),
         };
-        Ok(settings.map(row).collect())
+        Ok(settings.map(build_row).collect())
     }
 }
 
@@ -111,7 +111,7 @@ record! {
     }
 }
 
-pub struct ProfileEnv;
+pub(crate) struct ProfileEnv;
 
 impl Operation for ProfileEnv {
     const CARD: OperationCard = OperationCard {
@@ -139,12 +139,12 @@ impl Operation for ProfileEnv {
             }
         }
         let variables = list_variables(settings, secrets);
-        let line = |(name, value): &(&str, String)| match value.as_str() {
+        let format_line = |(name, value): &(&str, String)| match value.as_str() {
             // etcdctl warns of empty variables at each call.
             "" => format!("unset {name}\n"),
             value => format!("export {name}={}\n", shell_words::quote(value)),
         };
-        let value = variables.iter().map(line).collect();
+        let value = variables.iter().map(format_line).collect();
         let variables: Record = variables.into_iter().map(|(name, value)| (name, Value::Text(value))).collect();
         Ok(EtcdctlEnvironment { value, variables: Value::Record(variables) })
     }
@@ -155,7 +155,7 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
     let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
     let discovery = profile.discovery.as_ref();
     let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
-    let secret = |secret: Option<&crate::profile::SecretText>| {
+    let read_secret = |secret: Option<&crate::profile::SecretText>| {
         secret.filter(|_| with_secrets).map(|secret| secret.expose_secret().to_owned())
     };
     let mut variables = vec![
@@ -171,8 +171,8 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
     ];
     // An exported password is left alone, unless it is asked for.
     if with_secrets {
-        variables.push(("ETCDCTL_PASSWORD", secret(profile.user.as_ref().map(|user| &user.password))));
-        variables.push(("ETCDCTL_AUTH_JWT_TOKEN", secret(profile.token.as_ref())));
+        variables.push(("ETCDCTL_PASSWORD", read_secret(profile.user.as_ref().map(|user| &user.password))));
+        variables.push(("ETCDCTL_AUTH_JWT_TOKEN", read_secret(profile.token.as_ref())));
     }
     variables.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
 }

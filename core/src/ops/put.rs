@@ -43,7 +43,7 @@ args! {
     }
 }
 
-pub struct PutOperation;
+pub(crate) struct PutOperation;
 
 impl ClusterChange for PutOperation {
     const CARD: OperationCard = OperationCard {
@@ -116,18 +116,18 @@ impl ClusterChange for PutOperation {
 
 /// Reads the value from the argument, the file or standard input. Exactly one is needed.
 fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
-    let invalid = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
+    let refuse_argument = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
     match (&args.value, &args.file, args.stdin) {
         (Some(value), None, false) => Ok(value.0.clone()),
         (None, Some(_), false) | (None, None, true) => {
             read_input(ctx, args.file.as_deref(), "value")?.ok_or_else(refuse_large_value)
         }
-        (None, None, false) => invalid(
+        (None, None, false) => refuse_argument(
             "value",
             "is missing",
             "pass a value, `--file` or `--stdin`; for an empty value, pass an empty text",
         ),
-        _ => invalid("value", "is given more than once", "pass only one of a value, `--file` and `--stdin`"),
+        _ => refuse_argument("value", "is given more than once", "pass only one of a value, `--file` and `--stdin`"),
     }
 }
 

@@ -24,7 +24,7 @@ args! {
     }
 }
 
-pub struct RollingRestart;
+pub(crate) struct RollingRestart;
 
 impl ClusterChange for RollingRestart {
     const CARD: OperationCard = OperationCard {

@@ -35,7 +35,7 @@ args! {
     }
 }
 
-pub struct SpaceRecover;
+pub(crate) struct SpaceRecover;
 
 impl ClusterChange for SpaceRecover {
     const CARD: OperationCard = OperationCard {
@@ -156,8 +156,8 @@ fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRef
         let remedy = view.inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
         refusals.push(refuse(message, &remedy));
     }
-    let full = |m: &&MemberView| m.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
-    for learner in view.learners().filter(full) {
+    let is_full = |m: &&MemberView| m.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+    for learner in view.learners().filter(is_full) {
         let message =
             format!("the learner {} is full, and etcd does not defragment learners", learner.member.display_name());
         refusals.push(refuse(message, "promote it first; or remove it, and add it again after the recovery"));

@@ -62,7 +62,7 @@ record! {
     }
 }
 
-pub struct StatusOperation;
+pub(crate) struct StatusOperation;
 
 impl Operation for StatusOperation {
     const CARD: OperationCard = OperationCard {
@@ -152,7 +152,7 @@ record! {
     }
 }
 
-pub struct HealthOperation;
+pub(crate) struct HealthOperation;
 
 impl Operation for HealthOperation {
     const CARD: OperationCard = OperationCard {
@@ -185,8 +185,8 @@ impl Operation for HealthOperation {
         ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(cluster, &view).await;
         // Causes are only looked for if something is wrong. A member that hangs would cost its time again.
-        let has = |verdict| view.members.iter().any(|m| !m.is_serving() && view.judge_member(m) == verdict);
-        let mut facts = if has(MemberVerdict::Degraded) && !has(MemberVerdict::Unresponsive) {
+        let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.judge_member(m) == verdict);
+        let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
             gather_ports(cluster, &view).await
         } else {
             ClusterFacts::from_view(&view)
@@ -230,7 +230,7 @@ fn build_health_row(
     }
 }
 
-pub struct QuorumOperation;
+pub(crate) struct QuorumOperation;
 
 impl Operation for QuorumOperation {
     const CARD: OperationCard = OperationCard {

@@ -39,7 +39,7 @@ args! {
     }
 }
 
-pub struct UndeleteOperation;
+pub(crate) struct UndeleteOperation;
 
 impl ClusterChange for UndeleteOperation {
     const CARD: OperationCard = OperationCard {

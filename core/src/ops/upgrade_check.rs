@@ -58,7 +58,7 @@ record! {
     }
 }
 
-pub struct UpgradeCheck;
+pub(crate) struct UpgradeCheck;
 
 impl Operation for UpgradeCheck {
     const CARD: OperationCard = OperationCard {
@@ -124,8 +124,8 @@ pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &
 /// Checks the distance between the versions. Returns true if the target is a newer minor version.
 fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<VersionFinding>) -> bool {
     use ReleaseSeverity::{Error, Info, Warning};
-    let versions = || view.members.iter().filter_map(MemberView::etcd_version);
-    let newest = versions().max().unwrap_or(from);
+    let list_versions = || view.members.iter().filter_map(MemberView::etcd_version);
+    let newest = list_versions().max().unwrap_or(from);
     let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
     if newest.first_of_minor() > to.cluster_version() {
         let message = format!("{to} is older than {newest}, which a member runs");
@@ -151,13 +151,13 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
             "use a newer etcdsh, or read the upgrade guide of etcd",
         ));
     }
-    let reached = |version: Version| {
+    let has_reached = |version: Version| {
         if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
     };
     let upgraded: Vec<_> = view
         .members
         .iter()
-        .filter(|m| m.etcd_version().is_some_and(reached))
+        .filter(|m| m.etcd_version().is_some_and(has_reached))
         .map(|m| m.member.display_name())
         .collect();
     if upgraded.len() == view.members.len() {

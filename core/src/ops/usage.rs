@@ -61,7 +61,7 @@ record! {
     }
 }
 
-pub struct UsageOperation;
+pub(crate) struct UsageOperation;
 
 impl Operation for UsageOperation {
     const CARD: OperationCard = OperationCard {
@@ -191,16 +191,16 @@ fn build_usage_row(PrefixUsage { prefix, usage, largest }: PrefixUsage, is_file:
         Some(LargeKey { key, size }) => (key.map(KeyBytes), Some(ByteSize::new(size))),
         None => (None, None),
     };
-    let in_file = |count: u64| is_file.then_some(to_signed(count));
+    let count_in_file = |count: u64| is_file.then_some(to_signed(count));
     UsageRow {
         prefix: (!is_rest).then_some(KeyBytes(prefix)),
         keys: to_signed(usage.live_keys),
         size: ByteSize::new(usage.live_bytes),
         growth: None,
         growth_since: None,
-        old_revisions: in_file(usage.old_rows),
+        old_revisions: count_in_file(usage.old_rows),
         old_size: is_file.then_some(ByteSize::new(usage.old_bytes)),
-        tombstones: in_file(usage.tombstones),
+        tombstones: count_in_file(usage.tombstones),
         revisions_per_key: is_file.then(|| compute_ratio(usage.rows, usage.keys)),
         leased: ShareOfWhole(compute_ratio(usage.leased_keys, usage.live_keys)),
         largest_key,

@@ -103,7 +103,7 @@ record! {
     }
 }
 
-pub struct WalList;
+pub(crate) struct WalList;
 
 impl Operation for WalList {
     const CARD: OperationCard = OperationCard {
@@ -143,7 +143,7 @@ struct NotAFolder {
 
 fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
     let WalSummary { metadata, hard_state, last_term, .. } = summary;
-    let kinds = |of: &std::collections::BTreeMap<&'static str, RecordUsage>| {
+    let list_kinds = |of: &std::collections::BTreeMap<&'static str, RecordUsage>| {
         let mut kinds: Vec<_> = of
             .iter()
             .map(|(kind, amount)| WalKindCount {
@@ -155,13 +155,13 @@ fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
         kinds.sort_by_key(|kind| std::cmp::Reverse(kind.size));
         kinds
     };
-    let segment = |segment: &crate::format::wal::WalSegment| WalFile {
+    let convert_segment = |segment: &crate::format::wal::WalSegment| WalFile {
         name: file_name(&segment.path),
         sequence: to_signed(segment.sequence),
         first_index: to_signed(segment.index),
         size: ByteSize::new(segment.path.metadata().map_or(0, |meta| meta.len())),
     };
-    let mark = |mark: &crate::format::wal::WalSnapshotRecord| WalSnapshot {
+    let convert_snapshot = |mark: &crate::format::wal::WalSnapshotRecord| WalSnapshot {
         index: to_signed(mark.index),
         term: to_signed(mark.term),
         valid: mark.index <= hard_state.commit,
@@ -182,10 +182,10 @@ fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
         term: to_signed(hard_state.term),
         vote: Some(MemberId(hard_state.vote)).filter(|vote| vote.0 != 0),
         commit: to_signed(hard_state.commit),
-        files: summary.segments.iter().map(segment).collect(),
-        records: kinds(&summary.records),
-        entries: kinds(&summary.entries),
-        snapshots: summary.snapshots.iter().map(mark).collect(),
+        files: summary.segments.iter().map(convert_segment).collect(),
+        records: list_kinds(&summary.records),
+        entries: list_kinds(&summary.entries),
+        snapshots: summary.snapshots.iter().map(convert_snapshot).collect(),
         broken,
     }
 }

@@ -79,7 +79,7 @@ impl From<KeyChange> for WatchRow {
     }
 }
 
-pub struct WatchOperation;
+pub(crate) struct WatchOperation;
 
 impl Operation for WatchOperation {
     const CARD: OperationCard = OperationCard {

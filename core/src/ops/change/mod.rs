@@ -1,6 +1,6 @@
 //! The operations on recorded changes: `change list`, `change show` and `change resume`.
 
-pub mod undo;
+pub(crate) mod undo;
 
 use std::marker::PhantomData;
 
@@ -43,7 +43,7 @@ record! {
     }
 }
 
-pub struct ChangeList;
+pub(crate) struct ChangeList;
 
 impl Operation for ChangeList {
     const CARD: OperationCard = OperationCard {
@@ -60,7 +60,7 @@ impl Operation for ChangeList {
     type Report = Vec<ChangeRunRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ChangeRunRow>> {
-        let row = |run: crate::change::engine::journal::RunRecord| ChangeRunRow {
+        let build_row = |run: crate::change::engine::journal::RunRecord| ChangeRunRow {
             started: parse_journal_time(&run.started),
             done: to_i64(run.count_finished_steps()),
             steps: to_i64(run.planned.len()),
@@ -74,7 +74,7 @@ impl Operation for ChangeList {
         if !damaged.is_empty() {
             ctx.send_event(&OperationEvent::Warning { message: describe_unreadable(&damaged) });
         }
-        Ok(list_runs(state).into_iter().map(row).collect())
+        Ok(list_runs(state).into_iter().map(build_row).collect())
     }
 }
 
@@ -138,7 +138,7 @@ record! {
     }
 }
 
-pub struct ChangeShow;
+pub(crate) struct ChangeShow;
 
 impl Operation for ChangeShow {
     const CARD: OperationCard = OperationCard {
@@ -156,7 +156,7 @@ impl Operation for ChangeShow {
 
     async fn run(ctx: &CallContext<'_>, ChangeShowArgs { id }: ChangeShowArgs) -> Result<RecordedRun> {
         let run = find_run(&ctx.caller_dirs().state, &id.0)?;
-        let step = |step: crate::change::engine::journal::StepRecord| {
+        let convert_step = |step: crate::change::engine::journal::StepRecord| {
             let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
             RecordedStep {
                 number: step.number,
@@ -175,7 +175,7 @@ impl Operation for ChangeShow {
             state: run.state,
             cluster_id: run.cluster_id,
             planned: to_i64(run.planned.len()),
-            steps: run.steps.into_iter().map(step).collect(),
+            steps: run.steps.into_iter().map(convert_step).collect(),
             allow: run.allow,
             args: convert_json(serde_json::Value::Object(run.resume_args)),
             resumes: run.resumes,
@@ -193,7 +193,7 @@ args! {
 }
 
 /// `L` has the operations of the runs.
-pub struct ChangeResume<L>(PhantomData<L>);
+pub(crate) struct ChangeResume<L>(PhantomData<L>);
 
 impl<L: OperationList> Operation for ChangeResume<L> {
     const CARD: OperationCard = OperationCard {

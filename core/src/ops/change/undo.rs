@@ -30,7 +30,7 @@ args! {
     }
 }
 
-pub struct ChangeUndo;
+pub(crate) struct ChangeUndo;
 
 impl ClusterChange for ChangeUndo {
     const CARD: OperationCard = OperationCard {
@@ -121,15 +121,16 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
     let read = |step: &serde_json::Value| ChangeAction::deserialize(step).ok();
     let (action, revision, last) = run.steps.iter().find_map(|step| {
         let action = read(&step.action).filter(|action| action.traits().writes_keys)?;
-        let number = |name| step.result.get(name)?.as_i64().map(Revision);
-        let (first, last) = match (number("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
-            (Some(revision), _) => (revision, number("last_revision").unwrap_or(revision)),
-            // Any part of the list may be deleted, with the values that the plan has seen.
-            (None, ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })) => {
-                (Revision(revision.0 + 1), Revision(i64::MAX))
-            }
-            (None, _) => return None,
-        };
+        let read_revision = |name| step.result.get(name)?.as_i64().map(Revision);
+        let (first, last) =
+            match (read_revision("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
+                (Some(revision), _) => (revision, read_revision("last_revision").unwrap_or(revision)),
+                // Any part of the list may be deleted, with the values that the plan has seen.
+                (None, ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })) => {
+                    (Revision(revision.0 + 1), Revision(i64::MAX))
+                }
+                (None, _) => return None,
+            };
         Some((action, first, last))
     })?;
     let snapshot = run.steps.iter().find_map(|step| match read(&step.action)? {

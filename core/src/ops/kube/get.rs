@@ -48,7 +48,7 @@ type VersionedValue = (Vec<u8>, i64);
 /// The same with its key.
 type KeyedValue = (Vec<u8>, VersionedValue);
 
-pub struct KubeGet;
+pub(crate) struct KubeGet;
 
 impl Operation for KubeGet {
     const CARD: OperationCard = OperationCard {

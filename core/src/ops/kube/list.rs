@@ -105,12 +105,12 @@ impl KubernetesObjectRow {
             ..ObjectMetadata::default()
         });
         let owner = metadata.find_owner().map(|owner| clean_word(format!("{}/{}", owner.kind, owner.name)));
-        let optional = |text: String| Some(clean_word(text)).filter(|text| !text.is_empty());
+        let clean_optional = |text: String| Some(clean_word(text)).filter(|text| !text.is_empty());
         let labels: Record =
             metadata.labels.into_iter().map(|(name, value)| (clean_word(name), clean_word(value).into())).collect();
         KubernetesObjectRow {
             kind: clean_word(metadata.kind),
-            namespace: optional(metadata.namespace),
+            namespace: clean_optional(metadata.namespace),
             name: clean_word(metadata.name),
             size: ByteSize::new(item.key.len() as u64 + item.value.len() as u64),
             created: metadata.created,
@@ -118,9 +118,9 @@ impl KubernetesObjectRow {
             finalizers: metadata.finalizers.into_iter().map(clean_word).collect(),
             owner,
             owner_uids: metadata.owners.into_iter().map(|owner| clean_word(owner.uid)).collect(),
-            uid: optional(metadata.uid),
+            uid: clean_optional(metadata.uid),
             labels: Value::Record(labels),
-            api_version: optional(metadata.api_version),
+            api_version: clean_optional(metadata.api_version),
             stored,
             encryption_key: find_encryption_key(&item.value).map(escape_word),
             mod_revision: item.mod_revision,
@@ -135,7 +135,7 @@ fn clean_word(word: String) -> String {
     if word.bytes().all(|byte| matches!(byte, b' '..=b'~')) { word } else { escape_word(&word) }
 }
 
-pub struct KubeList;
+pub(crate) struct KubeList;
 
 impl Operation for KubeList {
     const CARD: OperationCard = OperationCard {
@@ -298,7 +298,7 @@ record! {
     }
 }
 
-pub struct KubeUsage;
+pub(crate) struct KubeUsage;
 
 impl Operation for KubeUsage {
     const CARD: OperationCard = OperationCard {

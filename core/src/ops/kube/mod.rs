@@ -1,9 +1,9 @@
 //! Kubernetes objects, from a cluster or a file. Only `kube repair` writes. This file finds the objects of a store: the storage prefix,
 //! and the resource of a kind.
 
-pub mod get;
-pub mod list;
-pub mod repair;
+pub(crate) mod get;
+pub(crate) mod list;
+pub(crate) mod repair;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ args! {
     }
 }
 
-pub struct KubeRepair;
+pub(crate) struct KubeRepair;
 
 impl ClusterChange for KubeRepair {
     const CARD: OperationCard = OperationCard {

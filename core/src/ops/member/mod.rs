@@ -1,6 +1,6 @@
 //! The operations `member list`, `add`, `promote`, `remove` and `update`.
 
-pub mod replace;
+pub(crate) mod replace;
 
 use super::prelude::*;
 use crate::change::actions::disarm_alarm::plan_disarming;
@@ -58,7 +58,7 @@ record! {
     }
 }
 
-pub struct MemberList;
+pub(crate) struct MemberList;
 
 impl Operation for MemberList {
     const CARD: OperationCard = OperationCard {
@@ -127,7 +127,7 @@ args! {
     }
 }
 
-pub struct MemberAdd;
+pub(crate) struct MemberAdd;
 
 impl ClusterChange for MemberAdd {
     const CARD: OperationCard = OperationCard {
@@ -172,7 +172,7 @@ args! {
     ) {}
 }
 
-pub struct MemberPromote;
+pub(crate) struct MemberPromote;
 
 impl ClusterChange for MemberPromote {
     const CARD: OperationCard = OperationCard {
@@ -208,7 +208,7 @@ args! {
     ) {}
 }
 
-pub struct MemberRemove;
+pub(crate) struct MemberRemove;
 
 impl ClusterChange for MemberRemove {
     const CARD: OperationCard = OperationCard {
@@ -252,7 +252,7 @@ args! {
     }
 }
 
-pub struct MemberUpdate;
+pub(crate) struct MemberUpdate;
 
 impl ClusterChange for MemberUpdate {
     const CARD: OperationCard = OperationCard {

@@ -40,7 +40,7 @@ args! {
     }
 }
 
-pub struct MemberReplace;
+pub(crate) struct MemberReplace;
 
 impl ClusterChange for MemberReplace {
     const CARD: OperationCard = OperationCard {
@@ -136,8 +136,8 @@ struct MemberReplacement<'v> {
 }
 
 /// Checks that no other member uses the new member's peer URLs. An earlier run may have added or started the new member already.
-fn check_peer_urls_unused(there: Option<&MemberView>, name: &str) -> Result<(), BadArgument> {
-    match there.filter(|there| there.member.has_started() && there.member.name != name) {
+fn check_peer_urls_unused(at_urls: Option<&MemberView>, name: &str) -> Result<(), BadArgument> {
+    match at_urls.filter(|at_urls| at_urls.member.has_started() && at_urls.member.name != name) {
         Some(other) => {
             let problem = format!("has the peer URLs of {}", other.member.display_name_with_id());
             Err(BadArgument::invalid("peer_urls", problem, "use peer URLs that no other member has"))
@@ -150,26 +150,27 @@ impl<'v> MemberReplacement<'v> {
     fn from_view(view: &'v ClusterView, args: &Args) -> Result<Self> {
         let given = if args.peer_urls.is_empty() { Vec::new() } else { parse_peer_urls(&args.peer_urls)? };
         let by_id = args.member.0.trim().parse::<MemberId>().ok();
-        let on_host = |name: &str| view.hosting.find_host(name).and_then(|host| host.peer_urls.clone());
+        let find_urls_on_host = |name: &str| view.hosting.find_host(name).and_then(|host| host.peer_urls.clone());
         let target = match view.select_member(&args.member) {
             Ok(target) => target,
             Err(several) if several.code() != NoSuchMember::UNKNOWN => return Err(several),
             // The member was already removed. The remaining steps follow from the arguments or from its host.
             Err(missing) => {
                 let name = args.name.clone().unwrap_or_else(|| args.member.0.trim().to_owned());
-                let known = if given.is_empty() { on_host(&name) } else { Some(given) };
+                let known = if given.is_empty() { find_urls_on_host(&name) } else { Some(given) };
                 let Some(peer_urls) = known else {
                     let advice = "if an interrupted replacement has removed it, pass `--name` and `--peer-urls`";
                     return Err(missing.with_help(advice));
                 };
-                let there = view.find_by_peer_urls(&peer_urls);
-                check_peer_urls_unused(there, &name)?;
+                let at_urls = view.find_by_peer_urls(&peer_urls);
+                check_peer_urls_unused(at_urls, &name)?;
                 // A member that joined and lost its data since is replaced as well.
-                let lost = |m: &&MemberView| m.member.has_started() && !m.is_serving() && !has_own_data(view, m, &name);
-                let (old, new) = (there.filter(lost), there.filter(|m| !lost(m)));
+                let is_lost =
+                    |m: &&MemberView| m.member.has_started() && !m.is_serving() && !has_own_data(view, m, &name);
+                let (old, new) = (at_urls.filter(is_lost), at_urls.filter(|m| !is_lost(m)));
                 let selector = args.member.0.trim().to_owned();
                 let removed_here = by_id.is_some_and(|id| view.inputs.removed.contains(&id));
-                let unknown = Some(selector).filter(|_| !removed_here && there.is_none());
+                let unknown = Some(selector).filter(|_| !removed_here && at_urls.is_none());
                 return Ok(MemberReplacement { old, new, name, peer_urls, unknown });
             }
         };
@@ -180,13 +181,13 @@ impl<'v> MemberReplacement<'v> {
             return Err(BadArgument::invalid("name", problem, "pass the name of the new member with `--name`").into());
         };
         let by_id = by_id == Some(target.member.id);
-        let there = view.find_by_peer_urls(&peer_urls);
+        let at_urls = view.find_by_peer_urls(&peer_urls);
         // An unstarted member, or a learner that serves, was added as the replacement.
         let is_replacement =
             !target.member.has_started() || (!by_id && target.member.is_learner && target.is_serving());
-        let (old, new) = match there {
-            Some(there) if there.member.id == target.member.id && is_replacement => (None, Some(there)),
-            Some(there) if there.member.id == target.member.id => (Some(target), None),
+        let (old, new) = match at_urls {
+            Some(at_urls) if at_urls.member.id == target.member.id && is_replacement => (None, Some(at_urls)),
+            Some(at_urls) if at_urls.member.id == target.member.id => (Some(target), None),
             other => {
                 check_peer_urls_unused(other, &name)?;
                 (Some(target), other)
@@ -200,8 +201,8 @@ impl<'v> MemberReplacement<'v> {
             return Err(NoHostDriver { member: self.name.clone() }.into());
         }
         // The snapshot comes from the old member only if no other voter serves.
-        let another = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
-        let except = self.old.or(self.new).map(|m| m.member.id).filter(another);
+        let has_other_voter = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
+        let except = self.old.or(self.new).map(|m| m.member.id).filter(has_other_voter);
         let mut plan = ChangePlan::new(MemberReplace::CARD.name, view)
             .with_step(SaveSnapshot { path: snapshot, except }, "keep a copy of the data before anything is removed");
         plan.refusals.extend(
@@ -254,9 +255,9 @@ impl<'v> MemberReplacement<'v> {
         }
         // A host driver knows one machine per name. If the data there are not the old member's, its own machine cannot be reached.
         // The old member exits when it learns that it was removed.
-        let own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
+        let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
         let moves_host = old.member.name == self.name && !same_urls(&old.member.peer_urls, &self.peer_urls);
-        let is_unreachable = moves_host && view.host_data(&self.name).is_some_and(|data| !own(data));
+        let is_unreachable = moves_host && view.host_data(&self.name).is_some_and(|data| !is_own(data));
         if view.hosting.can_control(&old.member.name) && !is_unreachable {
             let name = old.member.name.clone();
             add_step(StopMember { id, name }.into(), "a removed member must not keep running on its old data");
@@ -320,10 +321,10 @@ impl<'v> MemberReplacement<'v> {
     /// Returns true if the host has data that are not the new member's own. With a closure, the data is not visible: they are archived
     /// before the member is added, and left alone afterwards.
     fn has_foreign_data(&self, view: &ClusterView) -> bool {
-        let own = |member: &MemberId| self.new.is_some_and(|new| new.member.id == *member);
+        let is_own = |member: &MemberId| self.new.is_some_and(|new| new.member.id == *member);
         match (&view.hosting, view.host_data(&self.name)) {
             (HostAccess::Closure, _) => self.new.is_none(),
-            (_, Some(DataOwner::Member { member, .. })) => !own(member),
+            (_, Some(DataOwner::Member { member, .. })) => !is_own(member),
             (_, Some(DataOwner::Unknown(_))) => true,
             (_, Some(DataOwner::None) | None) => false,
         }
@@ -367,12 +368,12 @@ fn find_member_name(view: &ClusterView, member: &MemberView, wanted: &MemberRef)
         return Some(member.member.name.clone());
     }
     let HostAccess::Drivers(hosts) = &view.hosting else { return None };
-    let there = |urls: &Vec<String>| same_urls(urls, &member.member.peer_urls);
-    let by_url = hosts.iter().find(|host| host.peer_urls.as_ref().is_some_and(there));
+    let has_same_urls = |urls: &Vec<String>| same_urls(urls, &member.member.peer_urls);
+    let by_url = hosts.iter().find(|host| host.peer_urls.as_ref().is_some_and(has_same_urls));
     // An ID or a URL is not a name, although a sandbox would accept it.
     let is_name = wanted.0.parse::<MemberId>().is_err() && !wanted.0.contains("://");
-    let by_name = || (is_name && view.hosting.can_control(&wanted.0)).then(|| wanted.0.clone());
-    by_url.map(|host| host.view.name.clone()).or_else(by_name)
+    let find_by_name = || (is_name && view.hosting.can_control(&wanted.0)).then(|| wanted.0.clone());
+    by_url.map(|host| host.view.name.clone()).or_else(find_by_name)
 }
 
 impl MemberReplacement<'_> {
