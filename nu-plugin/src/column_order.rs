@@ -14,6 +14,8 @@ const LONG_TEXT: usize = 41;
 const MAX_MEASURED: usize = 600;
 /// Number of rows that are measured.
 const MEASURED_ROWS: usize = 1000;
+/// Number of columns up to which many orders can be tried.
+const FEW_COLUMNS: usize = 7;
 /// Width of the terminal from which Nushell expands nested values by default.
 const EXPANDS_FROM: usize = 100;
 /// Width that a column takes besides its text: two blanks and a line.
@@ -201,8 +203,8 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             _ if position == 0 || column.role == ColumnRole::Verdict => HIDDEN_SUBJECT,
             _ if is_problem => HIDDEN_PROBLEM,
             ("reachable", _) if cells().any(|cell| cell.is_false()) => HIDDEN_CAUSE,
-            (_, Kind::Choice(_)) if cells().any(is_bad) => HIDDEN_CAUSE,
             _ if column.role == ColumnRole::Detail => 1,
+            (_, Kind::Choice(_)) if cells().any(is_bad) => HIDDEN_CAUSE,
             _ => HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2),
         };
         MeasuredColumn { name: column.name, group, place: position, folded, expanded, is_problem, hidden_cost }
@@ -237,7 +239,8 @@ fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
     }
 }
 
-/// Finds the best of the similar orders, if it is better. Where lines are still lost, a short column may also give up its place.
+/// Finds the best of the similar orders, if it is better. Where lines are still lost, two changes are tried: any two among few
+/// columns, or else the first is that a short column gives up its place.
 fn find_better_order<'c>(
     order: &[&'c MeasuredColumn],
     rate: &impl Fn(&[&MeasuredColumn]) -> usize,
@@ -251,10 +254,15 @@ fn find_better_order<'c>(
     let give_up_place = |place: usize| {
         let mut start = order.to_vec();
         start.get_mut(place..short)?.rotate_left(1);
-        find_best(&start)
+        Some(start)
     };
     let find_further = || {
-        (1..short).filter(|_| cost >= FURTHER_LINE_OF_HEADER).filter_map(give_up_place).min_by_key(|(lower, _)| *lower)
+        let starts: Vec<_> = match order.len() {
+            _ if cost < FURTHER_LINE_OF_HEADER => Vec::new(),
+            ..=FEW_COLUMNS => list_similar_orders(order).collect(),
+            _ => (1..short).filter_map(give_up_place).collect(),
+        };
+        starts.iter().filter_map(|start| find_best(start)).min_by_key(|(lower, _)| *lower)
     };
     find_best(order).or_else(find_further).map(|(_, better)| better)
 }
@@ -395,6 +403,29 @@ mod tests {
         arrange_result(&mut report, columns, &[TableStyle::Expanded(120)]);
         let names = list_names(&report);
         assert_eq!((&names[..2], names.last()), (&["before", "after"][..], Some(&"plan")));
+    }
+
+    #[test]
+    fn refusals_show_their_message_and_no_narrow_text() {
+        let refusals = columns_of("can").iter().find(|column| column.name == "refusals").unwrap();
+        let Kind::List(&Kind::Record(columns)) = refusals.kind else { panic!("{refusals:?}") };
+        for length in (20..160).step_by(3) {
+            let text = |name, length| (name, Value::test_string("x".repeat(length)));
+            let flags = ["waits", "ends_checks"].map(|name| (name, Value::test_bool(false)));
+            let row = build_row(
+                columns,
+                &[&[text("code", 16), text("message", length), text("remedy", 160)][..], &flags].concat(),
+            );
+            let measured = measure_columns(&[row.as_record().unwrap()], columns);
+            let ColumnOrder(names) = ColumnOrder::choose(&[row], columns, &[TableStyle::Expanded(98)]);
+            let order: Vec<_> = names.iter().map(|name| measured.iter().find(|c| c.name == *name).unwrap()).collect();
+            let shown: Vec<_> = order.iter().zip(fit_expanded(&order, 93)).collect();
+            assert!(shown.iter().any(|(column, _)| column.name == "message"), "{length}: {names:?}");
+            assert!(
+                shown.iter().all(|(column, width)| column.expanded.width.div_ceil(*width) <= 7),
+                "{length}: {names:?}"
+            );
+        }
     }
 
     #[test]

@@ -158,7 +158,7 @@ impl crate::args::Typed for StepRefusal {
 
 impl From<StepRefusal> for RefusalRow {
     fn from(StepRefusal { code, message, remedy }: StepRefusal) -> Self {
-        RefusalRow { code, message, remedy, waits: code.is_temporary() }
+        RefusalRow { code, message, remedy, waits: code.is_temporary(), ends_checks: code.hides_others() }
     }
 }
 
@@ -176,6 +176,9 @@ crate::record! {
         /// True if a change that meets this between two steps first waits for it to pass.
         #[role(Detail)]
         waits: bool,
+        /// True if the later steps were not checked, because this stands in the way of all of them.
+        #[role(Detail)]
+        ends_checks: bool,
     }
 }
 

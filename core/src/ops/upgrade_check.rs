@@ -29,7 +29,7 @@ use crate::releases::upgrade_steps::{self, CHANGED_AUTH_ENTRIES, FIRST_WITHOUT_V
 use crate::rpc::Node;
 use crate::version::{Version, VersionSpec};
 
-pub use crate::releases::ReleaseSeverity;
+use crate::releases::ReleaseSeverity;
 
 args! {
     pub struct Args(

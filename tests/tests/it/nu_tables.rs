@@ -3,12 +3,19 @@
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_tests::TestCluster;
 
+use crate::terminal::TestTerminal;
+
 /// The ways in which Nushell draws a result: by default it expands nested values from 100 columns on.
 const STYLES: [&str; 3] = ["table --width 80", "table --width 120", "table --expand --width 120"];
 
 /// Returns the lines of a drawn table that have cells, without the header.
 fn list_row_lines(table: &str) -> Vec<&str> {
     table.lines().filter(|line| line.starts_with('│')).skip(1).collect()
+}
+
+fn has_narrow_column(table: &str) -> bool {
+    let is_letter = |cell: &str| cell.len() == 3 && cell.trim().chars().any(char::is_alphabetic);
+    table.lines().any(|line| line.split('│').any(is_letter))
 }
 
 /// Returns how a result is drawn in each style.
@@ -40,13 +47,24 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
 
     // Records name the member and the cause also where their lists are folded, and no column is a letter wide.
     for (command, word) in
-        [("quorum", "infra3"), ("can restart infra1", "quorum"), ("hash", "infra3"), ("doctor", "infra3")]
+        [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3"), ("doctor", "infra3")]
     {
         for table in draw_result(&cluster, &format!("etcd {command}")) {
             assert!(table.contains(word), "{command} lacks {word}:\n{table}");
-            let is_letter = |cell: &str| cell.len() == 3 && cell.trim().chars().any(char::is_alphabetic);
-            assert!(!table.lines().any(|line| line.split('│').any(is_letter)), "{command}:\n{table}");
+            assert!(!has_narrow_column(&table), "{command}:\n{table}");
         }
+    }
+
+    // In a terminal, the order is chosen for its width.
+    for (width, style) in [(80, "table"), (120, "table --expand")] {
+        let draw = |command: &str| {
+            let script = format!("etcd {command} --profile sandbox | {style} | print; print 'the end'");
+            TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", &script), 40, width).wait_for_text("the end")
+        };
+        let health = draw("health");
+        assert!(list_row_lines(&health).len() == 3 && health.contains("refused"), "{health}");
+        let can = draw("can restart infra1");
+        assert!(can.contains("allowed") && can.contains("infra3") && !has_narrow_column(&can), "{can}");
     }
 }
 
@@ -57,6 +75,9 @@ fn help_shows_the_way_to_csv() {
                   | where $it ends-with 'to csv' | to json --raw";
     let examples: Vec<String> = serde_json::from_value(cluster.run_nu(script).parse_json()).unwrap();
     assert!(examples.len() > CATALOGUE.len() / 2, "{examples:?}");
+    // Now `can` has refusals, and `quorum` a list with an item.
+    cluster.kill(&["infra3"]);
+    cluster.wait_for_leader();
     for command in ["health", "status", "quorum", "member list", "hash", "can restart", "rolling-restart"] {
         let example = examples.iter().find(|example| example.starts_with(&format!("etcd {command} "))).unwrap();
         let line = example.replace("rolling-restart --dry-run", "rolling-restart --dry-run {|member| }");
