@@ -31,7 +31,7 @@ fn lint_text(script: &str) -> Vec<String> {
 #[case("let c = connect(\"a\"); c.keys().lenn()", "1:32 unknown_function", "lenn")]
 #[case("[1].filtr(|x| x > 1)", "1:5 unknown_function", "filtr")]
 #[case("etcd.health(1, 2)", "1:6 wrong_number_of_arguments", "health 2")]
-#[case("let c = parse_json(args[0]); c.member_list(1, 2)", "1:20 wrong_number_of_arguments", "member_list 2")]
+#[case("let c = parse_json(args[0]); c.member_list(1, 2)", "1:32 wrong_number_of_arguments", "member_list 2")]
 #[case("fn f(a) { a } f(1, 2)", "1:15 wrong_number_of_arguments", "f 2")]
 #[case("options()", "1:1 wrong_number_of_arguments", "options 0")]
 #[case("sleep()", "1:1 wrong_number_of_arguments", "sleep 0")]
