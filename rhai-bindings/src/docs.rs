@@ -168,7 +168,9 @@ pub fn operation_comment(entry: &CatalogueEntry) -> String {
 pub fn outer_signature(function: &OuterFunction, arguments: usize) -> Vec<String> {
     let describe = |param: &Param| match param.kind {
         Kind::Map => format!("{}: any", param.name),
-        kind => format!("{}: {}", param.name, parameter_type(kind)),
+        // Rhai removes the blanks of a type.
+        Kind::List(_) => format!("{}: array", param.name),
+        kind => format!("{}: {}", param.name, parameter_type(kind).replace(" or ", "|")),
     };
     let mut params: Vec<_> = function.params.positional_params().map(describe).collect();
     params.resize(arguments, "options: map".to_owned());

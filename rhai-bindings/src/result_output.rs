@@ -175,8 +175,9 @@ impl ResultWriter {
         }
         let mut lines = LiveRows::new(self.columns, self.layout);
         for row in rows {
-            if let Value::Record(record) = row.map_err(WriteResultError::Failed)? {
-                writeln!(out, "{}", lines.format_row(&record))?;
+            match row.map_err(WriteResultError::Failed)? {
+                Value::Record(record) => writeln!(out, "{}", lines.format_row(&record))?,
+                other => writeln!(out, "{}", display::format_result(&other, None, self.layout))?,
             }
         }
         Ok(())
@@ -216,7 +217,12 @@ impl ResultWriter {
             }
         }
         let records: Vec<_> = sample.iter().filter_map(Value::as_record).collect();
-        let Some(first) = records.first() else { return failed.map_or(Ok(()), Err) };
+        let Some(first) = records.first().filter(|_| records.len() == sample.len()) else {
+            // `map` can make other values of rows.
+            let mut values = sample.iter().cloned().map(Ok).chain(failed.map(Err)).chain(rows);
+            return values
+                .try_for_each(|value| Ok(writeln!(out, "{}", display::format_result(&value?, None, self.layout))?));
+        };
         let columns = self.columns.map_or_else(|| find_columns(first), list_columns);
         let table = TextTable::new(columns, &records, self.layout);
         writeln!(out, "{}", table.header())?;
@@ -227,8 +233,9 @@ impl ResultWriter {
             return Err(error);
         }
         for row in rows {
-            if let Value::Record(record) = row? {
-                writeln!(out, "{}", table.format_row(&record))?;
+            match row? {
+                Value::Record(record) => writeln!(out, "{}", table.format_row(&record))?,
+                other => writeln!(out, "{}", display::format_result(&other, None, self.layout))?,
             }
         }
         if let Some(footer) = table.footer() {

@@ -199,6 +199,7 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
         add("select", SELECT_HELP, rows, Some(name), rows.0, select);
         add("table", TABLE_HELP, rows, None, "string", table);
         add("table", TABLE_HELP, rows, Some(names), "string", table);
+        add("table", TABLE_HELP, rows, Some(name), "string", table);
     }
     for rows in [array, stream] {
         add("sort_by", SORT_HELP, rows, Some(name), "array", sort_by);

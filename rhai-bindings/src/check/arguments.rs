@@ -36,6 +36,7 @@ impl<'a> FlowChecker<'a> {
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
+                self.inspect_closure(&closure.value, 1..=1, site);
                 self.call_closure(&closure.value, &[&record], None);
             }
         }
@@ -74,6 +75,7 @@ impl<'a> FlowChecker<'a> {
                 let given = self.inspect_arguments(function, params, &site.args, site.place);
                 if let Some(condition) = given.iter().find(|argument| matches!(argument.value, ScriptType::Closure(_)))
                 {
+                    self.inspect_closure(&condition.value, 0..=0, site);
                     let answer = self.call_closure(&condition.value, &[], None).0;
                     let answer = self.use_value(answer, site.place);
                     self.expect_type(

@@ -1,5 +1,6 @@
 //! Calls: whether the function exists and takes these arguments, and what it returns.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use etcdsh_core::args::Kind;
@@ -114,6 +115,16 @@ impl<'a> FlowChecker<'a> {
         }
         this.into_iter().for_each(|this| self.store(ValueSlot::This(function), this));
         (self.load(ValueSlot::Result(function)), this.map(|_| self.load(ValueSlot::This(function))))
+    }
+
+    /// Reports a closure whose number of parameters is not one that the function can pass.
+    pub(super) fn inspect_closure(&mut self, closure: &ScriptType, passed: RangeInclusive<usize>, site: &CallSite<'a>) {
+        if let ScriptType::Closure(ClosureType { params, .. }) = closure
+            && !passed.contains(params)
+        {
+            let problem = format!("the closure has {params} parameters, and {} passes {}", site.name, passed.end());
+            self.report("wrong_number_of_arguments", problem, None, site.place);
+        }
     }
 
     /// Finds an imported script, or reports that there is no such import.
@@ -299,6 +310,9 @@ impl<'a> FlowChecker<'a> {
                 }
                 _ => (Vec::new(), None),
             };
+            if !passed.is_empty() {
+                self.inspect_closure(closure, 0..=passed.len(), site);
+            }
             (answer, changed) = self.call_closure(closure, &passed, this);
             match site.name {
                 "reduce" | "reduce_rev" => return Some((sum, None)),
@@ -452,25 +466,14 @@ impl FlowChecker<'_> {
         if own.is_none() && arities.is_empty() {
             return self.report_unknown_function(site);
         }
-        let help = if let Some(function) = own {
-            describe_definition(function)
-        } else if let Some(entry) = find_operation(name).filter(|_| {
-            !self.functions.list_arities(name, &[&ScriptType::Cluster]).is_empty()
-                && receiver.iter().all(|value| value.name().is_none_or(|name| name == "Cluster"))
-        }) {
-            docs::call_usage(entry)
-        } else {
-            // If etcdsh replaces a function of Rhai, the versions of Rhai are not used.
-            let forms = |all| docs::function_docs(&self.interpreter.engine, name, all);
-            let forms =
-                Some(forms(false)).filter(|ours| !ours.is_empty() && !site.is_method).unwrap_or_else(|| forms(true));
-            forms
-                .into_iter()
-                .map(|(form, _)| form)
-                .filter(|form| !form.contains("Cluster,"))
-                .take(8)
-                .collect::<Vec<_>>()
-                .join(", or ")
+        let is_on_cluster = receiver.iter().all(|value| value.name().is_none_or(|name| name == "Cluster"));
+        let ours = docs::function_docs(&self.interpreter.engine, name, false);
+        let help = match (own, find_operation(name)) {
+            (Some(function), _) => describe_definition(function),
+            (_, Some(entry)) if is_on_cluster => docs::call_usage(entry),
+            _ if site.is_method || ours.is_empty() => self.functions.describe_forms(name, receiver),
+            // The forms of etcdsh have the names of their parameters.
+            _ => ours.into_iter().map(|(form, _)| form).collect::<Vec<_>>().join(", or "),
         };
         if arities.contains(&types.len()) {
             let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();

@@ -323,6 +323,10 @@ impl<'a> FlowChecker<'a> {
             Stmt::TryCatch(flow, _) => return self.walk_try(flow),
             Stmt::Var(var, ..) => {
                 let value = self.read_value(&var.1);
+                // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
+                if matches!(&var.1, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
+                    self.use_value(ScriptType::Nothing(Some("exit".into())), var.1.position());
+                }
                 self.declare(&var.0.name, address_of(statement), &value);
             }
             Stmt::Assignment(parts) => {

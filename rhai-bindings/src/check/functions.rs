@@ -1,12 +1,12 @@
 //! The signatures of the engine's functions.
 
 use std::any::TypeId;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
 
 use rhai::{Array, Blob, Dynamic, Engine, FLOAT, FnPtr, INT, ImmutableString, Map};
 
-use super::types::{BOOLEAN, INTEGER, ScriptType, TEXT, TextType};
+use super::types::{BOOLEAN, ClosureType, INTEGER, ScriptType, TEXT, TextType};
 use crate::cluster::Cluster;
 use crate::stream::Rows;
 
@@ -102,6 +102,24 @@ impl EngineFunctions {
         self.signatures(name).filter(|form| form.begins_with(args)).map(|form| form.params.len()).collect()
     }
 
+    /// Returns the forms of a function whose first parameters may take these values, without these parameters.
+    pub(super) fn describe_forms(&self, name: &str, args: &[&ScriptType]) -> String {
+        let closure = ScriptType::Closure(ClosureType { function: 0, params: 0 });
+        let (list, rows, map) = (ScriptType::list_of(TEXT), ScriptType::Rows(TEXT.into()), ScriptType::open_map(TEXT));
+        let others =
+            [ScriptType::Float(None), ScriptType::Char, ScriptType::Blob, ScriptType::Range, ScriptType::Cluster];
+        let types = [&[TEXT, INTEGER, BOOLEAN, list, rows, map, closure][..], &others].concat();
+        let describe = |param: &TypeId| match *param == TypeId::of::<Dynamic>() {
+            true => Some("any"),
+            false => types.iter().find(|value| may_take(*param, value))?.name(),
+        };
+        let forms = self.signatures(name).filter(|form| form.begins_with(args));
+        let forms =
+            forms.filter_map(|form| form.params.iter().skip(args.len()).map(describe).collect::<Option<Vec<_>>>());
+        let forms: BTreeSet<_> = forms.map(|params| format!("{name}({})", params.join(", "))).collect();
+        forms.into_iter().collect::<Vec<_>>().join(", or ")
+    }
+
     /// Reports whether only a cluster has this function, for this number of parameters.
     pub(super) fn takes_only_cluster(&self, name: &str, params: usize) -> bool {
         let mut forms = self.signatures(name).filter(|form| form.params.len() == params);
@@ -111,7 +129,7 @@ impl EngineFunctions {
     /// Reports whether a function that returns nothing is one of those that change a text, an array or a map.
     pub(super) fn changes_in_place(&self, name: &str) -> bool {
         self.has_name(name)
-            && !matches!(name, "print" | "debug" | "sleep")
+            && !matches!(name, "print" | "debug" | "exit")
             && crate::functions::find_parameters(name).is_none()
     }
 

@@ -84,7 +84,9 @@ impl TextTable {
     pub(crate) fn new(columns: Vec<ShownColumn>, rows: &[&Record], layout: TextLayout) -> Self {
         let has_value = |column: &ShownColumn| {
             let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
-            rows.iter().any(|row| row.get(&column.name).is_some_and(|value| !is_empty(value)))
+            // A script has chosen its own columns.
+            column.declared.is_none()
+                || rows.iter().any(|row| row.get(&column.name).is_some_and(|value| !is_empty(value)))
         };
         let shown = columns.into_iter().filter(|column| column.role() != ColumnRole::Detail && has_value(column));
         let columns = shown.map(|column| TableColumn::new(column, rows, layout.width)).collect();

@@ -35,7 +35,10 @@ pub(super) fn write_lines<E>(
     rows: impl Iterator<Item = RowResult<E>>,
 ) -> Result<(), WriteResultError<E>> {
     for row in rows {
-        let Value::Record(row) = row? else { continue };
+        let row = match row? {
+            Value::Record(row) => row,
+            other => [(VALUE_FIELD, other)].into_iter().collect(),
+        };
         let mut line = Vec::new();
         for (at, (_, cell)) in row.iter().enumerate() {
             line.extend((at > 0).then_some(b'\t'));

@@ -149,12 +149,15 @@ fn g() { global::LIMT } //~ unknown_variable did you mean LIMIT?
 fn notify(text, level) { print(text + level); }
 notify("a"); //~ wrong_number_of_arguments notify(text, level)
 now(1); //~ wrong_number_of_arguments now
-"a".starts_with(); //~ wrong_number_of_arguments starts_with
+"a".starts_with(); //~ wrong_number_of_arguments starts_with(char), or starts_with(string)
 etcd.health().len(1); //~ wrong_number_of_arguments len
 read_file(); //~ wrong_number_of_arguments read_file
 print(1, 2); //~ wrong_number_of_arguments print
 etcd.member_remove(#{ dry_run: true }); //~ invalid_argument member is missing
 etcd.get(); //~ invalid_argument key is missing
+wait_until(|x| true); //~ wrong_number_of_arguments wait_until passes 0
+etcd.rolling_restart(|a, b| 1); //~ wrong_number_of_arguments rolling_restart passes 1
+args.map(|a, b, c| a); //~ wrong_number_of_arguments map passes 2
 let add = |a, b| a + b;
 add.call(1); //~ wrong_number_of_arguments definition: 2
 
@@ -212,6 +215,7 @@ let text = " 5 ".trim(); //~ no_result in place
 let rows = etcd.health();
 for r in rows.sort(|a, b| 0) { } //~ no_result sort
 print(run(["date"]).stdout.trim().len()); //~ no_result trim
+let code = exit(1); //~ no_result exit
 let done = sleep(1); //~ no_result sleep
 args.map(|word| word.replace("a", "b")); //~ no_result replace
 if print("a") { } //~ no_result print

@@ -72,8 +72,8 @@ fn read_only() -> GrantedCapabilities {
 )]
 #[case("let all = [1, 3, 2]; all.sort_by(|a, b| b - a); all", "[3, 2, 1]")]
 #[case(
-    r#"table([etcd.test_kinds()], ["span", "key", "size"]).split().join(" ").to_lower()"#,
-    r#""span key size 1.5 s /a 2.0 kb""#
+    r#"table([etcd.test_kinds()], ["span", "key", "size", "none"]).split().join(" ").to_lower()"#,
+    r#""span key size none 1.5 s /a 2.0 kb""#
 )]
 #[case(r#"[table([]), #{ a: 1, b: 2 }.select("b")]"#, r#"["", #{"b": 2}]"#)]
 fn streams_and_rows_have_functions(#[case] script: &str, #[case] expected: &str) {

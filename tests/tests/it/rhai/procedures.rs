@@ -141,7 +141,7 @@ fn example_of_the_manual_works_step_by_step() {
         let mut command = cluster.command(find_program("etcdsh"));
         command.args(line.split_whitespace()).current_dir(home).env("SSL_CERT_FILE", &cacert);
         let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.folder.parent().unwrap()));
-        (code, out + err.as_str())
+        (code, format!("{out}{err}"))
     };
     assert_eq!(run("etcdsh backup run --profile prod").0, 0);
     std::fs::write(home.join("replace_test.rhai"), &scripts[3]).unwrap();
@@ -161,6 +161,9 @@ fn example_of_the_manual_works_step_by_step() {
     assert!(code == 0 && shown.contains("would send a webhook") && !home.join("replacements.log").exists(), "{shown}");
     let (code, shown) = run(read_page_blocks("crontab")[0].split_once("&& ").unwrap().1);
     assert_eq!(code, 0, "{shown}");
+    assert_eq!(run("etcdsh put --profile prod /a b").0, 0);
+    let keys = run("etcdsh eval --profile prod etcd.keys().map(|row|row.key)");
+    assert_eq!(keys, (0, "/a\n".to_owned()), "a stream of other values than rows is shown too");
     assert!(server.join().unwrap().contains("{\"text\":\"infra2 was replaced at "));
     assert!(std::fs::read_to_string(home.join("replacements.log")).unwrap().starts_with("infra2 was replaced"));
 }
