@@ -169,7 +169,7 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
     let margin = " ".repeat(width);
     if let Some(place) = &report.place {
         let _ = write!(text, "\n{margin}{} {}", paint(dim, "-->"), escape_text(&place.to_string()));
-        if let Some(line) = sources.find_line(&place.source, place.line) {
+        if let Some(line) = sources.find_line(&place.source, place.line).map(crate::webhook::hide_secrets) {
             let bar = paint(dim, "|");
             let _ =
                 write!(text, "\n{margin} {bar}\n{} {bar} {}", paint(dim, &place.line.to_string()), escape_text(&line));

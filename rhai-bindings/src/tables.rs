@@ -205,6 +205,10 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
         add("sort_by", SORT_HELP, rows, Some(name), "array", sort_by);
     }
     engine.register_global_module(module.into());
+    register_array_functions(engine);
+}
+
+fn register_array_functions(engine: &mut Engine) {
     FuncRegistration::new("first")
         .with_params_info(["items: array", "any"])
         .with_comments(["/// Returns the first item of an array, or the next row of a stream; `()` if there is none."])

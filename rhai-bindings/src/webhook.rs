@@ -161,6 +161,23 @@ impl fmt::Debug for WebhookUrl {
     }
 }
 
+/// Returns a line of a script for an error report. In a line with a webhook, URLs and the texts of the call become stars.
+pub(crate) fn hide_secrets(line: String) -> String {
+    let Some(call) = line.find("webhook(") else { return line };
+    let (mut shown, mut is_quoted, mut is_hidden) = (String::new(), false, false);
+    for (at, character) in line.char_indices() {
+        if matches!(character, '"' | '`') && !line.get(..at).is_some_and(|before| before.ends_with('\\')) {
+            // A text in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
+            (is_quoted, is_hidden) = (!is_quoted, !is_quoted && at > call);
+            shown.push(character);
+            continue;
+        }
+        is_hidden |= is_quoted && shown.ends_with("://");
+        shown.push(if is_hidden { '*' } else { character });
+    }
+    shown
+}
+
 /// Sends a webhook, and waits for the answer.
 ///
 /// # Errors

@@ -100,6 +100,15 @@ fn failures_are_explained(#[case] script: &str, #[case] problem: &str) {
 }
 
 #[test]
+fn source_line_of_a_webhook_hides_its_texts() {
+    let shown = error_report(r#"let a = "ab"; let url = "http://127.0.0.1:1/secret"; webhook(url + "/secret", a)"#);
+    assert!(
+        shown.contains(r#"let a = "ab"; let url = "http://******************"; webhook(url + "*******", a)"#),
+        "{shown}"
+    );
+}
+
+#[test]
 fn files_are_read_and_written() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
