@@ -86,9 +86,9 @@ fn check_names_the_calls_that_need_a_grant(folder: ScriptFolder) {
     folder.write("b.rhai", "import \"lib\" as lib;\nlib::show(etcd.health()[0]);");
     let check = |words: &str| {
         let (code, _, err) = run_to_end(folder.etcdsh(&["check"]).args(words.split(' ')));
-        let places = err
-            .lines()
-            .filter_map(|line| line.strip_prefix(" --> ").or(line.strip_prefix("warning: ")?.split(": ").next()));
+        let places = err.lines().filter_map(|line| {
+            line.strip_prefix(" --> ").or_else(|| line.strip_prefix("warning: ")?.split(": ").next())
+        });
         (code, places.collect::<Vec<_>>().join(" "))
     };
     assert_eq!(check("a.rhai"), (0, "a.rhai:3".to_owned()));
@@ -132,7 +132,7 @@ fn example_of_the_manual_works_step_by_step() {
     let (home, scripts, commands) = (cluster.home(), read_page_blocks("rhai"), read_page_blocks("sh"));
     let (address, cacert, server) = serve_webhook(home);
     std::fs::write(home.join("hook.url"), format!("https://{address}/etcd\n")).unwrap();
-    let profile = home.join(".local/state/etcdsh/sandbox/sandbox/profile.toml");
+    let profile = home.join("state/etcdsh/sandbox/sandbox/profile.toml");
     let with_backups = format!("backups = {:?}\n{}", home.join("backups"), std::fs::read_to_string(&profile).unwrap());
     std::fs::write(&profile, with_backups).unwrap();
     let run = |line: &str| {
