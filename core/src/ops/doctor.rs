@@ -15,7 +15,7 @@ use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::event::OperationEvent;
-use crate::ops::backup::lookup::list_sound_backups;
+use crate::ops::backup::list_sound_backups;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::backup::known::suggest_backup_before;
+use super::backup::suggest_backup_before;
 use super::keys::check_limit;
 use super::prelude::*;
 use crate::args::{Kind, Typed};

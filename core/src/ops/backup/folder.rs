@@ -1,4 +1,4 @@
-//! A backup folder: its contents, its lock, and how backups are added and deleted.
+//! A backup folder: its contents, the note beside each backup, its lock, and how backups are added and deleted.
 //!
 //! A snapshot is saved and checked as `.unfinished`, and renamed when its note is complete. Deleting works in reverse order. So a killed
 //! run never leaves an incomplete backup under a final name, and the next run recognizes leftovers by their names.
@@ -7,21 +7,27 @@
 //! machine that saves a backup. It is created first and reserves the name. Unfinished backups of other machines are removed only if they
 //! have not changed for an hour.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, NaiveDateTime, Utc};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open, renameat_with};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
-use super::error::BackupFolderError;
-use super::note::{self, BackupFile, BackupNote, NoteError, note_path, partial_note_path};
-use crate::error::Result;
-use crate::file::{is_abandoned, sync_folder};
-use crate::id::ClusterId;
+use crate::args::BadArgument;
+use crate::context::CallContext;
+use crate::error::{ErrorInfo, Result};
+use crate::file::{io_error_code, is_abandoned, sync_folder};
+use crate::id::{ClusterId, MemberId, Revision};
+use crate::text_file::decode_text;
 
 /// The time format in backup names, in UTC.
 const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -88,7 +94,7 @@ pub(super) fn read_folder(folder: &Path) -> Result<FolderContents> {
 
 /// Reports a file with a backup's name that is no backup.
 fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
-    let name = path.file_name().and_then(OsStr::to_str).and_then(BackupFileName::parse)?;
+    let name = BackupFileName::from_path(path)?;
     Some(InvalidBackup { path: path.to_owned(), cluster_id: Some(name.cluster_id), problem: problem.to_owned() })
 }
 
@@ -106,16 +112,13 @@ pub(super) fn is_gone(path: &Path) -> bool {
 }
 
 fn read_backup(path: &Path) -> Result<Option<BackupFile>, InvalidBackup> {
-    let name = path.file_name().and_then(OsStr::to_str).and_then(BackupFileName::parse);
+    let name = BackupFileName::from_path(path);
     let cluster_id = name.map(|name| name.cluster_id);
     let invalid = |problem: String| InvalidBackup { path: path.to_owned(), cluster_id, problem };
-    let note = match (note::read_note(path), cluster_id) {
+    let note = match (read_note(path), cluster_id) {
         (Ok(note), _) => note,
         (Err(NoteError::Newer(form)), _) => {
-            return Err(invalid(format!(
-                "its note has format {form}, but this etcdsh supports only {}",
-                BackupNote::current_format()
-            )));
+            return Err(invalid(format!("its note has format {form}, but this etcdsh supports only {}", NOTE_FORMAT)));
         }
         // The file belongs to another tool.
         (Err(_), None) => return Ok(None),
@@ -144,6 +147,10 @@ struct BackupFileName<'n> {
 }
 
 impl<'n> BackupFileName<'n> {
+    fn from_path(path: &'n Path) -> Option<Self> {
+        Self::parse(path.file_name()?.to_str()?)
+    }
+
     fn parse(name: &'n str) -> Option<Self> {
         let (stem, end) = name.split_once('.')?;
         let (cluster, when) = stem.split_once('-')?;
@@ -164,12 +171,12 @@ impl<'n> BackupFileName<'n> {
 
 /// Returns true if a file has a name from `backup run`. Renamed backups are never deleted.
 pub(super) fn has_backup_name(path: &Path) -> bool {
-    path.file_name().and_then(OsStr::to_str).and_then(BackupFileName::parse).is_some()
+    BackupFileName::from_path(path).is_some()
 }
 
 /// Returns the number of a backup within its second.
 fn backup_number(path: &Path) -> u32 {
-    path.file_name().and_then(OsStr::to_str).and_then(BackupFileName::parse).map_or(1, |name| name.number)
+    BackupFileName::from_path(path).map_or(1, |name| name.number)
 }
 
 /// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a folder. Its number is higher than
@@ -220,7 +227,6 @@ pub(super) struct BackupFolderLock<'f> {
     cluster_id: ClusterId,
     /// False if the file system does not support locks.
     locked: bool,
-    /// The scope of the lock.
     scope: String,
     _file: File,
 }
@@ -368,8 +374,7 @@ impl PendingBackup {
     /// The disk is full or reports an error.
     pub(super) fn commit(mut self, lock: &BackupFolderLock<'_>, note: BackupNote) -> Result<BackupFile> {
         let path = self.path.clone();
-        note::write_note(&path, &note)
-            .map_err(|source| BackupFolderError::from_io("write", &note_path(&path), source))?;
+        write_note(&path, &note).map_err(|source| BackupFolderError::from_io("write", &note_path(&path), source))?;
         lock.flush_folder_entries()?;
         let renamed = match renameat_with(CWD, &self.unfinished, CWD, &path, RenameFlags::NOREPLACE) {
             // Some file systems do not support NOREPLACE. The name is reserved anyway.
@@ -390,5 +395,180 @@ impl Drop for PendingBackup {
     }
 }
 
-#[cfg(test)]
-mod tests;
+pub(super) const NOTE_FORMAT: u32 = 1;
+/// The maximum size of a note. Usual ones have some hundred bytes.
+const MAX_NOTE_SIZE: u64 = 1 << 16;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BackupNote {
+    pub(super) form: u32,
+    /// The time at which the snapshot was received. It has no newer data.
+    #[serde(serialize_with = "write_time", deserialize_with = "read_time")]
+    pub(super) time: DateTime<Utc>,
+    pub(super) cluster_id: ClusterId,
+    pub(super) member_id: MemberId,
+    pub(super) member: String,
+    /// The etcd version of the member that it was read from.
+    pub(super) etcd: String,
+    /// The etcd version that the data is for.
+    pub(super) version: String,
+    /// The newest revision in it.
+    pub(super) revision: Revision,
+    /// The raft index of the last applied entry.
+    pub(super) raft_index: Option<u64>,
+    pub(super) size: i64,
+    /// The SHA-256 of the whole file.
+    pub(super) sha256: String,
+    /// The CRC-32C of its content, as in `etcdutl snapshot status`.
+    pub(super) hash: u32,
+    pub(super) total_keys: u64,
+    /// True if it was valid when it was saved.
+    pub(super) verified: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BackupFile {
+    pub(super) path: PathBuf,
+    pub(super) note: BackupNote,
+}
+
+/// The reasons why a note cannot be used.
+#[derive(Debug)]
+enum NoteError {
+    Missing,
+    /// The file is damaged, or not a note.
+    Invalid(String),
+    /// A newer version of etcdsh saved it.
+    Newer(u32),
+}
+
+impl BackupNote {
+    /// Returns an empty note for a planned backup.
+    pub(super) fn for_planned_backup(cluster_id: ClusterId, time: DateTime<Utc>) -> Self {
+        BackupNote {
+            form: NOTE_FORMAT,
+            time,
+            cluster_id,
+            member_id: MemberId(0),
+            member: String::new(),
+            etcd: String::new(),
+            version: String::new(),
+            revision: Revision(0),
+            raft_index: None,
+            size: 0,
+            sha256: String::new(),
+            hash: 0,
+            total_keys: 0,
+            verified: true,
+        }
+    }
+}
+
+fn write_time<S: serde::Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&time.to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true))
+}
+
+fn read_time<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<DateTime<Utc>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let time = DateTime::parse_from_rfc3339(&text).map_err(serde::de::Error::custom)?;
+    Ok(time.to_utc())
+}
+
+pub(super) fn note_path(path: &Path) -> PathBuf {
+    path.with_extension("json")
+}
+
+/// Returns the path of a note while it is written.
+fn partial_note_path(path: &Path) -> PathBuf {
+    path.with_extension("json.part")
+}
+
+/// Writes the note of a backup atomically.
+pub(super) fn write_note(path: &Path, note: &BackupNote) -> io::Result<()> {
+    let part = partial_note_path(path);
+    let text = serde_json::to_string_pretty(note)? + "\n";
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&part, note_path(path))
+}
+
+fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
+    #[derive(Deserialize)]
+    struct NoteFormat {
+        form: u32,
+    }
+    let to_invalid = |error: &dyn std::fmt::Display| NoteError::Invalid(error.to_string());
+    let mut text = Vec::new();
+    // Opening a named pipe would wait for a writer.
+    let file = match open(note_path(path), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
+        Err(Errno::NOENT) => return Err(NoteError::Missing),
+        file => File::from(file.map_err(|error| to_invalid(&io::Error::from(error)))?),
+    };
+    if !file.metadata().is_ok_and(|meta| meta.is_file()) {
+        return Err(NoteError::Invalid("it is not a file".to_owned()));
+    }
+    file.take(MAX_NOTE_SIZE).read_to_end(&mut text).map_err(|error| to_invalid(&error))?;
+    let text = decode_text(&text).map_err(|error| to_invalid(&error))?;
+    match serde_json::from_str::<NoteFormat>(&text) {
+        Ok(NoteFormat { form }) if form > NOTE_FORMAT => Err(NoteError::Newer(form)),
+        Ok(_) => serde_json::from_str(&text).map_err(|error| to_invalid(&error)),
+        Err(error) => Err(to_invalid(&error)),
+    }
+}
+
+/// Returns the given folder, or the one in the profile.
+pub(super) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
+    let missing =
+        BadArgument::Missing { name: "folder", doc: "the folder of the backups; a profile can name it as backups" };
+    match given {
+        Some(folder) => Ok(folder),
+        None => Ok(ctx.require_settings()?.backups.clone().ok_or(missing)?),
+    }
+}
+
+/// An error of the backup folder, or of a backup in it.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+pub(super) enum BackupFolderError {
+    #[error("cannot {action} {}", path.display())]
+    #[info(code = io_error_code(source), argument = "folder")]
+    #[help(
+        if io_error_code(source) == "disk_full",
+        "free enough space for one more backup: the new one is saved and checked before older ones are deleted"
+    )]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "pass the folder that `backup run` writes to")]
+    #[help(if *action == "remove", "delete it yourself. To keep it permanently, rename it and its JSON file")]
+    #[help("choose a folder that you can read and write, with files that belong to you")]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("{} {problem}, not a folder", path.display())]
+    #[info(code = "not_a_folder", argument = "folder")]
+    #[help("choose a folder. `backup run` creates it if it does not exist")]
+    NotAFolder { path: PathBuf, problem: &'static str },
+    #[error("another `backup run` is saving a backup of this cluster in {}", path.display())]
+    #[info(code = "backup_in_progress", argument = "folder", retryable)]
+    #[help("wait until it has finished")]
+    BackupInProgress { path: PathBuf },
+    #[error("the new snapshot {} is damaged, so no older valid backup was deleted", path.display())]
+    #[info(code = "backup_unsound")]
+    #[help(
+        "run `snapshot verify` for details. Save a backup from another member with `--member`, and compare the members with `hash`"
+    )]
+    SnapshotDamaged { path: PathBuf },
+}
+
+impl BackupFolderError {
+    pub(super) fn from_io(action: &'static str, path: &Path, source: io::Error) -> Self {
+        BackupFolderError::Io { action, path: path.to_owned(), source }
+    }
+
+    /// Checks that the path is a folder or does not exist.
+    pub(super) fn check_folder(path: &Path) -> std::result::Result<(), Self> {
+        let wrong = |problem| Err(BackupFolderError::NotAFolder { path: path.to_owned(), problem });
+        match (path.metadata(), path.symlink_metadata()) {
+            (Ok(meta), _) if !meta.is_dir() => wrong("is a file"),
+            // Other errors are reported when the folder is used.
+            (Err(error), Ok(_)) if error.kind() == io::ErrorKind::NotFound => wrong("is a broken link"),
+            _ => Ok(()),
+        }
+    }
+}

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, Utc};
 
-use super::error::choose_folder;
-use super::folder::{InvalidBackup, is_gone, read_folder};
-use super::foreign_snapshots::{list_others, warn_only_others};
-use super::note::BackupFile;
+use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_folder};
 use super::run::{warn_future_times, warn_lost_revisions};
+use crate::context::CallContext;
+use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::format::archive::ArchiveKind;
 use crate::format::check::check_file;
+use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::offline;
+use crate::offline::snapshot_folder::{find_snapshots, modified_time, suggest_file};
 use crate::ops::prelude::*;
 use crate::units::{ByteSize, UtcTimestamp, escape_text, escape_word};
 
@@ -123,8 +125,8 @@ impl Operation for BackupList {
         }
         let clusters: BTreeSet<_> = contents.backups.iter().map(|backup| backup.note.cluster_id).collect();
         for cluster in clusters {
-            let of_it = contents.backups.iter().filter(|backup| backup.note.cluster_id == cluster);
-            warn_lost_revisions(of_it).iter().for_each(|warning| ctx.send_event(warning));
+            let of_cluster = contents.backups.iter().filter(|backup| backup.note.cluster_id == cluster);
+            warn_lost_revisions(of_cluster).iter().for_each(|warning| ctx.send_event(warning));
         }
         contents.invalid.iter().for_each(|invalid| ctx.send_event(&warn_unusable(&invalid.path, &invalid.problem)));
         if at.is_some() {
@@ -132,7 +134,7 @@ impl Operation for BackupList {
         }
         let mut rows = Vec::with_capacity(contents.backups.len() + future.len());
         let past = contents.backups.iter().map(|backup| (backup, None));
-        for (backup, doubt) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
+        for (backup, remark) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
             let wrong = if check { find_problem(ctx, backup).await? } else { None };
             // A `backup run` may delete some while all are read.
             if wrong.is_some() && is_gone(&backup.path) {
@@ -140,7 +142,7 @@ impl Operation for BackupList {
             }
             let problem = wrong.as_deref().or((!backup.note.verified).then_some(SAVED_DAMAGED));
             problem.into_iter().for_each(|problem| ctx.send_event(&warn_unusable(&backup.path, problem)));
-            rows.push(BackupRow { error: wrong.or(doubt.map(str::to_owned)), ..build_row(backup) });
+            rows.push(BackupRow { error: wrong.or(remark.map(str::to_owned)), ..build_row(backup) });
         }
         rows.extend(contents.invalid.iter().map(build_invalid_row));
         rows.extend(others);
@@ -195,18 +197,17 @@ async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupF
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
-    let same = |figures: &crate::format::snapshot_stats::SnapshotStats| {
+    let matches_note = |figures: &crate::format::snapshot_stats::SnapshotStats| {
         (figures.hash, figures.keys) == (note.hash, note.total_keys)
     };
     let wrong = match &checked.figures {
         _ if !checked.is_sound() => Some("it is damaged; run `snapshot verify` for details"),
-        Some(figures) if same(figures) => None,
+        Some(figures) if matches_note(figures) => None,
         _ => Some("it is valid, but does not match its note"),
     };
     Ok(wrong.map(str::to_owned))
 }
 
-/// Builds the row of a backup.
 pub(super) fn build_row(BackupFile { path, note }: &BackupFile) -> BackupRow {
     BackupRow {
         path: path.to_string_lossy().into_owned(),
@@ -227,7 +228,6 @@ pub(super) fn build_row(BackupFile { path, note }: &BackupFile) -> BackupRow {
     }
 }
 
-/// Builds the row of an invalid backup.
 pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem }: &InvalidBackup) -> BackupRow {
     BackupRow {
         path: path.to_string_lossy().into_owned(),
@@ -235,4 +235,74 @@ pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem }: &In
         error: Some(escape_text(problem)),
         ..BackupRow::default()
     }
+}
+
+/// Finds the snapshots of other tools, newest first. Files with a note are backups of `backup run`, whatever their name.
+fn find_others(folder: &Path, contents: &FolderContents) -> impl Iterator<Item = PathBuf> {
+    let known: Vec<PathBuf> = contents.backups.iter().map(|backup| backup.path.clone()).collect();
+    find_snapshots(folder).filter(move |path| !has_backup_name(path) && !known.contains(path))
+}
+
+/// Returns a warning if a folder has only snapshots of other tools, with the name of the newest one.
+fn warn_only_others(folder: &Path, contents: &FolderContents) -> Option<OperationEvent> {
+    let snapshot = if contents.backups.is_empty() { find_others(folder, contents).next() } else { None }?;
+    let message = format!("{} has no backups from `backup run`; {}", folder.display(), suggest_file(&snapshot));
+    Some(OperationEvent::Warning { message })
+}
+
+/// Lists the snapshots of other tools.
+///
+/// # Errors
+/// The user pressed Ctrl-C.
+async fn list_others(
+    ctx: &CallContext<'_>,
+    folder: &Path,
+    contents: &FolderContents,
+    checks: bool,
+) -> Result<Vec<BackupRow>> {
+    let mut rows = Vec::new();
+    for path in find_others(folder, contents) {
+        let read = if checks { read_checked_row(ctx, &path).await } else { read_quick_row(ctx, &path).await };
+        rows.push(match read {
+            Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
+            Err(error) => BackupRow { error: Some(error.to_single_line()), ..build_unread_row(&path) },
+            Ok(row) => row,
+        });
+    }
+    Ok(rows)
+}
+
+/// Builds a row without reading the file. The file time may have changed when it was copied.
+fn build_unread_row(path: &Path) -> BackupRow {
+    let time = modified_time(path).and_then(|time| DateTime::<Utc>::from(time).timestamp_nanos_opt());
+    let size = path.metadata().ok().map(|meta| ByteSize::new(meta.len()));
+    let path = path.to_string_lossy().into_owned();
+    BackupRow { time: time.map(UtcTimestamp), size, path, ..BackupRow::default() }
+}
+
+/// Builds a row from the parts of a file that are quick to read.
+async fn read_quick_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow> {
+    if ArchiveKind::detect_format(path).is_some() {
+        return Ok(build_unread_row(path));
+    }
+    let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
+    let span = offline::read_file(ctx, "folder", path, read).await?;
+    Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..build_unread_row(path) })
+}
+
+async fn read_checked_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow> {
+    let checked = offline::read_file(ctx, "folder", path, check_file).await?;
+    let is_sound = checked.is_sound();
+    let applied = &checked.records.applied;
+    Ok(BackupRow {
+        revision: Some(Revision(checked.span.newest_revision())),
+        verified: is_sound,
+        error: (!is_sound).then(|| "it is damaged; run `snapshot verify` for details".to_owned()),
+        total_keys: checked.figures.as_ref().and_then(|figures| figures.keys.try_into().ok()),
+        raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
+        version: Some(escape_word(applied.detect_storage_version())),
+        hash: checked.figures.as_ref().map(|figures| figures.hash),
+        sha256: Some(checked.file_sha256),
+        ..build_unread_row(path)
+    })
 }

@@ -1,13 +1,153 @@
-//! Backups: snapshots in a folder, each with a note that describes it, and retention rules.
+//! Backups: snapshots in a folder, each with a note that describes it. This file finds them for other operations.
+//!
+//! This machine knows the folders of `backup run`, and the snapshots that changes saved first. Messages name them where etcd's history does
+//! not reach back far enough.
 
+mod folder;
 pub mod list;
 pub mod run;
 
-mod error;
-mod folder;
-mod foreign_snapshots;
-mod history;
-pub(crate) mod known;
-pub(crate) mod lookup;
-mod note;
-mod retention;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use crate::caller_dirs::CallerDirs;
+use crate::change::actions::save_snapshot::list_saved_snapshots;
+use crate::change::judge::facts::SoundBackup;
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::id::{ClusterId, Revision};
+use crate::units::UtcTimestamp;
+use folder::{has_backup_name, note_path, read_folder};
+
+fn folders_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
+    dirs.state.join("beacons").join(format!("{cluster}.backups.txt"))
+}
+
+fn read_folders(dirs: &CallerDirs, cluster: ClusterId) -> Vec<PathBuf> {
+    let text = std::fs::read_to_string(folders_path(dirs, cluster)).unwrap_or_default();
+    text.lines().map(PathBuf::from).collect()
+}
+
+/// Records a folder with backups of a cluster. Write errors are ignored, because only messages need it.
+fn record_folder(dirs: &CallerDirs, cluster: ClusterId, folder: &Path) {
+    let path = folders_path(dirs, cluster);
+    let Some(name) = folder.to_str().filter(|name| !name.contains('\n')) else { return };
+    if read_folders(dirs, cluster).iter().any(|known| known == folder) {
+        return;
+    }
+    if let Some(parent) = path.parent() {
+        let _ = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
+    }
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
+    let _ = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()));
+}
+
+/// Returns the newest known backup of a cluster.
+pub(crate) fn suggest_backup(ctx: &CallContext<'_>, cluster: ClusterId) -> Option<PathBuf> {
+    suggest_backup_before(ctx, cluster, UtcTimestamp(i64::MAX))
+}
+
+/// Returns the newest known backup of a cluster from before a time, or else the oldest one.
+pub(crate) fn suggest_backup_before(ctx: &CallContext<'_>, cluster: ClusterId, time: UtcTimestamp) -> Option<PathBuf> {
+    select_backup(list_backups(ctx.caller_dirs(), cluster), time)
+}
+
+fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<PathBuf> {
+    all.sort();
+    let later = all.partition_point(|(of, _)| *of <= time.0);
+    let at = later.saturating_sub(1);
+    (at < all.len()).then(|| all.swap_remove(at).1)
+}
+
+/// Lists the valid backups of a cluster, each with its time.
+fn list_backups(dirs: &CallerDirs, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
+    let folders = read_folders(dirs, cluster).into_iter().filter_map(|folder| read_folder(&folder).ok());
+    let backups = folders
+        .flat_map(|contents| contents.backups)
+        .filter(|backup| backup.note.cluster_id == cluster && backup.note.verified && backup.path.exists());
+    let backups = backups.map(|backup| (backup.note.time.timestamp_nanos_opt().unwrap_or_default(), backup.path));
+    backups.chain(list_saved_snapshots(&dirs.state, cluster)).collect()
+}
+
+/// A backup, and the newest one of the same cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BackupLineage {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) time: UtcTimestamp,
+    /// The backup of that cluster with the highest revision: file, time and revision.
+    pub(crate) newest: (PathBuf, UtcTimestamp, Revision),
+}
+
+/// Looks up a file by its note. It returns none for files that `backup run` did not save.
+pub(crate) fn find_backup(file: &Path) -> Option<BackupLineage> {
+    // A link with another name, such as `latest.db`, has no note.
+    let file = if has_backup_name(file) { file.to_owned() } else { file.canonicalize().ok()? };
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let all = read_folder(folder).ok()?.backups;
+    let own = all.iter().find(|backup| note_path(&backup.path).file_name() == note_path(&file).file_name())?;
+    let of_cluster = all.iter().filter(|backup| backup.note.cluster_id == own.note.cluster_id);
+    let newest = of_cluster.max_by_key(|backup| backup.note.revision)?;
+    let to_timestamp =
+        |time: chrono::DateTime<chrono::Utc>| UtcTimestamp(time.timestamp_nanos_opt().unwrap_or_default());
+    Some(BackupLineage {
+        cluster_id: own.note.cluster_id,
+        time: to_timestamp(own.note.time),
+        newest: (newest.path.clone(), to_timestamp(newest.note.time), newest.note.revision),
+    })
+}
+
+/// Lists the sound backups of a cluster, the newest first.
+///
+/// # Errors
+/// The folder cannot be read.
+pub(crate) fn list_sound_backups(folder: &Path, cluster: ClusterId) -> Result<Vec<SoundBackup>> {
+    let all = read_folder(folder)?.backups;
+    // A backup with a time in the future comes from a wrong clock, so its age is unknown.
+    let latest = chrono::Utc::now() + chrono::Duration::minutes(1);
+    let is_sound = |note: &folder::BackupNote| note.verified && note.time <= latest;
+    let sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_sound(&backup.note));
+    let describe = |backup: &folder::BackupFile| {
+        let time = UtcTimestamp(backup.note.time.timestamp_nanos_opt()?);
+        Some(SoundBackup { path: backup.path.to_string_lossy().into_owned(), time, revision: backup.note.revision })
+    };
+    Ok(sound.filter_map(describe).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::Utc;
+
+    use super::*;
+    use crate::ops::backup::folder::{BackupNote, write_note};
+
+    #[test]
+    fn backup_from_before_the_time_is_preferred() {
+        let all = || [30, 10, 20].map(|time| (time, PathBuf::from(time.to_string()))).to_vec();
+        let select = |time| select_backup(all(), UtcTimestamp(time)).map(|path| path.display().to_string());
+        assert_eq!([25, 5, 99].map(select), ["20", "10", "30"].map(|path| Some(path.to_owned())));
+        assert_eq!(select_backup(Vec::new(), UtcTimestamp(5)), None);
+    }
+
+    #[test]
+    fn folders_are_recorded_once() {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        for folder in ["/a", "/b c", "/a"] {
+            record_folder(&dirs, ClusterId(1), folder.as_ref());
+        }
+        assert_eq!(read_folders(&dirs, ClusterId(1)), [PathBuf::from("/a"), PathBuf::from("/b c")]);
+    }
+
+    #[test]
+    fn a_link_to_the_latest_backup_is_that_backup() {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, latest] = ["abc-20261127T123001Z.db", "latest.db"].map(|name| folder.path().join(name));
+        std::fs::write(&file, b"").unwrap();
+        write_note(&file, &BackupNote::for_planned_backup(ClusterId(0xabc), Utc::now())).unwrap();
+        std::os::unix::fs::symlink(file.file_name().unwrap(), &latest).unwrap();
+        assert_eq!(find_backup(&latest).unwrap().cluster_id, ClusterId(0xabc));
+        assert_eq!(find_backup(&latest), find_backup(&file));
+    }
+}

@@ -1,22 +1,33 @@
 //! `backup run`: saves a verified snapshot to a folder, and deletes expired ones.
+//!
+//! An older backup can be deleted because a newer one has its data. That is not true if the revision decreased in between: the data dir was
+//! wiped and the cluster restarted with the same ID, or the backup came from a member that lags behind. So the retention rules also keep
+//! the backup with the highest revision of each period. Clusters that start with the same peer URLs have the same ID too, so a backup is
+//! only deleted if the new one continues its history.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
-use chrono::Utc;
+use chrono::{DateTime, Datelike, Timelike, Utc};
 
-use super::error::{BackupFolderError, choose_folder};
-use super::folder::{BackupFolderLock, FolderContents, has_backup_name, read_folder};
-use super::history::filter_same_history;
-use super::known::record_folder;
+use super::folder::{
+    BackupFile, BackupFolderError, BackupFolderLock, BackupNote, FolderContents, NOTE_FORMAT, choose_folder,
+    has_backup_name, is_gone, read_folder,
+};
 use super::list::{BackupRow, build_invalid_row, build_row};
-use super::note::{BackupFile, BackupNote};
-use super::retention::RetentionRules;
+use super::record_folder;
 use crate::change::actions::save_snapshot::save_from_member;
 use crate::change::revision_samples::record_revision;
+use crate::context::CallContext;
+use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::format::bolt::BoltFile;
 use crate::format::check::check_file;
+use crate::format::diff::{DiffOptions, compare_stores};
+use crate::format::store::open_store;
 use crate::id::{ClusterId, Revision};
 use crate::member::MemberRef;
 use crate::offline;
@@ -297,7 +308,7 @@ async fn save_backup(
         None => (saved.revision, 0, 0),
     };
     let note = BackupNote {
-        form: BackupNote::current_format(),
+        form: NOTE_FORMAT,
         time,
         cluster_id: view.cluster_id,
         member_id: saved.member_id,
@@ -315,6 +326,106 @@ async fn save_backup(
     pending.commit(lock, note)
 }
 
+/// The number of backups to keep by each rule.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct RetentionRules {
+    last: usize,
+    hourly: usize,
+    daily: usize,
+    weekly: usize,
+    monthly: usize,
+}
+
+impl RetentionRules {
+    /// Returns true if there is any rule.
+    fn is_set(&self) -> bool {
+        *self != RetentionRules::default()
+    }
+
+    /// Returns the backups to delete. The input has the backups of one cluster, newest first. The newest valid one and the one with the
+    /// highest revision are always kept.
+    ///
+    /// Backups with a time in the future are kept and not counted, so that they replace no backup with a correct time: a clock was wrong.
+    fn select_expired<'b>(&self, backups: &'b [BackupFile], now: DateTime<Utc>) -> Vec<&'b BackupFile> {
+        if !self.is_set() {
+            return Vec::new();
+        }
+        let past = || backups.iter().enumerate().filter(|(_, backup)| backup.note.time <= now);
+        let verified = || past().filter(|(_, backup)| backup.note.verified);
+        let mut kept: BTreeSet<usize> = verified().take(self.last).map(|(at, _)| at).collect();
+        // Damaged backups do not count. The newest one is kept for analysis, while it is among the latest.
+        kept.extend(past().take(self.last.max(1)).find(|(_, backup)| !backup.note.verified).map(|(at, _)| at));
+        let mut keep_periods = |count: usize, period: &dyn Fn(&BackupNote) -> (i32, u32)| {
+            let mut highest = BTreeMap::new();
+            for (at, BackupFile { note, .. }) in verified() {
+                let period = period(note);
+                if let Some(known) = highest.get_mut(&period) {
+                    *known = (note.revision, Reverse(at)).max(*known);
+                } else if highest.len() < count {
+                    highest.insert(period, (note.revision, Reverse(at)));
+                    kept.insert(at);
+                }
+            }
+            kept.extend(highest.into_values().map(|(_, Reverse(at))| at));
+        };
+        keep_periods(1, &|_| (0, 0));
+        keep_periods(self.hourly, &|note| (note.time.num_days_from_ce(), note.time.hour()));
+        keep_periods(self.daily, &|note| (note.time.num_days_from_ce(), 0));
+        keep_periods(self.weekly, &|note| (note.time.iso_week().year(), note.time.iso_week().week()));
+        keep_periods(self.monthly, &|note| (note.time.year(), note.time.month()));
+        past().filter(|(at, _)| !kept.contains(at)).map(|(_, backup)| backup).collect()
+    }
+}
+
+/// Returns the older backups whose history the new one continues. Others are kept with a warning: they may be the last copy of their
+/// cluster. The flag is true if one has another history.
+async fn filter_same_history(
+    ctx: &CallContext<'_>,
+    new: &BackupFile,
+    older: Vec<BackupFile>,
+) -> (Vec<BackupFile>, bool) {
+    let (mut same, mut has_other) = (Vec::new(), false);
+    for old in older {
+        // A backup that was damaged when it was saved is not worth keeping.
+        let comparison = if old.note.verified { has_diverged(ctx, new, &old).await } else { Ok(false) };
+        has_other |= matches!(comparison, Ok(true));
+        let reason = match comparison {
+            Ok(false) => {
+                same.push(old);
+                continue;
+            }
+            Ok(true) => OTHER_HISTORY,
+            // The new backup is complete. Backups that were not compared are kept.
+            Err(_) if ctx.cancel_token().is_cancelled() => break,
+            Err(_) => UNREADABLE,
+        };
+        ctx.send_event(&OperationEvent::Warning {
+            message: format!("{} is kept until you delete it: {reason}", old.path.display()),
+        });
+    }
+    (same, has_other)
+}
+
+/// The reason to keep a backup with another history.
+const OTHER_HISTORY: &str = "its history differs from that of the new backup. It is from this cluster before it lost data, or from \
+                     another cluster with the same ID, which needs its own folder";
+/// The reason to keep a backup that is no longer readable.
+const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
+
+async fn has_diverged(ctx: &CallContext<'_>, new: &BackupFile, old: &BackupFile) -> Result<bool> {
+    let new = new.path.clone();
+    // No key has this prefix, so that only the histories are compared.
+    let options = DiffOptions { prefix: vec![0xff; 64], ..DiffOptions::default() };
+    let compare = move |old: &BoltFile| {
+        compare_stores(old, &open_store(&new, Arc::clone(old.read_control()))?, &options, |_| false)
+    };
+    match offline::read_file(ctx, "folder", &old.path, compare).await {
+        // Another machine that uses this folder has already deleted it.
+        Err(_) if is_gone(&old.path) => Ok(false),
+        compared => Ok(compared?.history.diverged.is_some()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -322,5 +433,161 @@ mod tests {
     #[test]
     fn first_backup_in_a_folder_is_a_warning() {
         assert!(warn_first_backup("/mnt/nas/etcd".as_ref()).to_line().starts_with("warning: /mnt/nas/etcd "));
+    }
+
+    fn at(text: &str) -> DateTime<Utc> {
+        DateTime::parse_from_rfc3339(text).unwrap().to_utc()
+    }
+
+    fn now() -> DateTime<Utc> {
+        at("2026-11-27T12:30:00Z")
+    }
+
+    fn backup(name: &str, time: DateTime<Utc>, verified: bool) -> BackupFile {
+        BackupFile {
+            path: format!("/b/{name}.db").into(),
+            note: BackupNote { verified, ..BackupNote::for_planned_backup(ClusterId(1), time) },
+        }
+    }
+
+    fn removed_of<'b>(rules: RetentionRules, backups: &'b [BackupFile]) -> Vec<std::borrow::Cow<'b, str>> {
+        let removed = rules.select_expired(backups, now());
+        removed.iter().map(|backup| backup.path.file_stem().unwrap().to_string_lossy()).collect()
+    }
+
+    /// Applies the rules to backups of these ages in hours, newest first. Those in `bad` are damaged.
+    fn removed(rules: RetentionRules, hours: &[i64], bad: &[i64]) -> Vec<i64> {
+        let build_backup =
+            |ago: &i64| backup(&ago.to_string(), now() - chrono::Duration::hours(*ago), !bad.contains(ago));
+        let backups: Vec<_> = hours.iter().map(build_backup).collect();
+        removed_of(rules, &backups).iter().map(|name| name.parse().unwrap()).collect()
+    }
+
+    const NONE: RetentionRules = RetentionRules { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0 };
+
+    #[test]
+    fn each_rule_keeps_its_backups() {
+        let hours = [0, 1, 2, 3, 24, 25, 48, 24 * 7, 24 * 14, 24 * 40];
+        assert_eq!(removed(NONE, &hours, &[]), [0_i64; 0]);
+        assert_eq!(removed(RetentionRules { last: 2, ..NONE }, &hours, &[]), hours[2..]);
+        assert_eq!(removed(RetentionRules { hourly: 3, ..NONE }, &hours, &[]), hours[3..]);
+        assert_eq!(removed(RetentionRules { daily: 3, ..NONE }, &hours, &[]), [1, 2, 3, 25, 168, 336, 960]);
+        assert_eq!(removed(RetentionRules { weekly: 2, ..NONE }, &hours, &[]), [1, 2, 3, 24, 25, 48, 336, 960]);
+        assert_eq!(removed(RetentionRules { monthly: 9, ..NONE }, &hours, &[]), [1, 2, 3, 24, 25, 48, 168, 336]);
+        assert_eq!(
+            removed(RetentionRules { last: 1, daily: 2, monthly: 2, ..NONE }, &hours, &[]),
+            [1, 2, 3, 25, 48, 168, 336]
+        );
+    }
+
+    #[test]
+    fn periods_without_backups_do_not_count() {
+        // As in restic and borg: three days with a backup, however far apart.
+        let hours = [0, 24 * 10, 24 * 10 + 1, 24 * 300, 24 * 301];
+        assert_eq!(removed(RetentionRules { daily: 3, ..NONE }, &hours, &[]), [241, 24 * 301]);
+    }
+
+    #[test]
+    fn iso_weeks_continue_over_new_year() {
+        // Week 1 of 2025 began on 30 December, and week 53 of 2020 ended on 3 January.
+        let days = ["2025-01-05", "2024-12-30", "2024-12-29", "2021-01-03", "2020-12-28", "2020-12-27"];
+        let backups: Vec<_> = days.iter().map(|day| backup(day, at(&format!("{day}T12:00:00Z")), true)).collect();
+        assert_eq!(removed_of(RetentionRules { weekly: 9, ..NONE }, &backups), ["2024-12-30", "2020-12-28"]);
+        assert_eq!(removed_of(RetentionRules { monthly: 9, ..NONE }, &backups), ["2024-12-29", "2020-12-27"]);
+    }
+
+    #[test]
+    fn newest_valid_backup_is_always_kept() {
+        let last = RetentionRules { last: 1, ..NONE };
+        assert_eq!(removed(last, &[0, 1, 2, 3], &[0, 1]), [1, 3]);
+        assert_eq!(removed(RetentionRules { last: 3, ..NONE }, &[0, 1, 2, 3, 4, 5], &[1, 2]), [2, 5]);
+        assert_eq!(removed(RetentionRules { last: 1, ..NONE }, &[0, 1, 2], &[1]), [1, 2]);
+        assert_eq!(removed(RetentionRules { daily: 1, ..NONE }, &[0, 1, 2, 3], &[0, 1]), [1, 3]);
+        assert_eq!(removed(last, &[0, 1, 2], &[0, 1, 2]), [1, 2]);
+    }
+
+    /// Saves a backup every hour, with these revisions in order, and returns the revisions of the kept ones, newest first.
+    fn left_after(rules: RetentionRules, revisions: impl IntoIterator<Item = i64>) -> Vec<i64> {
+        let mut left: Vec<BackupFile> = Vec::new();
+        for (hour, revision) in (0..).zip(revisions) {
+            let now = now() + chrono::Duration::hours(hour);
+            let mut newest = backup(&hour.to_string(), now, true);
+            newest.note.revision = Revision(revision);
+            left.insert(0, newest);
+            let removed: Vec<_> = rules.select_expired(&left, now).into_iter().cloned().collect();
+            left.retain(|backup| !removed.contains(backup));
+        }
+        left.iter().map(|backup| backup.note.revision.0).collect()
+    }
+
+    #[test]
+    fn backup_from_before_a_data_loss_is_kept_without_growing_the_folder() {
+        let (last, daily) = (RetentionRules { last: 2, ..NONE }, RetentionRules { daily: 2, ..NONE });
+        // The cluster is wiped after revision 5000, and starts again with the same ID.
+        let wiped = |hours: i64| [4000, 5000].into_iter().chain((0..hours).map(|hour| hour * 10));
+        assert_eq!(left_after(last, wiped(1)), [0, 5000]);
+        assert_eq!(left_after(last, wiped(200)), [1990, 1980, 5000]);
+        assert_eq!(left_after(daily, wiped(200)).len(), 3);
+        // Once the revision is exceeded, that backup expires like all others. The day of the loss still keeps it.
+        assert_eq!(left_after(last, wiped(600)), [5990, 5980]);
+        assert_eq!(left_after(daily, [5000, 1, 2, 6000].into_iter()), [6000]);
+        let next_day = [5000].into_iter().chain(1..12).chain([6000, 6001]);
+        assert_eq!(left_after(daily, next_day), [6001, 11, 5000]);
+        // Every second backup comes from a member that lags behind.
+        let by_turns = (0..400).map(|hour| if hour % 2 == 0 { 100 + hour } else { 36 });
+        assert_eq!(left_after(last, by_turns), [36, 498]);
+    }
+
+    #[test]
+    fn future_times_replace_no_correct_backup() {
+        // A clock was a year ahead for a while. Its backups are kept until the user deletes them.
+        let hours = [-9000, -8999, 0, 1, 2];
+        assert_eq!(removed(RetentionRules { last: 2, ..NONE }, &hours, &[]), [2]);
+        assert_eq!(removed(RetentionRules { hourly: 1, monthly: 1, ..NONE }, &hours, &[]), [1, 2]);
+        // A clock that is behind all backups causes no deletion.
+        assert_eq!(removed(RetentionRules { last: 1, ..NONE }, &[-3, -2, -1, 0], &[]), [0_i64; 0]);
+    }
+
+    #[test]
+    fn rules_are_idempotent_and_complete() {
+        // A fixed generator makes failures reproducible.
+        let mut seed = 7_u64;
+        let mut random = |below: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (seed >> 33) % below
+        };
+        for _ in 0..300 {
+            let mut hours = i64::try_from(random(50)).unwrap() - 25;
+            let mut backups = Vec::new();
+            for _ in 0..random(60) {
+                let mut one = backup(&hours.to_string(), now() - chrono::Duration::hours(hours), random(5) > 0);
+                one.note.revision.0 = i64::try_from(random(9)).unwrap();
+                backups.push(one);
+                hours += i64::try_from([1, 5, 30, 800][usize::try_from(random(4)).unwrap()] * (random(3) + 1)).unwrap();
+            }
+            let mut count = || usize::try_from(random(6)).unwrap();
+            let rules =
+                RetentionRules { last: count(), hourly: count(), daily: count(), weekly: count(), monthly: count() };
+            let removed: Vec<_> = rules.select_expired(&backups, now()).into_iter().cloned().collect();
+            let kept: Vec<_> = backups.iter().filter(|backup| !removed.contains(backup)).cloned().collect();
+            assert_eq!(rules.select_expired(&kept, now()), Vec::<&BackupFile>::new(), "{rules:?}");
+            let sound = |of: &[BackupFile]| {
+                let sound = of.iter().filter(|backup| backup.note.verified && backup.note.time <= now());
+                sound.map(|backup| backup.note.time).collect::<Vec<_>>()
+            };
+            let (before, after) = (sound(&backups), sound(&kept));
+            assert_eq!(before.first(), after.first(), "the newest valid one is kept");
+            let highest = |of: &[BackupFile]| {
+                let sound = of.iter().filter(|backup| backup.note.verified && backup.note.time <= now());
+                sound.map(|backup| backup.note.revision).max()
+            };
+            assert_eq!(highest(&backups), highest(&kept), "so is the one with the highest revision");
+            assert!(
+                !rules.is_set() || after.iter().zip(&before).take(rules.last).all(|(after, before)| after == before)
+            );
+            let days = |times: &[DateTime<Utc>]| times.iter().map(|time| time.date_naive()).collect::<BTreeSet<_>>();
+            let newest = |times: &[DateTime<Utc>]| days(times).into_iter().rev().take(rules.daily).collect::<Vec<_>>();
+            assert_eq!(newest(&before), newest(&after), "{rules:?}");
+        }
     }
 }

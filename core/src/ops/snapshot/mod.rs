@@ -1,8 +1,137 @@
-//! Snapshots.
+//! `snapshot save` and `snapshot status`. The other operations on snapshots have their own files.
 
 pub mod diff;
 pub mod drill;
 pub mod restore;
-pub mod save;
-pub mod status;
 pub mod verify;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use crate::change::actions::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
+use crate::change::observe_servers;
+use crate::event::OperationEvent;
+use crate::file::NewFile;
+use crate::format::snapshot_stats::read_snapshot_stats;
+use crate::id::Revision;
+use crate::member::MemberRef;
+use crate::offline;
+use crate::ops::prelude::*;
+use crate::units::{ByteSize, ElapsedTime};
+
+args! {
+    /// Parameters of `snapshot save`.
+    pub struct SaveArgs(
+        /// The file to write. A relative path starts in the current folder. In a plain command, - is standard output.
+        path: PathBuf,
+    ) {
+        /// The member to read from; by default the healthy follower with the newest revision.
+        member: Option<MemberRef>,
+        /// Replace an existing file.
+        force: bool,
+        /// Abort if the member sends nothing for this time.
+        idle: ElapsedTime = "30s",
+    }
+}
+
+pub struct SnapshotSave;
+
+impl Operation for SnapshotSave {
+    const CARD: OperationCard = OperationCard {
+        name: "snapshot save",
+        summary: "Save a snapshot and verify its checksum.",
+        details: "The file gets its name only after its SHA-256 is verified and it is flushed to disk, so a file with that name is always \
+                  complete. Only its owner can read it, because it contains all data of the cluster. An existing file is replaced only \
+                  with `--force`.",
+        search: &["etcdctl", "backup", "dump", "export"],
+        capability: Capability::Snapshot,
+        examples: &[
+            example!("Save a snapshot", path = "backup.db"),
+            example!("Save a snapshot from a specific member", path = "backup.db", member = "infra2"),
+        ],
+        ..READS
+    };
+    type Args = SaveArgs;
+    type Report = SavedSnapshot;
+
+    async fn run(ctx: &CallContext<'_>, SaveArgs { path, member, force, idle }: SaveArgs) -> Result<SavedSnapshot> {
+        let start = Instant::now();
+        // The file is created first, so that missing space or permissions are reported before a member has to work.
+        let (file, path) = match ctx.output {
+            Some(stream) => (NewFile::for_stream(stream)?, PathBuf::from("-")),
+            None => (NewFile::create(&path, force)?, path),
+        };
+        if path
+            .extension()
+            .is_some_and(|end| ["gz", "tgz", "zst", "zip", "xz", "bz2"].iter().any(|packed| end == *packed))
+        {
+            let message =
+                "the file is not compressed, despite its name; for that, run `etcdsh snapshot save - | gzip > FILE`";
+            ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
+        }
+        let view = observe_servers(ctx.require_cluster()?, ObserveDepth::Reads).await?.require_access()?;
+        save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await
+    }
+}
+
+args! {
+    /// Parameters of `snapshot status`.
+    pub struct StatusArgs(
+        /// The snapshot, or the data dir of a stopped member.
+        file: PathBuf,
+    ) {}
+}
+
+record! {
+    /// Hash, revision and counts of a snapshot.
+    pub struct SnapshotSummary {
+        /// The file.
+        path: String,
+        /// The size of the data, without the SHA-256 at the end or preallocated space.
+        size: ByteSize,
+        /// The CRC-32C of its content, as in `etcdutl snapshot status`.
+        hash: u32,
+        /// The newest revision in it.
+        revision: Revision,
+        /// The number of existing keys: "total keys" of etcdutl 3.6 and later.
+        total_keys: i64,
+        /// The number of stored key versions, including deletions.
+        total_revisions: i64,
+        /// The number of rows in all buckets: "total keys" of etcdutl up to 3.5.
+        total_rows: i64,
+        /// The etcd version that the data is for. Data from before 3.6 do not state it, so it is derived from their content.
+        version: String,
+    }
+}
+
+pub struct SnapshotStatus;
+
+impl Operation for SnapshotStatus {
+    const CARD: OperationCard = OperationCard {
+        name: "snapshot status",
+        summary: "Show hash, revision, key count and size of a snapshot.",
+        details: "The values are those of `etcdutl snapshot status`. The SHA-256 at the end of the file is verified, and a damaged file \
+                  is refused. To list everything that is wrong with it, run `snapshot verify`.",
+        search: &["etcdutl", "backup", "hash", "revision", "size"],
+        target: OperationTarget::Nothing,
+        examples: &[example!("Show the status of a snapshot", file = "backup.db")],
+        ..READS
+    };
+    type Args = StatusArgs;
+    type Report = SnapshotSummary;
+
+    async fn run(ctx: &CallContext<'_>, StatusArgs { file }: StatusArgs) -> Result<SnapshotSummary> {
+        offline::warn_of_unapplied(ctx, &file).await;
+        let (figures, records) = offline::read_file(ctx, "file", &file, read_snapshot_stats).await?;
+        Ok(SnapshotSummary {
+            path: file.to_string_lossy().into_owned(),
+            size: ByteSize::new(figures.size),
+            hash: figures.hash,
+            revision: Revision(figures.revision),
+            total_keys: figures.keys.try_into().unwrap_or(i64::MAX),
+            total_revisions: figures.changes.try_into().unwrap_or(i64::MAX),
+            total_rows: figures.rows.try_into().unwrap_or(i64::MAX),
+            version: crate::units::escape_word(records.applied.detect_storage_version()),
+        })
+    }
+}

@@ -332,12 +332,12 @@ fn note_is_read_after_an_editor_on_windows_saved_it() {
     ));
     let clean = String::from_utf8(clean.unwrap()).unwrap();
     std::fs::write(note_path(&path), &clean).unwrap();
-    let expected = note::read_note(&path).unwrap();
+    let expected = read_note(&path).unwrap();
     let saved = format!("\u{feff}{}", clean.replace('\n', "\r\n"));
     let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for form in [saved.into_bytes(), utf16] {
         std::fs::write(note_path(&path), &form).unwrap();
-        assert_eq!(note::read_note(&path).unwrap(), expected);
+        assert_eq!(read_note(&path).unwrap(), expected);
     }
 }
 
@@ -348,11 +348,43 @@ fn note_reader_handles_the_fuzz_corpus() {
     let mut notes = 0;
     for (name, bytes) in etcdsh_storage::fixtures::corpus_files() {
         std::fs::write(note_path(&path), bytes).unwrap();
-        if let Ok(read) = note::read_note(&path) {
-            note::write_note(&path, &read).unwrap();
-            assert_eq!(note::read_note(&path).unwrap(), read, "{name}");
+        if let Ok(read) = read_note(&path) {
+            write_note(&path, &read).unwrap();
+            assert_eq!(read_note(&path).unwrap(), read, "{name}");
             notes += 1;
         }
     }
     assert!(notes > 0);
+}
+
+#[test]
+fn errors_have_codes_and_arguments() {
+    let path = || PathBuf::from("/backup/etcd");
+    let io = |kind: io::ErrorKind| BackupFolderError::from_io("read", &path(), kind.into());
+    let errors = [
+        io(io::ErrorKind::NotFound),
+        io(io::ErrorKind::PermissionDenied),
+        io(io::ErrorKind::StorageFull),
+        BackupFolderError::from_io("remove", &path().join("a.db"), io::ErrorKind::PermissionDenied.into()),
+        BackupFolderError::BackupInProgress { path: path() },
+        BackupFolderError::SnapshotDamaged { path: path().join("a.db") },
+    ];
+    insta::assert_snapshot!(summarize_errors(errors.map(Into::into)), @"
+    file_failed (folder): /backup/etcd
+      because:
+      help: `backup run`
+    file_failed (folder): /backup/etcd
+      because:
+      help:
+    disk_full (folder): /backup/etcd
+      because:
+      help:
+    file_failed (folder): /backup/etcd/a.db
+      because:
+      help:
+    backup_in_progress (folder): /backup/etcd `backup run`
+      help:
+    backup_unsound: /backup/etcd/a.db
+      help: `--member` `hash` `snapshot verify`
+    ");
 }

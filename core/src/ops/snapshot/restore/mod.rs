@@ -1,30 +1,19 @@
 //! `snapshot restore`: creates one member's data dir from a snapshot.
 
-pub mod cluster;
-pub mod plan;
-
-mod advice;
-mod bump;
-mod error;
-mod host_checks;
+mod checks;
 mod hosts;
-mod lineage;
-mod newer_data;
-mod old_cluster;
-mod report;
-mod staging;
-mod token;
-mod topology;
+pub mod plan;
+mod revision;
+#[cfg(test)]
+mod tests;
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use advice::{list_recommendations, read_owner, suggest_chown};
-use error::RestoreRefusal;
 
 use crate::endpoint::Endpoint;
 use crate::event::OperationEvent;
@@ -34,6 +23,7 @@ use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::version::VersionSpec;
+use checks::RestoreRefusal;
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -175,9 +165,9 @@ impl Operation for SnapshotRestore {
             offline::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
         if let Err(error) =
-            lineage::record_restore(ctx, [restored.sha256.clone()], restored.cluster, Revision(restored.revision))
+            revision::record_restore(ctx, [restored.sha256.clone()], restored.cluster, Revision(restored.revision))
         {
-            ctx.send_event(&lineage::warn_not_recorded(&error));
+            ctx.send_event(&revision::warn_not_recorded(&error));
         }
         if args.initial_cluster.is_empty() {
             warn_of_single_member(restored.members_before).iter().for_each(|warning| ctx.send_event(warning));
@@ -327,5 +317,65 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Returns the recommendations that apply to a restored data dir.
+pub(super) fn list_recommendations(
+    bump_revision: Option<u64>,
+    alarms: usize,
+    was_full: bool,
+    wal_dir: Option<&Path>,
+) -> Vec<String> {
+    let mut advice = Vec::new();
+    if bump_revision.is_none() {
+        advice.push(
+            "clients that have seen newer revisions, such as Kubernetes controllers, may mistake old values for new ones: restore with \
+             `--bump-revision`, which `snapshot restore` accepts only with `--mark-compacted`, or restart all clients"
+                .to_owned(),
+        );
+    }
+    if alarms > 0 {
+        advice.push(
+            "the snapshot has active alarms: check them with `alarm list`, or restore with `--scrub-alarms`".to_owned(),
+        );
+    }
+    if was_full {
+        advice.push(
+            "the old cluster had exceeded its space quota, and so will the new one: run `space recover` once it serves, or it rejects \
+             writes"
+                .to_owned(),
+        );
+    }
+    if let Some(wal_dir) = wal_dir {
+        advice.push(format!("start etcd with --wal-dir {}: without it, etcd creates a new WAL", wal_dir.display()));
+    }
+    advice
+}
+
+/// A user id and a group id.
+type OwnerIds = (u32, u32);
+
+/// Returns the owner of a path.
+pub(super) fn read_owner(path: &Path) -> Option<OwnerIds> {
+    path.metadata().ok().map(|meta| (meta.uid(), meta.gid()))
+}
+
+/// Suggests a `chown` if root created a data dir in another user's folder: etcd could not write to it.
+pub(super) fn suggest_chown(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    owner: impl Fn(&Path) -> Option<OwnerIds>,
+) -> Option<String> {
+    const ROOT: u32 = 0;
+    let member = data_dir.join("member");
+    owner(&member).filter(|(user, _)| *user == ROOT)?;
+    let parts = [(&*member, data_dir), (data_dir, data_dir.parent()?)];
+    let others = |(_, within): &(&Path, &Path)| owner(within).is_some_and(|(user, _)| user != ROOT);
+    let (created, within) = parts.into_iter().find(others)?;
+    let (user, group) = owner(within)?;
+    let paths = [Some(created), wal_dir.filter(|wal_dir| !wal_dir.starts_with(created))].into_iter().flatten();
+    let paths = paths.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ");
+    Some(format!(
+        "the data dir belongs to root, but {} belongs to another user. If etcd runs as that user, run `chown -R {user}:{group} {paths}` \
+         first",
+        within.display()
+    ))
+}

@@ -1,28 +1,32 @@
-//! `snapshot restore plan`: restores a whole cluster from one snapshot.
+//! `snapshot restore plan` and `restore cluster`: the restore of a whole cluster from one snapshot, its members, and its report.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use super::bump::RevisionBump;
-use super::error::RestoreRefusal;
-use super::host_checks::{add_member_names, list_replaced_members};
-use super::hosts::{self, HostRestoreOptions, RestoreTarget};
-use super::newer_data::SnapshotBasis;
-use super::report::{self, RestoreState, build_member_row};
-use super::staging::RestoreSource;
-use super::token::TokenInputs;
-use super::{find_url_in_use, generate_token, lineage, old_cluster, parse_initial_cluster, topology};
+use super::checks::{self, RestoreRefusal, SnapshotBasis, add_member_names, list_replaced_members};
+use super::hosts::{self, HostRestoreOptions, RestoreSource, RestoreTarget};
+use super::revision::{self, RevisionBump, TokenInputs};
+use super::{find_url_in_use, generate_token, list_recommendations, parse_initial_cluster};
+use crate::args::{self, Param};
+use crate::change::ClusterView;
+use crate::change::view::{MemberView, same_urls};
+use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
+use crate::format::archive::ArchiveKind;
 use crate::format::check::{FileCheckReport, check_file};
+use crate::format::mvcc::StoreRevisionRange;
 use crate::host::MemberDriver;
 use crate::id::{ClusterId, MemberId, Revision};
+use crate::member::{Member, StartConfiguration, find_local_only};
 use crate::offline;
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::{ClusterCheck, check_wait};
+use crate::profile::Profile;
 use crate::restore::{self, KeptAlarms, NewCluster, RestoreSpec};
-use crate::units::ElapsedTime;
-use crate::value::{Value, to_value};
+use crate::rpc::AlarmKind;
+use crate::units::{ElapsedTime, escape_word, quote_argument};
+use crate::value::{Record, Value, to_value};
 use crate::version::VersionSpec;
 
 choice! {
@@ -204,27 +208,27 @@ impl SnapshotRestorePlan {
         check_arguments(&args)?;
         let given_bump = super::parse_bump(args.bump_revision)?;
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
-        let (old, unknown_state) = old_cluster::observe_old_cluster(ctx, &args).await?;
+        let (old, unknown_state) = checks::observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         offline::warn_of_unapplied(ctx, &args.file).await;
         let database = offline::find_database(&args.file)?;
-        let (snapshot, mut bump) = lineage::recommend_for_snapshot(ctx, &args, &checked, old.as_ref())?;
+        let (snapshot, mut bump) = revision::recommend_for_snapshot(ctx, &args, &checked, old.as_ref())?;
         let sha256 = checked.figures.as_ref().map_or("", |figures| &figures.sha256);
         let (by, token) = choose_bump_and_token(&args, given_bump, &mut bump, sha256);
         let initial_cluster = match &old {
             _ if !named_members.is_empty() => named_members,
-            Some(old) if args.live => topology::list_voter_urls(&list_members(old), "the cluster")?,
+            Some(old) if args.live => list_voter_urls(&list_members(old), "the cluster")?,
             _ => {
                 let members = add_member_names(ctx, &args, old.as_ref(), &checked.records.members).await?;
-                topology::list_voter_urls(&members, "the snapshot")?
+                list_voter_urls(&members, "the snapshot")?
             }
         };
         let specs = build_specs(ctx, &args, &initial_cluster, &token, by)?;
         let (cluster_id, mut targets) = build_targets(ctx, specs, old.as_ref())?;
         if let Some(old) = old.as_ref().filter(|old| args.hosts && old.cluster_id != cluster_id) {
-            old_cluster::check_replaceable(old, &args)?;
+            checks::check_replaceable(old, &args)?;
             if args.initial_cluster.is_empty() {
-                old_cluster::check_peer_urls_unchanged(old, &targets)?;
+                checks::check_peer_urls_unchanged(old, &targets)?;
             }
         }
         if args.data_dirs.is_some() && !args.allow.contains(&RestoreOverride::MemberAnswers) {
@@ -232,10 +236,10 @@ impl SnapshotRestorePlan {
         }
         let revision = Revision(if by > 0 { restore::raise_revision(snapshot.0, by)? } else { snapshot.0 });
         let size = checked.figures.as_ref().map_or(0, |figures| figures.size);
-        let origins = lineage::list_origin_names(&args.file, sha256);
+        let origins = revision::list_origin_names(&args.file, sha256);
         let record_restore = |found: &[ClusterId]| {
             let replaced = old.iter().map(|view| view.cluster_id).chain(found.iter().copied());
-            lineage::record_restore(
+            revision::record_restore(
                 ctx,
                 origins.iter().cloned().chain(replaced.map(|id| id.to_string())),
                 cluster_id,
@@ -246,21 +250,21 @@ impl SnapshotRestorePlan {
         if let Some(folder) = &args.data_dirs {
             hosts::create_data_dirs(ctx, source, &mut targets, folder, size, args.dry_run).await?;
             if let Some(Err(error)) = (!args.dry_run).then(|| record_restore(&[])) {
-                ctx.send_event(&lineage::warn_not_recorded(&error));
+                ctx.send_event(&revision::warn_not_recorded(&error));
             }
         } else if args.hosts {
-            old_cluster::check_login(ctx, &checked.records)?;
+            checks::check_login(ctx, &checked.records)?;
             check_wait(args.wait)?;
             let answers_allowed = args.allow.contains(&RestoreOverride::MemberAnswers);
             if !answers_allowed {
-                old_cluster::check_old_members_stopped(
+                checks::check_old_members_stopped(
                     &list_replaced_members(old.as_ref(), &checked.records.members, &targets),
                     &targets,
                 )
                 .await?;
             }
             if let Some(newer) =
-                old.as_ref().filter(|_| !args.dry_run).and_then(|old| report::describe_newer_data(&checked, old))
+                old.as_ref().filter(|_| !args.dry_run).and_then(|old| describe_newer_data(&checked, old))
             {
                 ctx.send_event(&OperationEvent::Warning { message: newer });
             }
@@ -269,7 +273,7 @@ impl SnapshotRestorePlan {
             let data = target.as_deref().unwrap_or_else(|| checked.records.applied.detect_storage_version());
             let (patience, dry_run) = (args.wait.to_duration(), args.dry_run);
             let basis = SnapshotBasis::new(&args, &token, snapshot, &checked.records.members, &origins);
-            let is_related = lineage::is_related(ctx, &args, origins.clone(), &checked.records.members);
+            let is_related = revision::is_related(ctx, &args, origins.clone(), &checked.records.members);
             let options = HostRestoreOptions {
                 patience,
                 answers_allowed,
@@ -279,7 +283,7 @@ impl SnapshotRestorePlan {
                 data,
                 size,
                 dry_run,
-                check_replaceable: &|view| old_cluster::check_replaceable(view, &args),
+                check_replaceable: &|view| checks::check_replaceable(view, &args),
                 is_related: &is_related,
                 basis: &basis,
                 record_restore: &record_restore,
@@ -288,9 +292,9 @@ impl SnapshotRestorePlan {
         }
         let state =
             RestoreState { by, bump: &bump, old: old.as_ref(), checks: &checks, scrub_alarms: args.scrub_alarms };
-        let mut advice = report::list_advice(&checked, &targets, &state);
-        advice.extend(report::recommend_same_token(&args, &token));
-        advice.extend(ctx.cluster.as_ref().and_then(|old| report::recommend_cluster_id(old.profile(), cluster_id)));
+        let mut advice = list_advice(&checked, &targets, &state);
+        advice.extend(recommend_same_token(&args, &token));
+        advice.extend(ctx.cluster.as_ref().and_then(|old| recommend_cluster_id(old.profile(), cluster_id)));
         Ok(RestorePlan {
             executed: (args.hosts || args.data_dirs.is_some()) && !args.dry_run,
             ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
@@ -422,7 +426,7 @@ fn build_targets(
             .map(|profile| MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &spec.name))
             .transpose()?
             .flatten();
-        let etcd = old.and_then(|view| old_cluster::find_etcd_version(view, &spec.name));
+        let etcd = old.and_then(|view| checks::find_etcd_version(view, &spec.name));
         Ok(RestoreTarget {
             member: local,
             cluster,
@@ -443,5 +447,414 @@ pub(super) async fn check_peer_urls_free(targets: &[RestoreTarget]) -> Result<()
     match find_url_in_use(targets.iter().flat_map(|target| target.peer_urls.clone())).await {
         Some(url) => Err(RestoreRefusal::PeerUrlInUse { url }.into()),
         None => Ok(()),
+    }
+}
+
+/// Adds missing names to the members of a snapshot. Members are matched by ID or peer URLs.
+pub(super) fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member> {
+    let is_same = |one: &Member, other: &Member| {
+        one.id == other.id || (!one.peer_urls.is_empty() && same_urls(&one.peer_urls, &other.peer_urls))
+    };
+    let add_name = |member: &Member| match others.iter().find(|other| is_same(member, other)) {
+        Some(other) if member.name.is_empty() => Member { name: other.name.clone(), ..member.clone() },
+        _ => member.clone(),
+    };
+    members.iter().map(add_name).collect()
+}
+
+/// Returns name and peer URL of each voter. Learners are left out: as voters they would raise the quorum, and they may not run.
+///
+/// # Errors
+/// A member has no name, a duplicate name, or no peer URL.
+pub(super) fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<(String, String)>> {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    if voters().next().is_none() {
+        return Err(UnusableMembers { source_name, reason: "it has no voters".to_owned() }.into());
+    }
+    // etcd 3.5.0 to 3.5.19 does not save changed peer URLs, such as those of a member that started with etcd's defaults.
+    if let Some(local) = find_local_only(voters()) {
+        let reason = format!(
+            "{} has the peer URL {}, which other members cannot reach",
+            local.display_name(),
+            local.peer_urls.join(", ")
+        );
+        return Err(UnusableMembers { source_name, reason }.into());
+    }
+    let mut pairs: Vec<(String, String)> = Vec::new();
+    for member in voters() {
+        let unusable = |reason: String| Err(UnusableMembers { source_name, reason }.into());
+        if member.name.is_empty() {
+            let urls = member.peer_urls.join(", ");
+            return unusable(format!(
+                "{} ({urls}) has no name: it has never started, or etcd before 3.5.20 did not save its name",
+                member.id
+            ));
+        }
+        if pairs.iter().any(|(name, _)| *name == member.name) {
+            return unusable(format!(
+                "two members have the name {:?}: etcd 3.4 keeps members from before a restore",
+                member.name
+            ));
+        }
+        if member.peer_urls.is_empty() {
+            return unusable(format!("{} has no peer URL", member.display_name()));
+        }
+        pairs.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+    }
+    pairs.sort();
+    Ok(pairs)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot use the members of {source_name} for the new cluster: {reason}")]
+#[info(code = "invalid_argument", argument = "initial_cluster")]
+#[help("list the members with `--initial-cluster`, each as NAME=URL, such as infra1=https://10.0.0.1:2380")]
+struct UnusableMembers {
+    source_name: &'static str,
+    reason: String,
+}
+
+/// The parameters of `snapshot restore plan` without its last two, which choose what it does.
+pub struct ClusterArgs(Args);
+
+impl args::Args for ClusterArgs {
+    const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - 2).0;
+
+    fn read(mut record: Record) -> Result<Self, BadArgument> {
+        record.insert("data_dirs", Value::Null);
+        record.insert("hosts", true);
+        Args::read(record).map(ClusterArgs)
+    }
+
+    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
+        Args::fits(name, value)
+    }
+}
+
+pub struct RestoreCluster;
+
+impl Operation for RestoreCluster {
+    const CARD: OperationCard = OperationCard {
+        name: "restore cluster",
+        summary: "Stop all members, and replace their data with a snapshot.",
+        details: "It needs `hosts` in the profile. Members are stopped only after the new data is on all machines. A cluster that still \
+                  serves clients is replaced only if you allow it. Old data dirs are renamed, never deleted. The revision is raised, so \
+                  that watchers resync. To resume an interrupted restore, run it again with its token. \
+                  `snapshot restore plan FILE --hosts` does the same.",
+        search: &["disaster", "quorum loss"],
+        target: OperationTarget::Cluster,
+        examples: &[
+            example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
+            example!("Restore a cluster that has lost its quorum", file = "backup.db"),
+        ],
+        ..SnapshotRestorePlan::CARD
+    };
+    type Args = ClusterArgs;
+    type Report = RestorePlan;
+
+    async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
+        SnapshotRestorePlan::run(ctx, args).await
+    }
+}
+
+/// Builds the row of a member, with the command that restores it from a database with these revisions.
+pub(super) fn build_member_row(target: RestoreTarget, database: &Path, span: &StoreRevisionRange) -> PlannedMember {
+    let start = build_start_config(&target);
+    let data_dir = target.final_data_dir();
+    let wal_dir = target.host.as_ref().and_then(MemberDriver::wal_dir).map(Into::into);
+    let spec = RestoreSpec { data_dir: data_dir.clone().into(), wal_dir, ..target.spec.clone() };
+    PlannedMember {
+        command: build_command(&spec, database, span.last.is_some_and(|last| last.main == span.newest_revision())),
+        name: target.spec.name,
+        member_id: target.member,
+        peer_urls: target.peer_urls,
+        host: target.host.map(|host| host.describe_driver()),
+        data_dir,
+        start,
+        outcome: target.outcome.map(str::to_owned),
+        data_dir_aside: target.renamed_data.into_inner(),
+    }
+}
+
+fn build_start_config(target: &RestoreTarget) -> Value {
+    let entries = target.spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}"));
+    let initial_cluster = entries.collect::<Vec<_>>().join(",");
+    let start =
+        StartConfiguration { name: target.spec.name.clone(), initial_cluster, peer_urls: target.peer_urls.clone() };
+    let mut record: Record = start.to_record();
+    record.insert("ETCD_INITIAL_CLUSTER_TOKEN", Value::Text(target.spec.initial_cluster_token.clone()));
+    Value::Record(record)
+}
+
+/// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
+/// etcdutl counts from the newest row, which may be compacted.
+fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
+    let list: Vec<_> = spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
+    let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
+    let file = file.to_string_lossy().into_owned();
+    let mut flags = vec![
+        ("name", spec.name.clone()),
+        ("initial-cluster", list.join(",")),
+        ("initial-cluster-token", spec.initial_cluster_token.clone()),
+        ("initial-advertise-peer-urls", spec.initial_advertise_peer_urls.join(",")),
+        ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
+    ];
+    flags.extend(spec.wal_dir.as_ref().map(|wal_dir| ("wal-dir", wal_dir.to_string_lossy().into_owned())));
+    let mut switches = Vec::new();
+    if let Some(bump) = spec.bump_revision {
+        flags.push(("bump-revision", bump.to_string()));
+        switches.push("mark-compacted");
+    }
+    if spec.skip_hash_check {
+        switches.push("skip-hash-check");
+    }
+    let own = [
+        ("rewrite", spec.rewrite),
+        ("scrub-alarms", spec.kept_alarms == KeptAlarms::None),
+        ("scrub-auth", spec.without_auth),
+    ];
+    switches.extend(own.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
+    if let Some(version) = &spec.target_version {
+        flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
+    }
+    let is_common = spec.target_version.is_none() && own.iter().all(|(_, on)| !on);
+    let program =
+        if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
+    let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
+    let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
+    let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
+    words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes a word for a shell.
+fn quote_for_shell(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+/// The state of a restore that recommendations depend on.
+#[derive(Clone, Copy)]
+pub(super) struct RestoreState<'m> {
+    pub(super) by: u64,
+    pub(super) bump: &'m RevisionBump,
+    pub(super) old: Option<&'m ClusterView>,
+    pub(super) checks: &'m [ClusterCheck],
+    pub(super) scrub_alarms: bool,
+}
+
+/// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
+/// cluster are raised, and cannot be compared with the snapshot's.
+fn find_newer_member(checked: &FileCheckReport, old: &ClusterView) -> Option<(Revision, String)> {
+    let own = |member: &&MemberView| checked.records.members.iter().any(|own| own.id == member.member.id);
+    let known = old.members.iter().filter(own);
+    let known = known.filter_map(|member| Some((member.known_status()?.revision, member.member.display_name())));
+    known.filter(|(revision, _)| revision.0 > checked.span.newest_revision()).max()
+}
+
+/// Returns a warning if a running member has newer data than the snapshot.
+pub(super) fn describe_newer_data(checked: &FileCheckReport, old: &ClusterView) -> Option<String> {
+    find_newer_member(checked, old).map(|(revision, member)| {
+        format!("{member} has revision {revision}, which is newer than the snapshot: restoring from its data would lose less")
+    })
+}
+
+/// Recommends to take all commands from one plan: the next plan has another random token.
+pub(super) fn recommend_same_token(args: &Args, token: &str) -> Option<String> {
+    let is_plan = !args.hosts && args.data_dirs.is_none() && args.initial_cluster_token.is_none();
+    is_plan.then(|| {
+        format!(
+            "run the commands of one plan on all members: each plan has its own token. To show this plan again, add \
+             `--initial-cluster-token {}`",
+            quote_argument(token)
+        )
+    })
+}
+
+/// Recommends to update the cluster ID in the profile.
+pub(super) fn recommend_cluster_id(profile: &Profile, new: ClusterId) -> Option<String> {
+    let old = profile.cluster_id.filter(|old| *old != new)?;
+    Some(format!("change `cluster_id` in the profile from {old} to {new}: otherwise the new cluster is refused"))
+}
+
+/// Returns the recommendations that apply to a restored cluster.
+pub(super) fn list_advice(
+    checked: &FileCheckReport,
+    targets: &[RestoreTarget],
+    state: &RestoreState<'_>,
+) -> Vec<String> {
+    let RestoreState { by, bump, old, checks, scrub_alarms } = state;
+    let alarms = if *scrub_alarms { 0 } else { checked.records.alarms.len() };
+    let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+    let mut advice = list_recommendations(Some(*by).filter(|by| *by > 0), alarms, was_full, None);
+    if *by > 0 && *by <= bump.ahead {
+        advice.push(format!(
+            "`--bump-revision {by}` is too low: the old cluster was {} revisions ahead, and its clients may mistake old values for new \
+             ones",
+            bump.ahead
+        ));
+    }
+    if let Some((revision, member)) = old.and_then(|old| find_newer_member(checked, old)) {
+        let target = targets.iter().find(|target| target.spec.name == member);
+        let (instruction, more) =
+            match target.and_then(|target| Some((target.renamed_data.get()?, target.host.as_ref()?.machine_name()))) {
+                None => ("Stop it, and pass its data dir".to_owned(), ""),
+                Some((renamed, place)) => {
+                    // The WAL has the cluster ID. A separate WAL is listed after the data.
+                    let (data, more) = renamed
+                        .split_once(" and ")
+                        .map_or((&**renamed, ""), |(data, _)| (data, " and `--allow other_cluster`"));
+                    (format!("They are in {data} on {place}: pass that folder"), more)
+                }
+            };
+        advice.push(format!(
+            "{member} had revision {revision}, which is newer than the snapshot: restoring from its data loses less. {instruction} \
+             in place of the snapshot, with `--skip-hash-check` and `--allow cluster_serves`{more}"
+        ));
+    }
+    let is_left = |name: &&String| !name.is_empty() && targets.iter().all(|target| target.spec.name != **name);
+    let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
+    if !left.is_empty() {
+        let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
+        advice.push(format!(
+            "former members are not part of the new cluster: {left}. Make sure that they never start again with their old data"
+        ));
+    }
+    let own = |target: &RestoreTarget| checked.records.members.iter().any(|member| member.name == target.spec.name);
+    if checked.records.applied.detect_storage_version() == "3.4" && targets.len() > 1 && targets.iter().all(own) {
+        advice.push(
+            "etcd 3.4 keeps members from before a restore in its snapshots: check that all of these are current members, or list the \
+             members with `--initial-cluster`"
+                .to_owned(),
+        );
+    }
+    if checked.records.auth_enabled == Some(true) {
+        advice.push(
+            "restart clients that have logged in: the new cluster does not answer auth tokens of the old one until it has had as many \
+             changes"
+                .to_owned(),
+        );
+    }
+    if checks.iter().any(|check| check.ok.is_none()) {
+        advice.push("some members could not be compared yet: run `hash` after the next write".to_owned());
+    }
+    advice
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{extract_data, summarize_errors};
+    use crate::version::Version;
+
+    fn member(id: u64, name: &str, urls: &[&str]) -> Member {
+        let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
+        Member { id: MemberId(id), name: name.to_owned(), peer_urls, client_urls: Vec::new(), is_learner: false }
+    }
+
+    #[test]
+    fn initial_cluster_is_built_from_known_voters() {
+        let (a, b) = (member(1, "a", &["http://a:1"]), member(2, "b", &["http://b:1", "http://b:2"]));
+        let learner = Member { is_learner: true, ..member(3, "", &["http://c:1"]) };
+        let pairs = list_voter_urls(&[a.clone(), b, learner], "the snapshot").unwrap();
+        let pairs: Vec<_> = pairs.iter().map(|(name, url)| format!("{name}={url}")).collect();
+        assert_eq!(pairs, ["a=http://a:1", "b=http://b:1", "b=http://b:2"]);
+        // Names that etcd before 3.5.20 did not save come from elsewhere.
+        let others = [member(1, "other", &[]), member(2, "b", &[]), member(9, "c", &["http://c:1"])];
+        let names =
+            fill_in_names(&[a.clone(), member(2, "", &["http://b:1"]), member(3, "", &["http://c:1"])], &others);
+        assert_eq!(names, [a.clone(), member(2, "b", &["http://b:1"]), member(3, "c", &["http://c:1"])]);
+        let errors = [
+            list_voter_urls(&[], "the snapshot"),
+            list_voter_urls(&[a.clone(), member(2, "", &["http://b:1"])], "the cluster"),
+            list_voter_urls(&[a.clone(), member(2, "a", &["http://b:1"])], "the cluster"),
+            list_voter_urls(&[a.clone(), member(2, "infra2", &[])], "the cluster"),
+            list_voter_urls(&[a, member(2, "b", &["http://localhost:2380"])], "the snapshot"),
+        ];
+        insta::assert_snapshot!(summarize_errors(errors.map(Result::unwrap_err)), @r#"
+        invalid_argument (initial_cluster):
+          help: `--initial-cluster` infra1=https://10.0.0.1:2380
+        invalid_argument (initial_cluster): 2 3.5.20 http://b:1
+          help: `--initial-cluster` infra1=https://10.0.0.1:2380
+        invalid_argument (initial_cluster): "a" 3.4
+          help: `--initial-cluster` infra1=https://10.0.0.1:2380
+        invalid_argument (initial_cluster): infra2
+          help: `--initial-cluster` infra1=https://10.0.0.1:2380
+        invalid_argument (initial_cluster): http://localhost:2380
+          help: `--initial-cluster` infra1=https://10.0.0.1:2380
+        "#);
+    }
+
+    #[test]
+    fn words_are_quoted_for_a_shell() {
+        let words = ["", "infra1=https://10.0.0.1:2380,b=c", "/a b/it's", "$HOME"].map(quote_for_shell);
+        assert_eq!(words, ["''", "infra1=https://10.0.0.1:2380,b=c", r"'/a b/it'\''s'", "'$HOME'"]);
+    }
+
+    #[test]
+    fn command_uses_etcdsh_for_options_that_etcdutl_lacks() {
+        let spec = RestoreSpec {
+            name: "a b".to_owned(),
+            initial_cluster: vec![
+                ("a b".to_owned(), "http://a:1".to_owned()),
+                ("c".to_owned(), "http://c:1".to_owned()),
+            ],
+            initial_cluster_token: "it's".to_owned(),
+            initial_advertise_peer_urls: vec!["http://a:1".to_owned()],
+            data_dir: "/data".into(),
+            wal_dir: None,
+            bump_revision: Some(7),
+            mark_compacted: true,
+            target_version: None,
+            rewrite: false,
+            kept_alarms: KeptAlarms::All,
+            without_auth: false,
+            skip_hash_check: true,
+        };
+        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none());
+        let specs = [
+            spec.clone(),
+            RestoreSpec { wal_dir: Some("/wal".into()), ..spec.clone() },
+            RestoreSpec { target_version: Some(Version::new(3, 6, 0)), ..spec.clone() },
+            RestoreSpec {
+                rewrite: true,
+                kept_alarms: KeptAlarms::None,
+                bump_revision: None,
+                skip_hash_check: false,
+                ..spec
+            },
+        ];
+        insta::assert_snapshot!(specs.map(|spec| shown(&spec)).join("\n"), @r#"
+        etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
+        "#);
+    }
+
+    #[test]
+    fn recommendations_name_possible_losses() {
+        let checked = |auth, members: &[&str]| {
+            let mut checked = FileCheckReport::default();
+            checked.records.auth_enabled = auth;
+            checked.records.members = members.iter().map(|name| member(1, name, &[])).collect();
+            checked
+        };
+        let bump = RevisionBump { by: 9, reason: String::new(), ahead: 5 };
+        let state = RestoreState { by: 9, bump: &bump, old: None, checks: &[], scrub_alarms: false };
+        assert_eq!(list_advice(&checked(None, &[]), &[], &state), [""; 0]);
+        let open = [ClusterCheck { check: String::new(), ok: None, expected: String::new(), found: String::new() }];
+        let advice = [
+            list_advice(&checked(None, &[]), &[], &RestoreState { checks: &open, ..state }),
+            list_advice(&checked(None, &[]), &[], &RestoreState { by: 5, ..state }),
+            list_advice(&checked(None, &["infra3", ""]), &[], &state),
+            list_advice(&checked(Some(true), &[]), &[], &state),
+        ];
+        assert_eq!(advice.each_ref().map(Vec::len), [1; 4]);
+        let data = advice.map(|advice| extract_data(&advice[0]));
+        assert_eq!(data, ["`hash`", "5 `--bump-revision 5`", "infra3", ""]);
     }
 }

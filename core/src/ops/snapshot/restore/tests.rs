@@ -1,7 +1,7 @@
 //! Options of `snapshot restore` that are refused, and default paths.
 
 use super::*;
-use crate::tests::summarize_errors;
+use crate::tests::{extract_data, summarize_errors};
 
 #[test]
 fn single_member_from_a_larger_cluster_is_a_warning() {
@@ -56,4 +56,38 @@ fn empty_values_and_invalid_folder_names_are_refused() {
     assert_eq!(build_spec(&usual, "/home".as_ref()).unwrap().wal_dir, None);
     let made = [plan_data_dir(named("..")), plan_data_dir(elsewhere), plan_data_dir(plain())].map(Result::unwrap);
     assert_eq!(made, ["/home/...etcd", "/d", "/home/default.etcd"].map(PathBuf::from));
+}
+
+#[test]
+fn each_recommendation_has_its_condition() {
+    let all = list_recommendations(None, 1, true, Some("/wal".as_ref()));
+    let data = [
+        "`--bump-revision` `--mark-compacted` `snapshot restore`",
+        "`--scrub-alarms` `alarm list`",
+        "`space recover`",
+        "/wal",
+    ];
+    assert_eq!(all.iter().map(|advice| extract_data(advice)).collect::<Vec<_>>(), data);
+    let advice = list_recommendations(None, 1, false, None);
+    assert_eq!(
+        (list_recommendations(None, 0, false, None), list_recommendations(Some(0), 2, false, None)),
+        (advice[..1].to_vec(), advice[1..].to_vec())
+    );
+    assert!(list_recommendations(Some(7), 0, false, None).is_empty());
+}
+
+#[test]
+fn chown_is_suggested_for_data_of_root_in_another_users_folder() {
+    let suggest = |etcds: &str, data: &str, wal: Option<&str>| {
+        let owner = |path: &Path| Some(if path == Path::new(etcds) { (998, 997) } else { (0, 0) });
+        suggest_chown(data.as_ref(), wal.map(Path::new), owner)
+    };
+    let etcds = "/var/lib/etcd";
+    let advice = [suggest(etcds, etcds, None), suggest(etcds, "/var/lib/etcd/default", Some("/wal"))];
+    let commands = ["chown -R 998:997 /var/lib/etcd/member`", "chown -R 998:997 /var/lib/etcd/default /wal`"];
+    assert!(
+        advice.iter().flatten().zip(commands).filter(|(advice, command)| advice.contains(command)).count() == 2,
+        "{advice:?}"
+    );
+    assert_eq!([suggest(etcds, "/home/new", None), suggest("/home/new/member", "/home/new", None)], [None, None]);
 }

@@ -4,10 +4,6 @@ mod data_dirs;
 
 use std::path::Path;
 
-use super::compare::{
-    StoreRevisions, VerifiedFile, explain_failure, mark_other_cluster, report_compacted, report_different,
-    report_not_comparable, report_not_compared, report_same_history,
-};
 use super::*;
 use crate::format::bolt::BoltFile;
 use crate::format::bolt::fixture::{self, FixtureRows};
@@ -73,7 +69,7 @@ fn odd() -> Vec<(&'static str, FixtureRows)> {
 #[test]
 fn contradicting_records_are_findings() {
     let odd = checked(&odd());
-    insta::assert_snapshot!(format_findings(&records::check_records(&odd)), @"
+    insta::assert_snapshot!(format_findings(&check_records(&odd)), @"
     info bucket_missing, no remedy
     warning foreign_data
     warning applied_index_missing
@@ -89,7 +85,7 @@ fn contradicting_records_are_findings() {
     ");
     let names =
         ["authRoles lease", "mine", "", "9", "5 9", "nospace s1", "corrupt 9", "", "bob ops", "s1", "4.0.0", "3.5.0"];
-    let findings = records::check_records(&odd);
+    let findings = check_records(&odd);
     assert_mentions(&findings, &names);
     // Each kind of alarm has its own remedy.
     let remedies: Vec<_> = findings
@@ -99,19 +95,19 @@ fn contradicting_records_are_findings() {
         .collect();
     let commands = ["`space recover`", "`alarm disarm`"];
     assert!(remedies.iter().flatten().zip(commands).all(|(remedy, command)| remedy.contains(command)), "{remedies:?}");
-    insta::assert_snapshot!(format_findings(&records::find_missing_leases(3).into_iter().collect::<Vec<_>>()), @"
+    insta::assert_snapshot!(format_findings(&find_missing_leases(3).into_iter().collect::<Vec<_>>()), @"
     warning lease_missing
     ");
-    assert_mentions(records::find_missing_leases(3).as_slice(), &["3"]);
-    assert!(records::find_missing_leases(0).is_none());
+    assert_mentions(find_missing_leases(3).as_slice(), &["3"]);
+    assert!(find_missing_leases(0).is_none());
     let empty = checked(&[("meta", vec![])]);
-    insta::assert_snapshot!(format_findings(&records::check_records(&empty)), @"
+    insta::assert_snapshot!(format_findings(&check_records(&empty)), @"
     info bucket_missing, no remedy
     warning applied_index_missing
     info members_missing
     ");
     let missing = "alarm auth authRoles authUsers cluster lease members removed";
-    assert_mentions(&records::check_records(&empty), &[missing, "", ""]);
+    assert_mentions(&check_records(&empty), &[missing, "", ""]);
 }
 
 #[test]
@@ -129,10 +125,10 @@ fn promoted_member_is_a_voter_even_if_stored_as_a_learner() {
     let checked = checked(&[("key", vec![]), ("members", members), ("meta", meta)]);
     let learners: Vec<_> = checked.records.members.iter().map(|member| member.is_learner).collect();
     assert_eq!(learners, [false, false, true]);
-    insta::assert_snapshot!(format_findings(&records::check_records(&checked)[1..]), @"
+    insta::assert_snapshot!(format_findings(&check_records(&checked)[1..]), @"
     warning promotion_missing
     ");
-    assert_mentions(&records::check_records(&checked)[1..], &["2"]);
+    assert_mentions(&check_records(&checked)[1..], &["2"]);
 }
 
 #[test]
@@ -142,7 +138,7 @@ fn lost_root_page_causes_no_findings_about_buckets() {
     let page = usize::try_from(root).unwrap() * fixture::PAGE;
     bytes[page..page + fixture::PAGE].fill(0);
     let lost = check_file(&BoltFile::open(&write_temp_database(&bytes).path).unwrap()).unwrap();
-    assert!(!lost.is_sound() && records::check_records(&lost).is_empty(), "{:?}", lost.findings);
+    assert!(!lost.is_sound() && check_records(&lost).is_empty(), "{:?}", lost.findings);
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     let folder = data_dir();
     let mut records = checked(&odd()).records;
     (records.applied.consistent_index, records.applied.term) = (Some(258), Some(9));
-    let findings = wal_checks::check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let findings = check_wal_and_snap(folder.path(), None, &records).unwrap();
     insta::assert_snapshot!(format_findings(&findings), @"
     warning snap_damaged (0000000000000002-0000000000000003.snap)
     error log_behind
@@ -44,39 +44,36 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
       help:
     ");
     let wal = folder.path().join("member/wal");
-    insta::assert_snapshot!(format_findings(wal_checks::find_unapplied_entries(&wal, &records).as_slice()), @"
+    insta::assert_snapshot!(format_findings(find_unapplied_entries(&wal, &records).as_slice()), @"
     warning log_ahead
     ");
-    assert_mentions(wal_checks::find_unapplied_entries(&wal, &records).as_slice(), &["1"]);
+    assert_mentions(find_unapplied_entries(&wal, &records).as_slice(), &["1"]);
     // Everything matches.
     records.applied.consistent_index = Some(3);
-    assert!(wal_checks::find_unapplied_entries(&wal, &records).is_none());
+    assert!(find_unapplied_entries(&wal, &records).is_none());
     records.members.iter_mut().for_each(|member| member.id = MemberId(7));
-    let fits = wal_checks::check_wal_and_snap(&folder.path().join("member"), None, &records).unwrap();
+    let fits = check_wal_and_snap(&folder.path().join("member"), None, &records).unwrap();
     assert_eq!(fits.iter().map(|finding| finding.code.as_str()).collect::<Vec<_>>(), ["snap_damaged"]);
     // etcd 3.4 saves the applied index of a member change only with the next write of a key.
     let mut old = records.clone();
     (old.applied.consistent_index, old.applied.term) = (None, None);
     assert!(
-        wal_checks::check_wal_and_snap(folder.path(), None, &old)
-            .unwrap()
-            .iter()
-            .all(|finding| finding.code != "members_differ")
+        check_wal_and_snap(folder.path(), None, &old).unwrap().iter().all(|finding| finding.code != "members_differ")
     );
-    let elsewhere = wal_checks::check_wal_and_snap(folder.path(), Some(Path::new("/no/such/wal")), &records).unwrap();
+    let elsewhere = check_wal_and_snap(folder.path(), Some(Path::new("/no/such/wal")), &records).unwrap();
     insta::assert_snapshot!(format_findings(&elsewhere[1..]), @"
     warning log_missing
     ");
     assert_mentions(&elsewhere[1..], &["no such wal"]);
     std::fs::write(wal.join(FIRST), b"damaged and more than one frame long").unwrap();
-    let damaged = wal_checks::check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let damaged = check_wal_and_snap(folder.path(), None, &records).unwrap();
     assert_eq!(damaged[1].severity, VerifySeverity::Error, "{damaged:?}");
     // With a missing file, a WAL that ends before the database is no separate finding.
     let (first, second, _) = two_wal_files();
     std::fs::write(wal.join(FIRST), first).unwrap();
     std::fs::remove_file(wal.join(SECOND)).unwrap();
     std::fs::write(wal.join("0000000000000002-0000000000000009.wal"), second).unwrap();
-    let missing = wal_checks::check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let missing = check_wal_and_snap(folder.path(), None, &records).unwrap();
     insta::assert_snapshot!(format_findings(&missing[1..]), @"
     error log_incomplete (byte 0)
     ");
@@ -92,15 +89,9 @@ fn v2_data_are_a_finding() {
     let summary = wal::summarize_wal(&wal_dir).unwrap();
     let mut records = ClusterRecords::default();
     let findings = [
-        wal_checks::check_positions(&records, &summary, Some(&snap), folder.path()),
-        wal_checks::check_v2_store(&records, &summary, Some(&snap), &wal_dir).unwrap(),
-        wal_checks::check_v2_store(
-            &records,
-            &summary,
-            Some(&SnapFile { store: b"{".to_vec(), ..snap.clone() }),
-            &wal_dir,
-        )
-        .unwrap(),
+        check_positions(&records, &summary, Some(&snap), folder.path()),
+        check_v2_store(&records, &summary, Some(&snap), &wal_dir).unwrap(),
+        check_v2_store(&records, &summary, Some(&SnapFile { store: b"{".to_vec(), ..snap.clone() }), &wal_dir).unwrap(),
     ];
     insta::assert_snapshot!(format_findings(&findings.concat()), @"
     error database_behind
@@ -110,21 +101,16 @@ fn v2_data_are_a_finding() {
     assert_mentions(&findings[0], &["3 0"]);
     // The member has received a database from its leader, and not installed it yet.
     std::fs::write(folder.path().join("0000000000000003.snap.db"), b"").unwrap();
-    assert!(wal_checks::check_positions(&records, &summary, Some(&snap), folder.path()).is_empty());
+    assert!(check_positions(&records, &summary, Some(&snap), folder.path()).is_empty());
     // etcd reads the WAL from the entry of the .snap file on.
     assert_eq!(
-        (
-            wal_checks::check_first_entry(&summary, Some(&snap)).is_none(),
-            wal_checks::check_first_entry(&summary, None).is_none()
-        ),
+        (check_first_entry(&summary, Some(&snap)).is_none(), check_first_entry(&summary, None).is_none()),
         (true, true)
     );
     let mut cut = summary;
     cut.segments[0].index = snap.index + 1;
-    let found = [wal_checks::check_first_entry(&cut, Some(&snap)), wal_checks::check_first_entry(&cut, None)]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>();
+    let found =
+        [check_first_entry(&cut, Some(&snap)), check_first_entry(&cut, None)].into_iter().flatten().collect::<Vec<_>>();
     insta::assert_snapshot!(format_findings(&found), @"
     error log_incomplete
     error log_incomplete
@@ -132,10 +118,7 @@ fn v2_data_are_a_finding() {
     assert_mentions(&found, &["3 4", "0 4"]);
     (records.applied.storage_version, records.applied.consistent_index) = (Some("3.7.0".to_owned()), Some(3));
     assert!(
-        wal_checks::check_wal_and_snap(folder.path(), None, &records)
-            .unwrap()
-            .iter()
-            .all(|finding| finding.code == "snap_damaged")
+        check_wal_and_snap(folder.path(), None, &records).unwrap().iter().all(|finding| finding.code == "snap_damaged")
     );
 }
 
@@ -170,7 +153,7 @@ fn rejected_member_change_in_the_wal_is_ignored() {
     let summary = wal::summarize_wal(folder.path()).unwrap();
     let mut count = |stored: &[u64]| {
         records.members = added.iter().filter(|member| stored.contains(&member.id.0)).cloned().collect();
-        wal_checks::check_v2_store(&records, &summary, None, folder.path()).unwrap().len()
+        check_v2_store(&records, &summary, None, folder.path()).unwrap().len()
     };
     // The servers may allow more learners.
     assert_eq!([count(&[1, 3]), count(&[1, 3, 4]), count(&[1]), count(&[1, 2, 3])], [0, 0, 1, 1]);

@@ -1,6 +1,5 @@
-//! `snapshot diff`: counts the differences between two snapshots, or a snapshot and the cluster.
+//! `snapshot diff` and `snapshot diff keys`: the differences between two snapshots, or a snapshot and the cluster.
 
-pub mod keys;
 #[cfg(test)]
 mod tests;
 
@@ -13,19 +12,20 @@ use crate::error::{CallInterrupted, Error};
 use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
 use crate::format::diff::{
-    DiffOptions, DiffResult, DifferenceCounter, DifferenceCounts, DifferenceSummary, KeyComparer, KeyDifference,
+    self, DiffOptions, DiffResult, DifferenceCounter, DifferenceCounts, DifferenceSummary, KeyComparer, KeyDifference,
     compare_stores,
 };
 use crate::format::mvcc::{self, StoreRevisionRange};
 use crate::format::storage_error::{self, StorageError, StorageErrorKind};
 use crate::format::store::open_store;
 use crate::format::view::{KeyQuery, KeyView, StoredKey};
-use crate::id::Revision;
+use crate::id::{LeaseId, Revision};
 use crate::offline;
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::usage::build_grouping;
 use crate::rpc::{Cluster, KeySink, KeyValue, read_keys};
+use crate::stream::RowStream;
 use crate::units::{ByteSize, KeyBytes};
 
 args! {
@@ -143,13 +143,13 @@ impl Operation for SnapshotDiff {
 }
 
 /// The second side of a comparison.
-pub(super) enum DiffTarget {
+enum DiffTarget {
     File(PathBuf),
     Cluster,
 }
 
 impl Args {
-    pub(super) fn parse_query(&self) -> Result<DiffOptions> {
+    fn parse_query(&self) -> Result<DiffOptions> {
         let revision = |value: Option<i64>, name: &str| match value {
             Some(revision) if revision < 1 => {
                 Err(BadArgument::invalid(name, "must be 1 or more", "leave it out to use the newest revision"))
@@ -165,13 +165,13 @@ impl Args {
     }
 
     /// Warns if a member's WAL has entries that its database lacks.
-    pub(super) async fn warn_of_logs(&self, ctx: &CallContext<'_>) {
+    async fn warn_of_logs(&self, ctx: &CallContext<'_>) {
         for side in [Some(&self.a), self.b.as_ref()].into_iter().flatten() {
             offline::warn_of_unapplied(ctx, side).await;
         }
     }
 
-    pub(super) fn choose_target(&self) -> Result<DiffTarget> {
+    fn choose_target(&self) -> Result<DiffTarget> {
         match (&self.b, self.live) {
             (Some(_), true) => {
                 let help = "use one of them";
@@ -192,12 +192,10 @@ impl Args {
     }
 }
 
-/// A receiver of differences.
 pub(super) trait DifferenceSink: Send {
     /// Adds a difference. Returns false to stop the comparison.
     fn add_difference(&mut self, difference: KeyDifference) -> bool;
 
-    /// Ends the list.
     fn finish(&mut self);
 }
 
@@ -213,7 +211,7 @@ impl DifferenceSink for DiscardDifferences {
 }
 
 /// Compares two files. Reading the second one stops with the first one.
-pub(super) fn compare_files(
+fn compare_files(
     a: &BoltFile,
     b: &DatabaseFile,
     options: &DiffOptions,
@@ -323,7 +321,6 @@ fn merge_sides(
 fn build_report(args: &Args, DiffResult { a, b, history, summary }: &DiffResult) -> DiffReport {
     let DifferenceSummary { total, folders, rest } = summary;
     let prefixes = folders.iter().map(|(prefix, counts)| build_prefix_row(Some(prefix), counts));
-    let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
     DiffReport {
         same: *total == DifferenceCounts::default(),
         revision_a: Revision(args.revision_a.unwrap_or_else(|| a.newest_revision())),
@@ -331,23 +328,168 @@ fn build_report(args: &Args, DiffResult { a, b, history, summary }: &DiffResult)
         compact_revision_a: a.compacted_revision().map(Revision),
         compact_revision_b: b.compacted_revision().map(Revision),
         diverged_revision: history.diverged.map(|rev| Revision(rev.main)),
-        added: count(total.added),
-        removed: count(total.removed),
-        changed: count(total.changed),
-        touched: count(total.touched),
+        added: to_count(total.added),
+        removed: to_count(total.removed),
+        changed: to_count(total.changed),
+        touched: to_count(total.touched),
         prefixes: prefixes.chain(rest.iter().map(|counts| build_prefix_row(None, counts))).collect(),
     }
 }
 
+fn to_count(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
 fn build_prefix_row(prefix: Option<&Vec<u8>>, counts: &DifferenceCounts) -> PrefixDiff {
-    let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
     PrefixDiff {
         prefix: prefix.cloned().map(KeyBytes),
-        added: count(counts.added),
-        removed: count(counts.removed),
-        changed: count(counts.changed),
-        touched: count(counts.touched),
+        added: to_count(counts.added),
+        removed: to_count(counts.removed),
+        changed: to_count(counts.changed),
+        touched: to_count(counts.touched),
         size_a: ByteSize::new(counts.bytes_a),
         size_b: ByteSize::new(counts.bytes_b),
+    }
+}
+
+const ROWS_PER_PAGE: usize = 256;
+
+choice! {
+    /// The kinds of difference.
+    pub enum KeyDiffKind {
+        /// The key exists only on the second side.
+        Added = "added",
+        /// The key exists only on the first side.
+        Removed = "removed",
+        /// The value differs.
+        Changed = "changed",
+        /// The value is the same, but the revision or lease differs.
+        Touched = "touched",
+    }
+}
+
+record! {
+    /// A key that differs.
+    pub struct KeyDiffRow {
+        /// The key, as text or bytes.
+        key: KeyBytes,
+        /// The difference: added, removed, changed or touched.
+        kind: KeyDiffKind,
+        /// Its mod revision on the first side.
+        revision_a: Option<Revision>,
+        /// Its mod revision on the second side.
+        revision_b: Option<Revision>,
+        /// The size of key and value on the first side.
+        size_a: Option<ByteSize>,
+        /// The size of key and value on the second side.
+        size_b: Option<ByteSize>,
+        /// The lease on the first side, in hex.
+        lease_a: Option<LeaseId>,
+        /// The lease on the second side, in hex.
+        lease_b: Option<LeaseId>,
+        /// The value on the first side.
+        value_a: Option<KeyBytes>,
+        /// The value on the second side.
+        value_b: Option<KeyBytes>,
+    }
+}
+
+impl From<KeyDifference> for KeyDiffRow {
+    fn from(difference: KeyDifference) -> Self {
+        let kind = match difference.kind {
+            diff::DifferenceKind::Added => KeyDiffKind::Added,
+            diff::DifferenceKind::Removed => KeyDiffKind::Removed,
+            diff::DifferenceKind::Changed => KeyDiffKind::Changed,
+            diff::DifferenceKind::Touched => KeyDiffKind::Touched,
+        };
+        let key = KeyBytes(difference.key_name().to_vec());
+        let revision = |item: &Option<StoredKey>| item.as_ref().map(|item| Revision(item.modified));
+        let size = |item: &Option<StoredKey>| {
+            item.as_ref().map(|item| ByteSize::new((item.key.len() + item.value.as_ref().map_or(0, Vec::len)) as u64))
+        };
+        let lease = |item: &Option<StoredKey>| {
+            item.as_ref().map(|item| LeaseId(item.lease.cast_unsigned())).filter(|lease| lease.0 != 0)
+        };
+        let KeyDifference { a, b, .. } = difference;
+        KeyDiffRow {
+            key,
+            kind,
+            revision_a: revision(&a),
+            revision_b: revision(&b),
+            size_a: size(&a),
+            size_b: size(&b),
+            lease_a: lease(&a),
+            lease_b: lease(&b),
+            value_a: a.and_then(|item| item.value).map(KeyBytes),
+            value_b: b.and_then(|item| item.value).map(KeyBytes),
+        }
+    }
+}
+
+pub struct SnapshotDiffKeys;
+
+impl Operation for SnapshotDiffKeys {
+    const CARD: OperationCard = OperationCard {
+        name: "snapshot diff keys",
+        summary: "List the keys that differ.",
+        details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their revisions and values on \
+                  both sides. A key that was written again with the same value is `touched`.",
+        search: &["compare", "changes", "divergence", "backup"],
+        target: OperationTarget::ClusterIf(&["live"]),
+        examples: &[
+            example!("List the changes between two snapshots", a = "monday.db", b = "tuesday.db"),
+            example!(
+                "List the changes below a prefix since a revision, in one snapshot",
+                a = "backup.db",
+                revision_a = 1200,
+                prefix = "/config/"
+            ),
+        ],
+        ..READS
+    };
+    type Args = Args;
+    type Report = RowStream<KeyDiffRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<KeyDiffRow>> {
+        let (options, other) = (args.parse_query()?, args.choose_target()?);
+        args.warn_of_logs(ctx).await;
+        match other {
+            DiffTarget::File(b) => {
+                let b = offline::locate_database(ctx, "b", &b).await?;
+                offline::stream_rows(ctx, "a", &args.a, move |a, take| {
+                    let mut list = PagedKeyDiffs { page: Vec::new(), take };
+                    compare_files(a, &b, &options, |difference| list.add_difference(difference))?;
+                    list.finish();
+                    Ok(())
+                })
+                .await
+            }
+            DiffTarget::Cluster => {
+                let (cluster, a) =
+                    (Arc::clone(ctx.require_cluster()?), offline::locate_database(ctx, "a", &args.a).await?);
+                ctx.stream_rows(move |pages| async move {
+                    let list = PagedKeyDiffs { page: Vec::new(), take: move |page| pages.send_page_blocking(page) };
+                    compare_with_cluster(cluster, a, options, list).await.map(drop)
+                })
+                .await
+            }
+        }
+    }
+}
+
+/// Collects rows, and passes them on page by page.
+struct PagedKeyDiffs<F> {
+    page: Vec<KeyDiffRow>,
+    take: F,
+}
+
+impl<F: FnMut(Vec<KeyDiffRow>) -> bool + Send> DifferenceSink for PagedKeyDiffs<F> {
+    fn add_difference(&mut self, difference: KeyDifference) -> bool {
+        self.page.push(difference.into());
+        self.page.len() < ROWS_PER_PAGE || (self.take)(std::mem::take(&mut self.page))
+    }
+
+    fn finish(&mut self) {
+        (self.take)(std::mem::take(&mut self.page));
     }
 }

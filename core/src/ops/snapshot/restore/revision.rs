@@ -1,0 +1,295 @@
+//! The first revision of a restored cluster, and the token that a resumed restore takes it from.
+//!
+//! A client remembers the last revision that it has seen. If the restored cluster reaches that revision a second time, the client mistakes
+//! old values for new ones, without any error. So the revision must start above everything that clients have seen: the newest known
+//! revision, and the writes since then. etcd's documentation proposes 1000000000, which is enough for a week of 1500 writes per second. A
+//! revision has room for nine billion such bumps.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+
+use super::checks::RestoreRefusal;
+use super::plan::{Args, RestoreOverride};
+use crate::change::{ClusterView, revision_samples};
+use crate::context::CallContext;
+use crate::error::{Error, Result};
+use crate::event::OperationEvent;
+use crate::file::{FileWriteError, random_suffix};
+use crate::format::check::FileCheckReport;
+use crate::format::trailer::to_hex;
+use crate::host::{DataOwner, read_wal_owner};
+use crate::id::{ClusterId, MemberId, Revision};
+use crate::member::Member;
+use crate::offline;
+use crate::ops::backup::find_backup;
+use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
+use crate::version::Version;
+
+const MIN_BUMP: u64 = 1_000_000_000;
+const MAX_BUMP: u64 = i64::MAX.cast_unsigned();
+/// The safety factor for estimated writes.
+const SAFETY_FACTOR: u64 = 2;
+/// The highest plausible number of writes per second. A faster growth comes from an earlier revision bump.
+const MAX_WRITE_RATE: u64 = 100_000;
+
+/// A second in nanoseconds.
+const SECOND: u64 = 1_000_000_000;
+
+/// A known revision of the old cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KnownRevision {
+    pub(super) revision: Revision,
+    pub(super) time: UtcTimestamp,
+    /// The source of this information.
+    pub(super) by: String,
+}
+
+/// A recommended revision bump with its reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RevisionBump {
+    pub(super) by: u64,
+    pub(super) reason: String,
+    /// The known number of revisions that the old cluster was ahead of the snapshot.
+    pub(super) ahead: u64,
+}
+
+/// Recommends a bump for a snapshot with this revision and time.
+pub(super) fn recommend_bump(
+    snapshot: Revision,
+    snapshot_time: Option<UtcTimestamp>,
+    known: &[KnownRevision],
+    now: UtcTimestamp,
+) -> RevisionBump {
+    let Some(newest) = known.iter().max_by_key(|known| known.revision) else {
+        let reason = format!(
+            "the snapshot has revision {snapshot}, and the last revision of the old cluster is unknown; {MIN_BUMP} is enough for a week of \
+             1500 writes per second"
+        );
+        return RevisionBump { by: MIN_BUMP, reason, ahead: 0 };
+    };
+    let ahead = u64::try_from(newest.revision.0.saturating_sub(snapshot.0)).unwrap_or(0);
+    let since = |from: UtcTimestamp, to: UtcTimestamp| u64::try_from(to.0.saturating_sub(from.0)).unwrap_or(0);
+    let span = snapshot_time.map_or(0, |snapshot_time| since(snapshot_time, newest.time));
+    let unseen = since(newest.time, now);
+    // Assumes the same write rate as before, if that is known.
+    let missed = match span {
+        0 => None,
+        span => {
+            let missed = u64::try_from(u128::from(ahead) * u128::from(unseen) / u128::from(span)).unwrap_or(u64::MAX);
+            Some(missed.min((unseen / SECOND).saturating_mul(MAX_WRITE_RATE)))
+        }
+    };
+    let doubled = |count: u64| count.saturating_mul(SAFETY_FACTOR);
+    let guess = missed.unwrap_or(0);
+    let by = if doubled(ahead.saturating_add(guess)) <= MIN_BUMP {
+        MIN_BUMP
+    } else {
+        ahead.saturating_add(doubled(guess).max(MIN_BUMP)).min(MAX_BUMP)
+    };
+    let missed = missed.map_or_else(String::new, |missed| format!(", about {missed} at the previous rate"));
+    let KnownRevision { revision, time, by: source } = newest;
+    let reason = if unseen < SECOND {
+        format!("the snapshot has revision {snapshot}, and the old cluster has {revision} ({source})")
+    } else {
+        let unseen = ElapsedTime::from(Duration::from_secs(unseen / SECOND));
+        format!(
+            "the snapshot has revision {snapshot}, and the old cluster had {revision} at {} ({source}); its writes in the {unseen} since \
+             then are unknown{missed}",
+            format_rfc3339(time.0),
+        )
+    };
+    RevisionBump { by, reason, ahead }
+}
+
+/// Returns the names under which a snapshot's origin is recorded: its cluster ID, if a backup note or the WAL has it, and the SHA-256 of
+/// its data.
+pub(super) fn list_origin_names(file: &Path, sha256: &str) -> Vec<String> {
+    let from_note = find_backup(file).map(|backup| backup.cluster_id);
+    let from_wal = || match read_wal_owner(&offline::find_wal(&offline::find_database(file).ok()?)?) {
+        DataOwner::Member { cluster, .. } => Some(cluster),
+        _ => None,
+    };
+    from_note.or_else(from_wal).map(|cluster| cluster.to_string()).into_iter().chain([sha256.to_owned()]).collect()
+}
+
+/// Records the origin of a new cluster, before it serves clients.
+pub(super) fn record_restore(
+    ctx: &CallContext<'_>,
+    origins: impl IntoIterator<Item = String>,
+    cluster: ClusterId,
+    revision: Revision,
+) -> Result<()> {
+    // A resumed restore finds the new cluster itself on the hosts.
+    for origin in origins.into_iter().filter(|origin| *origin != cluster.to_string()).collect::<BTreeSet<_>>() {
+        let failed = |source| FileWriteError::from_io("write to", &ctx.caller_dirs().state.join("beacons"), source);
+        revision_samples::record_restored_cluster(ctx.caller_dirs(), &origin, cluster, revision).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Returns a function that tells if a member's data may come from the snapshot's cluster, or from a cluster that was restored from it on
+/// this machine. A member's ID never changes.
+pub(super) fn is_related(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    origins: Vec<String>,
+    members: &[Member],
+) -> impl Fn(MemberId, ClusterId) -> bool {
+    let related = revision_samples::descendants(ctx.caller_dirs(), origins);
+    let allowed = args.allow.contains(&RestoreOverride::OtherCluster);
+    move |member, cluster| {
+        allowed || related.contains(&cluster.to_string()) || members.iter().any(|known| known.id == member)
+    }
+}
+
+/// Warns that the restore could not be recorded. The restored data is complete.
+pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
+    let message = format!(
+        "the restore could not be recorded ({}). If you restore this cluster again, set `--bump-revision` above its current revision",
+        error.to_single_line()
+    );
+    OperationEvent::Warning { message }
+}
+
+/// Returns the snapshot's revision, and the recommended bump.
+pub(super) fn recommend_for_snapshot(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    checked: &FileCheckReport,
+    old: Option<&ClusterView>,
+) -> Result<(Revision, RevisionBump)> {
+    let figures = checked.figures.as_ref().filter(|_| checked.is_sound() || args.skip_hash_check);
+    let Some(figures) = figures else {
+        return Err(RestoreRefusal::SnapshotDamaged { path: args.file.clone() }.into());
+    };
+    let now = UtcTimestamp::now();
+    let backup = find_backup(&args.file);
+    let mut known = Vec::new();
+    let old_id = old.map(|view| view.cluster_id.to_string());
+    let origins = list_origin_names(&args.file, &figures.sha256).into_iter().chain(old_id).collect();
+    if let Some((time, revision)) = revision_samples::find_newest_revision(ctx.caller_dirs(), origins) {
+        known.push(KnownRevision { revision, time, by: "recorded by etcdsh".to_owned() });
+    }
+    if let Some(revision) = old.and_then(ClusterView::newest_revision) {
+        known.push(KnownRevision { revision, time: now, by: "a running member".to_owned() });
+    }
+    let snapshot_time = backup.as_ref().map(|backup| backup.time);
+    if let Some(backup) = backup {
+        let (path, time, revision) = backup.newest;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        known.push(KnownRevision { revision, time, by: format!("the backup {name}") });
+    }
+    // Clients have seen the newest revision even if its row is already compacted.
+    let revision = Revision(checked.span.newest_revision());
+    Ok((revision, recommend_bump(revision, snapshot_time, &known, now)))
+}
+
+const FINGERPRINT_DIGITS: usize = 8;
+
+/// The inputs that define restored data, except the bump. The token of a restore on hosts depends on all of them, and so do the IDs in the
+/// data, by which a resumed restore recognizes restored members.
+///
+/// The token is `BASE-NONCE-BUMP-FINGERPRINT`. It has the bump, because the recommended one may have grown when the restore is resumed. With
+/// the nonce, only a token from an earlier run resumes a restore: the same base a second time starts a new one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TokenInputs<'c> {
+    /// The SHA-256 of the file's data, in hex.
+    pub(super) sha256: &'c str,
+    pub(super) target_version: Option<Version>,
+    pub(super) scrub_alarms: bool,
+    pub(super) scrub_auth: bool,
+}
+
+impl TokenInputs<'_> {
+    fn compute_fingerprint(&self, bump: u64) -> String {
+        let TokenInputs { sha256, target_version, scrub_alarms, scrub_auth } = self;
+        let auth = if *scrub_auth { " scrub_auth" } else { "" };
+        let target = target_version.map_or_else(String::new, |version| version.to_string());
+        let sum = digest(&SHA256, format!("{sha256} {bump} {target} {scrub_alarms}{auth}").as_bytes());
+        to_hex(sum.as_ref()).chars().take(FINGERPRINT_DIGITS).collect()
+    }
+
+    /// Returns a unique token for these inputs.
+    pub(super) fn generate_token(&self, base: &str, bump: u64) -> String {
+        format!("{base}-{}-{bump}-{}", random_suffix(), self.compute_fingerprint(bump))
+    }
+
+    /// Returns the bump in the token of an earlier restore with the same inputs.
+    pub(super) fn find_bump(&self, token: &str, given: Option<u64>) -> Option<u64> {
+        let (rest, fingerprint) = token.rsplit_once('-')?;
+        let bump = rest.rsplit_once('-')?.1.parse().ok()?;
+        (fingerprint == self.compute_fingerprint(bump) && given.is_none_or(|given| given == bump)).then_some(bump)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::extract_data;
+
+    const SECOND: i64 = super::SECOND.cast_signed();
+
+    fn known_revision(revision: i64, second: i64) -> KnownRevision {
+        KnownRevision { revision: Revision(revision), time: UtcTimestamp(second * SECOND), by: "b.db".to_owned() }
+    }
+
+    #[test]
+    fn bump_exceeds_all_revisions_that_clients_saw() {
+        let recommend = |snapshot, snapshot_time: Option<i64>, known: &[KnownRevision]| {
+            let bump = recommend_bump(
+                Revision(snapshot),
+                snapshot_time.map(|t| UtcTimestamp(t * SECOND)),
+                known,
+                UtcTimestamp(7200 * SECOND),
+            );
+            format!("{}: {}\n", bump.by, extract_data(&bump.reason))
+        };
+        let cases = [
+            recommend(100, None, &[]),
+            recommend(100, Some(0), &[known_revision(50, 1800), known_revision(4_000_000_100, 3600)]),
+            recommend(100, Some(0), &[known_revision(3700, 3600)]),
+            recommend(100, None, &[known_revision(3700, 3600)]),
+            recommend(i64::MAX - 1, Some(3600), &[known_revision(i64::MAX, 3600)]),
+            recommend(1, Some(1), &[known_revision(i64::MAX, 2)]),
+            recommend(21, Some(0), &[known_revision(4_000_000_021, 7200)]),
+        ];
+        // The data of the reason: the revisions, the time, and the estimated number of writes since then.
+        insta::assert_snapshot!(cases.concat(), @"
+        1000000000: 100 1000000000 1500
+        5000000000: 100 1970-01-01T01:00:00Z 360000000 3600s 4000000100
+        1000000000: 100 1970-01-01T01:00:00Z 3600 3600s 3700
+        1000000000: 100 1970-01-01T01:00:00Z 3600s 3700
+        1000000000: 1970-01-01T01:00:00Z 3600s 9223372036854775806 9223372036854775807
+        9223372036854775807: 1 1970-01-01T00:00:02Z 719800000 7198s 9223372036854775807
+        5000000000: 21 4000000021
+        ");
+    }
+
+    #[test]
+    fn unrecorded_restore_is_a_warning() {
+        let source = std::io::Error::from(std::io::ErrorKind::PermissionDenied);
+        let error = FileWriteError::from_io("write to", "/state/beacons".as_ref(), source).into();
+        assert!(warn_not_recorded(&error).to_line().contains("/state/beacons"));
+    }
+
+    #[test]
+    fn token_resumes_only_the_same_restore() {
+        let content = TokenInputs { sha256: "ab", target_version: None, scrub_alarms: false, scrub_auth: false };
+        let token = content.generate_token("again", 1_000_000_000);
+        assert!(token.starts_with("again-") && token.contains("-1000000000-"), "{token}");
+        assert_ne!(token, content.generate_token("again", 1_000_000_000));
+        assert_eq!([None, Some(1_000_000_000)].map(|given| content.find_bump(&token, given)), [Some(1_000_000_000); 2]);
+        assert_eq!(content.find_bump(&token, Some(7)), None);
+        let others = [
+            TokenInputs { sha256: "ac", ..content },
+            TokenInputs { target_version: Some(Version::new(3, 6, 0)), ..content },
+            TokenInputs { scrub_auth: true, ..content },
+            TokenInputs { scrub_alarms: true, ..content },
+        ];
+        assert!(others.iter().all(|other| other.find_bump(&token, None).is_none()));
+        assert!(["again", "a-b", "a-1-b", "", "--"].iter().all(|text| content.find_bump(text, None).is_none()));
+    }
+}

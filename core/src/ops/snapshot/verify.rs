@@ -1,0 +1,873 @@
+//! `snapshot verify`: checks a snapshot or data dir for corruption.
+//!
+//! After the pages and rows come etcd's own records, then the WAL and the `.snap` files, which etcd assumes to match the database, and last
+//! the comparison of the history with another store.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use crate::change::hash::{HASH_TIMEOUT, compare_members};
+use crate::change::{ClusterView, ObserveDepth, observe_cluster};
+use crate::context::CallContext;
+use crate::error::{CallInterrupted, ErrorInfo, Result};
+use crate::format::check::{self, FileCheckReport, check_file};
+use crate::format::hashkv::compute_hashkv;
+use crate::format::leases::read_leases;
+use crate::format::mvcc::StoreRevisionRange;
+use crate::format::schema::ClusterRecords;
+use crate::format::snap::SnapFile;
+use crate::format::snapshot_stats::read_snapshot_stats;
+use crate::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
+use crate::format::v2::{V2Store, is_v2_store_used};
+use crate::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
+use crate::id::{MemberId, Revision};
+use crate::member::Member;
+use crate::offline;
+use crate::offline::snapshot_folder::{find_snapshots, suggest_file};
+use crate::ops::prelude::*;
+use crate::rpc::AlarmKind;
+use crate::units::{ByteSize, escape_word};
+use crate::version::Version;
+
+args! {
+    /// Parameters of `snapshot verify`.
+    pub struct Args(
+        /// The snapshot, or the data dir of a stopped member.
+        file: PathBuf,
+    ) {
+        /// Also compare it with this file: which one is newer, and if both have the same history.
+        against: Option<PathBuf>,
+        /// Also compare it with the cluster: how far it is behind, and if both have the same history.
+        live: bool,
+        /// The WAL dir, if it is not in the data dir.
+        wal_dir: Option<PathBuf>,
+    }
+}
+
+choice! {
+    /// The verdict on a snapshot or data dir.
+    pub enum SnapshotVerdict {
+        /// No problems were found.
+        Sound = "sound",
+        /// No damage was found, but the findings have warnings to read before it is used.
+        Usable = "usable",
+        /// No damage was found, but the data has another history than the cluster or file that they were compared with.
+        Other = "other",
+        /// Data is missing or corrupt.
+        Damaged = "damaged",
+    }
+}
+
+choice! {
+    /// The severity of a finding.
+    pub enum VerifySeverity {
+        /// Information only.
+        Info = "info",
+        /// Read this before you use the file.
+        Warning = "warning",
+        /// Data is missing or corrupt, or from another cluster.
+        Error = "error",
+    }
+}
+
+record! {
+    /// A finding about a file.
+    pub struct SnapshotFinding {
+        /// The severity: info, warning or error.
+        #[role(Verdict)]
+        severity: VerifySeverity,
+        /// A stable code.
+        code: String,
+        /// The position in the file; empty for the whole file.
+        r#where: String,
+        /// The description.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        message: String,
+        /// The recommended action.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        remedy: Option<String>,
+    }
+}
+
+record! {
+    /// The result of `snapshot verify`.
+    pub struct VerifyReport {
+        /// The verdict: sound, usable, other or damaged.
+        #[role(Verdict)]
+        verdict: SnapshotVerdict,
+        /// True if no errors were found, and the comparison with the cluster did not fail.
+        #[role(Verdict)]
+        ok: bool,
+        /// The file.
+        path: String,
+        /// The size of the data; null if it cannot be determined.
+        size: Option<ByteSize>,
+        /// The same as data_sha256.
+        #[role(Detail)]
+        sha256: Option<String>,
+        /// The SHA-256 of the whole file, in hex, as sha256sum prints it.
+        file_sha256: String,
+        /// The SHA-256 of the data, in hex, which a snapshot also has at its end.
+        data_sha256: Option<String>,
+        /// The CRC-32C of its content, as in `etcdutl snapshot status`.
+        hash: Option<u32>,
+        /// The newest revision in it.
+        revision: Option<Revision>,
+        /// The compacted revision; null if it was never compacted.
+        compact_revision: Option<Revision>,
+        /// The number of existing keys.
+        total_keys: Option<i64>,
+        /// The etcd version that the data is for.
+        version: String,
+        /// The names of the members in it, or their IDs if they have no names.
+        members: Vec<String>,
+        /// The findings, most severe first.
+        findings: Vec<SnapshotFinding>,
+    }
+}
+
+pub struct SnapshotVerify;
+
+impl Operation for SnapshotVerify {
+    const CARD: OperationCard = OperationCard {
+        name: "snapshot verify",
+        summary: "Check a snapshot or data dir for corruption.",
+        details: "Checks the SHA-256, all pages and rows, and etcd's own records: revisions, compactions, leases, users, roles, members, \
+                  alarms and versions. For a data dir, the WAL and the .snap files are checked too. The file is never changed. A file in \
+                  use by a running etcd is refused: save a snapshot of that member instead.",
+        search: &["etcdutl", "backup", "check", "corruption", "sha256", "integrity", "bbolt"],
+        target: OperationTarget::ClusterIf(&["live"]),
+        examples: &[
+            example!("Verify a snapshot", file = "backup.db"),
+            example!("Check a snapshot, and compare its history with the cluster", file = "backup.db", live = true),
+        ],
+        ..READS
+    };
+    type Args = Args;
+    type Report = VerifyReport;
+
+    async fn run(ctx: &CallContext<'_>, Args { file, against, live, wal_dir }: Args) -> Result<VerifyReport> {
+        let folder = file.is_dir().then(|| file.clone());
+        if wal_dir.is_some() && folder.is_none() {
+            return Err(wal_without_data_dir().into());
+        }
+        if let Some(other) = &against {
+            // A wrong file name is reported before the first file is read.
+            offline::read_file(ctx, "against", other, |_| Ok(())).await?;
+        }
+        let (checked, mut findings) = offline::inspect_file(ctx, "file", &file, move |image| {
+            let mut checked = check_file(image)?;
+            let surprising = check_records(&checked);
+            let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
+            findings.extend(surprising);
+            let sound = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
+            if sound && checked.figures.as_ref().is_some_and(|figures| figures.leased > 0) {
+                findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
+            }
+            match folder {
+                Some(folder) => {
+                    suggest_snapshot(&mut findings, &folder);
+                    findings.extend(check_wal_and_snap(&folder, wal_dir.as_deref(), &checked.records)?);
+                }
+                None => findings.extend(
+                    offline::find_wal(image.path()).and_then(|wal| find_unapplied_entries(&wal, &checked.records)),
+                ),
+            }
+            Ok((checked, findings))
+        })
+        .await?;
+        let damaged = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
+        let damaged = damaged || checked.figures.is_none();
+        let own = VerifiedFile { span: &checked.span, records: &checked.records };
+        if let Some(other) = &against {
+            findings.push(match damaged {
+                true => report_not_compared(&other.display().to_string()),
+                false => compare_with_file(ctx, &file, own, other).await?,
+            });
+        }
+        if live {
+            findings.push(match damaged {
+                true => report_not_compared(CLUSTER),
+                false => explain_failure(compare_with_cluster(ctx, &file, own).await)?,
+            });
+        }
+        Ok(build_report(&file, checked, findings))
+    }
+}
+
+/// Suggests the newest snapshot in a folder that has no etcd database.
+fn suggest_snapshot(findings: &mut [SnapshotFinding], folder: &std::path::Path) {
+    if let Some(finding) = findings.iter_mut().find(|finding| finding.code == "store_missing")
+        && let Some(snapshot) = find_snapshots(folder).next()
+    {
+        finding.remedy = Some(suggest_file(&snapshot));
+    }
+}
+
+/// Returns the error for a WAL dir without a data dir.
+fn wal_without_data_dir() -> BadArgument {
+    let help = "leave it out, or pass the data dir that the WAL belongs to";
+    BadArgument::invalid("wal_dir", "needs a data dir, not a file", help)
+}
+
+fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<SnapshotFinding>) -> VerifyReport {
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    let others = [OTHER_CLUSTER, OTHER_HISTORY];
+    let is_damaged =
+        |finding: &SnapshotFinding| finding.severity == VerifySeverity::Error && !others.contains(&&*finding.code);
+    let verdict = match findings.first().map(|finding| finding.severity) {
+        _ if findings.iter().any(is_damaged) => SnapshotVerdict::Damaged,
+        Some(VerifySeverity::Error) => SnapshotVerdict::Other,
+        Some(VerifySeverity::Warning) => SnapshotVerdict::Usable,
+        Some(VerifySeverity::Info) | None => SnapshotVerdict::Sound,
+    };
+    let has_failed_comparison = findings.iter().any(is_failed_comparison);
+    let FileCheckReport { figures, file_sha256, records, span, .. } = checked;
+    let members = records.members.iter();
+    VerifyReport {
+        ok: matches!(verdict, SnapshotVerdict::Sound | SnapshotVerdict::Usable) && !has_failed_comparison,
+        verdict,
+        path: file.to_string_lossy().into_owned(),
+        size: figures.as_ref().map(|figures| ByteSize::new(figures.size)),
+        hash: figures.as_ref().map(|figures| figures.hash),
+        revision: figures.as_ref().map(|figures| Revision(figures.revision)),
+        compact_revision: span.compacted_revision().map(Revision),
+        total_keys: figures.as_ref().and_then(|figures| figures.keys.try_into().ok()),
+        file_sha256,
+        data_sha256: figures.as_ref().map(|figures| figures.sha256.clone()),
+        sha256: figures.map(|figures| figures.sha256),
+        version: escape_word(records.applied.detect_storage_version()),
+        members: members.map(Member::display_name).collect(),
+        findings,
+    }
+}
+
+/// Converts the findings of pages and rows. Frequent ones are only counted after the first few.
+fn convert_findings(file_findings: Vec<check::FileFinding>, checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+    let grave = |severity| match severity {
+        check::DamageSeverity::Warning => VerifySeverity::Warning,
+        check::DamageSeverity::Error => VerifySeverity::Error,
+    };
+    let findings = file_findings
+        .into_iter()
+        .map(|check::FileFinding { severity, problem }| finding_from_problem(grave(severity), &problem));
+    let more = checked.unlisted.iter().map(|((severity, code), count)| SnapshotFinding {
+        severity: grave(*severity),
+        code: (*code).to_owned(),
+        r#where: String::new(),
+        message: format!("{count} more findings of this kind"),
+        remedy: None,
+    });
+    findings.chain(more).collect()
+}
+
+fn finding_from_problem(severity: VerifySeverity, problem: &StorageError) -> SnapshotFinding {
+    let cause = std::error::Error::source(problem).map(|cause| format!(": {cause}")).unwrap_or_default();
+    let remedy = problem.help().or_else(|| (severity == VerifySeverity::Error).then(|| SALVAGE_HELP.to_owned()));
+    SnapshotFinding {
+        severity,
+        code: problem.code().to_owned(),
+        r#where: problem.file_location().describe_position(),
+        message: format!("{}{cause}", problem.error_kind()),
+        remedy,
+    }
+}
+
+/// Creates a finding about the whole file.
+fn new_finding(severity: VerifySeverity, code: &str, message: String, remedy: &str) -> SnapshotFinding {
+    let remedy = Some(remedy.to_owned()).filter(|remedy| !remedy.is_empty());
+    SnapshotFinding { severity, code: code.to_owned(), r#where: String::new(), message, remedy }
+}
+
+/// The buckets that etcd creates when it starts.
+const ETCD_BUCKETS: [&str; 10] =
+    ["alarm", "auth", "authRoles", "authUsers", "cluster", "key", "lease", "members", "members_removed", "meta"];
+/// The newest supported storage version.
+const NEWEST_SUPPORTED: Version = Version::new(3, 7, 0);
+
+/// Checks the records of a file.
+fn check_records(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+    // Without the root page, the buckets are unknown.
+    if checked.buckets.is_empty() && !checked.is_sound() {
+        return Vec::new();
+    }
+    let records = &checked.records;
+    let parts = [
+        check_buckets(checked),
+        check_compactions(checked),
+        check_alarms(records),
+        check_users(records),
+        check_members(records),
+        check_versions(records),
+    ];
+    parts.concat()
+}
+
+fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+    let has = |name: &str| checked.buckets.iter().any(|(found, _)| found == name.as_bytes());
+    let mut found = Vec::new();
+    let missing: Vec<_> = ETCD_BUCKETS.into_iter().filter(|name| *name != "key" && !has(name)).collect();
+    if !missing.is_empty() {
+        let message = format!("the buckets {} are missing; etcd creates them when it starts", missing.join(", "));
+        found.push(new_finding(VerifySeverity::Info, "bucket_missing", message, ""));
+    }
+    for (name, _) in
+        checked.buckets.iter().filter(|(name, _)| !ETCD_BUCKETS.iter().any(|known| known.as_bytes() == name))
+    {
+        let message = format!("the bucket {} does not belong to etcd", crate::format::storage_error::escape_name(name));
+        let remedy = "find out which program changed the file, and use another backup if it was not etcd";
+        found.push(new_finding(VerifySeverity::Warning, "foreign_data", message, remedy));
+    }
+    if checked.records.applied.consistent_index.is_none() {
+        let message = "the applied index is missing".to_owned();
+        let remedy = "restore the file with `snapshot restore`, which creates a new one";
+        found.push(new_finding(VerifySeverity::Warning, "applied_index_missing", message, remedy));
+    }
+    found
+}
+
+fn check_compactions(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+    let span = &checked.span;
+    let mut found = Vec::new();
+    if let Some(scheduled) = span.scheduled.filter(|scheduled| Some(*scheduled) > span.finished) {
+        let message = format!("a compaction to revision {scheduled} had not finished; etcd resumes it when it starts");
+        found.push(new_finding(VerifySeverity::Info, "compaction_unfinished", message, ""));
+    }
+    let newest = span.last.map_or(0, |rev| rev.main);
+    if let Some(compacted) = span.compacted_revision().filter(|compacted| *compacted > newest) {
+        let message = format!("the newest stored revision is {newest}, but the compacted revision is {compacted}");
+        let remedy = "this is normal after the last changes were deletions. A revision bump must start from the compacted revision, as in \
+                      `snapshot restore`";
+        found.push(new_finding(VerifySeverity::Info, "newest_change_compacted", message, remedy));
+    }
+    found
+}
+
+fn check_alarms(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+    let findings = records.alarms.iter().map(|alarm| {
+        let member = records.members.iter().find(|member| member.id == alarm.member_id);
+        let member = member.map_or_else(|| format!("{}, which is not a member,", alarm.member_id), Member::display_name);
+        let kind = alarm.kind;
+        let message = format!(
+            "the alarm {kind} of {member} is active; a restored cluster starts with it"
+        );
+        let remedy = match kind {
+            // Disarming alone does not help: the next write raises the alarm again.
+            AlarmKind::NoSpace => {
+                "run `space recover` on the restored cluster, even if you restore without alarms: its database still exceeds the quota"
+            }
+            _ => "restore with `snapshot restore --scrub-alarms`, or run `alarm disarm` afterwards",
+        };
+        new_finding(VerifySeverity::Warning, "alarm_raised", message, remedy)
+    });
+    findings.collect()
+}
+
+fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+    let mut found = Vec::new();
+    let root = records.users.iter().find(|user| user.name == "root");
+    if records.auth_enabled == Some(true) && !root.is_some_and(|root| root.roles.iter().any(|role| role == "root")) {
+        let message = "authentication is enabled, but no user root with the role root exists to manage it".to_owned();
+        let remedy = "use another backup, or log in as a user with the permissions that you need";
+        found.push(new_finding(VerifySeverity::Warning, "root_missing", message, remedy));
+    }
+    let known = |role: &&String| *role == "root" || records.roles.iter().any(|known| known.name == **role);
+    for user in &records.users {
+        let missing: Vec<_> = user.roles.iter().filter(|role| !known(role)).map(|role| escape_word(role)).collect();
+        if !missing.is_empty() {
+            let message =
+                format!("user {} has roles that do not exist: {}", escape_word(&user.name), missing.join(", "));
+            let remedy = "after a restore, grant existing roles to the user";
+            found.push(new_finding(VerifySeverity::Warning, "role_missing", message, remedy));
+        }
+    }
+    found
+}
+
+fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+    let mut found = Vec::new();
+    if records.members.is_empty() {
+        let message = "there are no members".to_owned();
+        found.push(new_finding(
+            VerifySeverity::Info,
+            "members_missing",
+            message,
+            "`snapshot restore` always creates new ones",
+        ));
+    }
+    if !records.promoted.is_empty() {
+        let labels =
+            records.members.iter().filter(|member| records.promoted.contains(&member.id)).map(Member::display_name);
+        let message = format!(
+            "these voters are stored as learners, a bug of etcd 3.5 before 3.5.20: {}",
+            labels.collect::<Vec<_>>().join(", ")
+        );
+        let remedy = "upgrade all members to the newest 3.5, which corrects this, before you upgrade to 3.6. `snapshot restore` is \
+                      not affected";
+        found.push(new_finding(VerifySeverity::Warning, "promotion_missing", message, remedy));
+    }
+    let removed: BTreeSet<&MemberId> = records.removed.iter().collect();
+    for member in records.members.iter().filter(|member| removed.contains(&member.id)) {
+        let message = format!("{} is stored both as a member and as removed", member.display_name());
+        let remedy =
+            "do not start a member with these data. `snapshot restore` is not affected: it creates new members";
+        found.push(new_finding(VerifySeverity::Warning, "member_removed", message, remedy));
+    }
+    found
+}
+
+fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+    let mut found = Vec::new();
+    let newest = |text: &&String| {
+        Version::parse(text)
+            .is_none_or(|version| (version.major, version.minor) > (NEWEST_SUPPORTED.major, NEWEST_SUPPORTED.minor))
+    };
+    for version in [&records.applied.storage_version, &records.cluster_version].into_iter().flatten().filter(newest) {
+        let message = format!(
+            "the data is for etcd {}, but this etcdsh supports etcd up to {}.{}",
+            escape_word(version),
+            NEWEST_SUPPORTED.major,
+            NEWEST_SUPPORTED.minor
+        );
+        let remedy = "use a newer etcdsh: this one may miss problems";
+        found.push(new_finding(VerifySeverity::Warning, "version_unknown", message, remedy));
+    }
+    if let Some(downgrade) = records.downgrade.as_ref().filter(|downgrade| downgrade.enabled) {
+        let message = format!("a downgrade to {} was in progress", escape_word(&downgrade.target_version));
+        let remedy = "a restored cluster continues the downgrade; to stop it, run `downgrade cancel`";
+        found.push(new_finding(VerifySeverity::Warning, "downgrade_under_way", message, remedy));
+    }
+    found
+}
+
+/// Reports keys with missing leases.
+fn find_missing_leases(count: u64) -> Option<SnapshotFinding> {
+    let message = format!("{count} keys have a lease that does not exist, so they would never expire");
+    let remedy = "etcd itself does not create such data. List the keys with `keys --db FILE`, and delete expired ones after a restore";
+    (count > 0).then(|| new_finding(VerifySeverity::Warning, "lease_missing", message, remedy))
+}
+
+/// The first version that does not use `.snap` files.
+const NO_SNAP_FILES_SINCE: Version = Version::new(3, 7, 0);
+
+/// The remedy for a member that cannot start, even if its database is readable.
+const DOES_NOT_START: &str =
+    "etcd does not start with these data: replace the member with `member replace`, or restore from a snapshot";
+
+/// Checks the WAL and the `.snap` files of a data dir.
+///
+/// # Errors
+/// The WAL cannot be read at all. Other problems are findings.
+fn check_wal_and_snap(
+    folder: &Path,
+    wal_dir: Option<&Path>,
+    records: &ClusterRecords,
+) -> Result<Vec<SnapshotFinding>, StorageError> {
+    let nested = folder.join("member");
+    let member = if nested.is_dir() { nested } else { folder.to_owned() };
+    let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let mut found = Vec::new();
+    let (snap, broken) = newest_snap(&member.join("snap"));
+    found.extend(broken);
+    let summary = match wal::summarize_wal(&wal_dir) {
+        Ok(summary) => summary,
+        Err(problem) if problem.code() == "no_log" || !wal_dir.exists() => {
+            let message = format!("there is no WAL in {}", wal_dir.display());
+            let remedy = "pass its folder with `--wal-dir`. Without its WAL a member does not start, and its database may lack the last \
+                          changes";
+            found.push(new_finding(VerifySeverity::Warning, "log_missing", message, remedy));
+            return Ok(found);
+        }
+        Err(problem) => return Err(problem),
+    };
+    if let Some(problem) = &summary.read_error {
+        found.push(match is_torn(problem) {
+            true => finding_from_problem(VerifySeverity::Info, problem),
+            false => SnapshotFinding {
+                remedy: Some(DOES_NOT_START.to_owned()),
+                ..finding_from_problem(VerifySeverity::Error, problem)
+            },
+        });
+    }
+    found.extend(check_positions(records, &summary, snap.as_ref(), &member.join("snap")));
+    found.extend(find_unapplied_entries(&wal_dir, records));
+    if records
+        .applied
+        .storage_version
+        .as_deref()
+        .and_then(Version::parse)
+        .is_none_or(|version| version < NO_SNAP_FILES_SINCE)
+    {
+        found.extend(check_first_entry(&summary, snap.as_ref()));
+        found.extend(check_v2_store(records, &summary, snap.as_ref(), &wal_dir)?);
+    }
+    Ok(found)
+}
+
+/// Reads the newest readable `.snap` file, and reports damaged ones.
+fn newest_snap(folder: &Path) -> (Option<SnapFile>, Vec<SnapshotFinding>) {
+    let (snap, damaged) = SnapFile::find_newest(folder);
+    let finding = |(file, problem): (PathBuf, StorageError)| SnapshotFinding {
+        r#where: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        remedy: Some("etcd uses the previous .snap file, and needs the WAL from that entry on".to_owned()),
+        ..finding_from_problem(VerifySeverity::Warning, &problem)
+    };
+    (snap, damaged.into_iter().map(finding).collect())
+}
+
+/// Returns true if the WAL ends with an incomplete entry, as after a crash.
+fn is_torn(problem: &StorageError) -> bool {
+    matches!(problem.error_kind(), StorageErrorKind::Wal(wal::WalError::Torn))
+}
+
+/// Reports WAL entries that the database may lack. An unreadable WAL is reported elsewhere.
+fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<SnapshotFinding> {
+    let count = wal::count_unapplied_writes(wal_dir, records.applied.consistent_index.unwrap_or(0))
+        .ok()
+        .filter(|count| *count > 0)?;
+    Some(new_finding(
+        VerifySeverity::Warning,
+        "log_ahead",
+        offline::describe_unapplied(count),
+        offline::START_ONCE_HELP,
+    ))
+}
+
+/// Checks that the positions of database, WAL and `.snap` file match.
+fn check_positions(
+    records: &ClusterRecords,
+    log: &WalSummary,
+    snap: Option<&SnapFile>,
+    folder: &Path,
+) -> Vec<SnapshotFinding> {
+    let mut found = Vec::new();
+    let applied = records.applied.consistent_index.unwrap_or(0);
+    let last = log.last.max(log.find_valid_snapshot().map(|snapshot| snapshot.index)).unwrap_or(0);
+    // The end of a damaged WAL is unknown.
+    let is_whole = log.read_error.as_ref().is_none_or(is_torn);
+    if applied > last && is_whole {
+        let message = format!("the database has applied entry {applied}, but the WAL ends with entry {last}");
+        let remedy = "database and WAL do not match, as after only one of them was restored: replace the member with `member replace`, or \
+                      restore from a snapshot";
+        found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
+    }
+    let behind = snap.filter(|snap| snap.index > applied);
+    if let Some(snap) = behind.filter(|snap| !folder.join(format!("{:016x}.snap.db", snap.index)).exists()) {
+        let message =
+            format!("the .snap file has entry {}, but the database has only applied entry {applied}", snap.index);
+        found.push(new_finding(VerifySeverity::Error, "database_behind", message, DOES_NOT_START));
+    }
+    if let Some(term) = records.applied.term.filter(|term| is_whole && *term > log.hard_state.term) {
+        let message = format!("the database has raft term {term}, but the WAL has term {}", log.hard_state.term);
+        let remedy =
+            "database and WAL do not match: replace the member with `member replace`, or restore from a snapshot";
+        found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
+    }
+    found
+}
+
+/// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
+fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<SnapshotFinding> {
+    let (needed, first) = (snap.map_or(0, |snap| snap.index), log.segments.first()?.index);
+    let reason = snap.map_or("there is no .snap file", |_| "the newest .snap file ends there");
+    let message = format!("the WAL starts with entry {first}, but etcd needs it from entry {needed} on: {reason}");
+    (first > needed).then(|| new_finding(VerifySeverity::Error, "log_incomplete", message, DOES_NOT_START))
+}
+
+/// Compares the members of the database with those of the v2 store, which etcd up to 3.5 uses. Also looks for v2 data, with which etcd 3.6
+/// does not start.
+fn check_v2_store(
+    records: &ClusterRecords,
+    log: &WalSummary,
+    snap: Option<&SnapFile>,
+    wal_dir: &Path,
+) -> Result<Vec<SnapshotFinding>, StorageError> {
+    let mut found = Vec::new();
+    let parse =
+        |snap: &SnapFile| V2Store::parse(&snap.store).map_err(|flaw| StorageError::new(FileLocation::default(), flaw));
+    let store = match snap.map(parse).transpose() {
+        Ok(store) => store,
+        Err(problem) => return Ok(vec![finding_from_problem(VerifySeverity::Warning, &problem)]),
+    };
+    let after = snap.map_or(0, |snap| snap.index);
+    if is_v2_store_used(store.as_ref(), after, wal_dir)? {
+        let message = "the v2 store or the WAL has keys or users of the v2 API".to_owned();
+        let remedy = "etcd 3.6 does not start with v2 data: remove them before an upgrade, or restore from a snapshot, which does not \
+                      contain them";
+        found.push(new_finding(VerifySeverity::Warning, "old_store_used", message, remedy));
+    }
+    // Without a .snap file, the WAL has all member changes if it starts with the first entry.
+    let whole = snap.is_some() || log.first == Some(1);
+    if !whole {
+        return Ok(found);
+    }
+    let stored: BTreeSet<MemberId> = records.members.iter().map(|member| member.id).collect();
+    let mut members: BTreeMap<_, _> =
+        store.into_iter().flat_map(|store| store.members).map(|member| (member.id, member)).collect();
+    let upto = records.applied.consistent_index.unwrap_or(0);
+    // Of a rewritten entry the last version counts. A damaged end of the WAL is already reported.
+    for (index, change) in wal::collect_entries(wal_dir, after, |entry| entry.decode_change().ok().flatten())? {
+        // etcd 3.4 saves its members immediately, but the applied index only with the next write of a key.
+        if index > upto && stored.iter().eq(members.keys()) {
+            break;
+        }
+        apply_member_change(&mut members, change, &stored);
+    }
+    let expected = members.into_keys().collect();
+    if stored != expected {
+        let list = |ids: &BTreeSet<MemberId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let message = format!("the database has the members {}, but raft has {}", list(&stored), list(&expected));
+        let remedy = "etcd up to 3.5 uses the members in raft, and 3.6 those in the database, so an upgrade would bring back removed \
+                      members. Replace this member with `member replace` before an upgrade, or restore from a snapshot";
+        found.push(new_finding(VerifySeverity::Warning, "members_differ", message, remedy));
+    }
+    Ok(found)
+}
+
+/// Applies a member change from the WAL, unless etcd rejected it. etcd validates changes when it applies them, so rejected ones stay in the
+/// WAL. Source: `ValidateConfigurationChange` in etcd's `membership/cluster.go`.
+fn apply_member_change(members: &mut BTreeMap<MemberId, Member>, change: ConfChange, stored: &BTreeSet<MemberId>) {
+    let ConfChange { kind, member: id, attributes } = change;
+    let urls = attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default();
+    // The maximum number of learners is a server setting. Learners in the database were accepted.
+    let is_full = kind == ConfChangeKind::AddLearner && !stored.contains(&id);
+    let refuses = |other: &Member| {
+        other.id != id && (is_full && other.is_learner || other.peer_urls.iter().any(|url| urls.contains(url)))
+    };
+    if members.values().any(refuses) {
+        return;
+    }
+    match (kind, members.get_mut(&id), attributes) {
+        (ConfChangeKind::Remove, ..) => drop(members.remove(&id)),
+        (ConfChangeKind::Update, Some(member), _) => member.peer_urls = urls,
+        // Adding an existing learner promotes it.
+        (ConfChangeKind::Add, Some(member), _) => member.is_learner = false,
+        (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(attributes)) => {
+            drop(members.insert(id, attributes))
+        }
+        _ => {}
+    }
+}
+
+/// The range of revisions in a store.
+#[derive(Clone, Copy)]
+struct StoreRevisions {
+    newest: i64,
+    compacted: Option<i64>,
+}
+
+impl From<&StoreRevisionRange> for StoreRevisions {
+    fn from(span: &StoreRevisionRange) -> Self {
+        StoreRevisions { newest: span.newest_revision(), compacted: span.compacted_revision() }
+    }
+}
+
+impl StoreRevisions {
+    /// Returns the newest common revision, and the higher compacted revision.
+    fn find_common(self, other: StoreRevisions) -> (i64, Option<i64>) {
+        (self.newest.min(other.newest), self.compacted.max(other.compacted))
+    }
+}
+
+/// The codes of findings that are not about the file itself.
+const OTHER_CLUSTER: &str = "other_cluster";
+const OTHER_HISTORY: &str = "other_history";
+const NOT_COMPARABLE: &str = "not_comparable";
+
+/// The name of the cluster in messages.
+const CLUSTER: &str = "the cluster";
+
+/// The file to verify.
+#[derive(Clone, Copy)]
+struct VerifiedFile<'f> {
+    span: &'f StoreRevisionRange,
+    records: &'f ClusterRecords,
+}
+
+impl VerifiedFile<'_> {
+    /// Returns true if none of these members is or was in the file's cluster. It is false if one side has no members.
+    fn has_no_common_member(self, others: impl IntoIterator<Item = MemberId>) -> bool {
+        let own: Vec<_> = self.records.members.iter().map(|member| member.id).collect();
+        let others: Vec<_> = others.into_iter().collect();
+        let known = |id: &MemberId| own.contains(id) || self.records.removed.contains(id);
+        !own.is_empty() && !others.is_empty() && !others.iter().any(known)
+    }
+}
+
+/// Compares a file with another.
+async fn compare_with_file(
+    ctx: &CallContext<'_>,
+    file: &Path,
+    own: VerifiedFile<'_>,
+    other: &Path,
+) -> Result<SnapshotFinding> {
+    let (theirs, records) = offline::read_file(ctx, "against", other, |image| {
+        let (figures, records) = read_snapshot_stats(image)?;
+        Ok((figures.revision_range(&records), records))
+    })
+    .await?;
+    let replaced = own.records.members.iter().any(|member| records.removed.contains(&member.id));
+    let is_unrelated = !replaced && own.has_no_common_member(records.members.iter().map(|member| member.id));
+    let (ours, theirs) = (StoreRevisions::from(own.span), StoreRevisions::from(&theirs));
+    let (revision, compacted) = ours.find_common(theirs);
+    let name = other.display().to_string();
+    if compacted.is_some_and(|compacted| compacted > revision) {
+        return Ok(mark_other_cluster(report_compacted(&name, revision, compacted), is_unrelated));
+    }
+    let hash = move |image: &crate::format::bolt::BoltFile| compute_hashkv(image, Some(revision), compacted);
+    let (own, other) =
+        (offline::read_file(ctx, "file", file, hash).await?, offline::read_file(ctx, "against", other, hash).await?);
+    Ok(if own.hash == other.hash {
+        report_same_history(&name, ours, theirs, revision)
+    } else {
+        report_different(&name, revision, is_unrelated)
+    })
+}
+
+/// Compares a file with the cluster.
+async fn compare_with_cluster(ctx: &CallContext<'_>, file: &Path, own: VerifiedFile<'_>) -> Result<SnapshotFinding> {
+    let view = observe_cluster(ctx.require_cluster()?, ObserveDepth::Status).await?;
+    let is_unrelated = own.has_no_common_member(view.members.iter().map(|member| member.member.id));
+    let found = compare_with_view(ctx, file, own, &view, is_unrelated).await?;
+    Ok(mark_other_cluster(found, is_unrelated))
+}
+
+async fn compare_with_view(
+    ctx: &CallContext<'_>,
+    file: &Path,
+    own: VerifiedFile<'_>,
+    view: &ClusterView,
+    is_unrelated: bool,
+) -> Result<SnapshotFinding> {
+    let newest = view.common_revision().map_or(0, |revision| revision.0);
+    let ours = StoreRevisions::from(own.span);
+    let revision = ours.newest.min(newest);
+    let name = CLUSTER;
+    if revision <= 0 {
+        return Ok(report_not_comparable(name, "no member reported its revision"));
+    }
+    let report = match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), HASH_TIMEOUT).await
+    {
+        Err(error) if error.code() == "compacted" => return Ok(report_compacted(name, revision, None)),
+        report => report?,
+    };
+    let mut hashes =
+        report.members.iter().filter_map(|row| Some((row.hash?, row.compact_revision.map(|revision| revision.0))));
+    let Some((hash, compacted)) = hashes.next() else { return Ok(report_not_comparable(name, &report.reason)) };
+    let theirs = StoreRevisions { newest, compacted };
+    match compacted {
+        // At its compacted revision, a member returns a hash for the previous compaction, which is unknown.
+        Some(compacted) if compacted >= revision => return Ok(report_compacted(name, revision, Some(compacted))),
+        // Right after a compaction to the newest revision, members report the previous compaction, which the file no longer has.
+        _ if ours.compacted.is_some_and(|own| own >= revision) => {
+            return Ok(report_compacted(name, revision, ours.compacted));
+        }
+        _ if ours.compacted > compacted => {
+            return Ok(report_not_comparable(name, "the file is compacted further than the cluster"));
+        }
+        _ => {}
+    }
+    let own =
+        offline::read_file(ctx, "file", file, move |image| compute_hashkv(image, Some(revision), compacted)).await?;
+    Ok(if own.hash == hash {
+        report_same_history(name, ours, theirs, revision)
+    } else {
+        report_different(name, revision, is_unrelated)
+    })
+}
+
+/// Converts a failed comparison with the cluster to a finding, so that the other findings are still reported.
+///
+/// # Errors
+/// The user pressed Ctrl-C, or the file itself cannot be read any more.
+fn explain_failure(compared: Result<SnapshotFinding>) -> Result<SnapshotFinding> {
+    compared.or_else(|error| match (error.code(), error.argument_name()) {
+        (CallInterrupted::CODE, _) | (_, Some("file")) => Err(error),
+        _ => Ok(SnapshotFinding { remedy: error.help(), ..report_not_comparable(CLUSTER, &error.to_single_line()) }),
+    })
+}
+
+/// Returns true if a requested comparison failed for a reason that may be temporary.
+fn is_failed_comparison(finding: &SnapshotFinding) -> bool {
+    finding.code == NOT_COMPARABLE && finding.severity == VerifySeverity::Warning
+}
+
+/// Replaces the finding of an impossible comparison if the members show that the clusters differ.
+fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFinding {
+    if !is_unrelated || found.code != NOT_COMPARABLE {
+        return found;
+    }
+    let message = format!(
+        "both sides have no common members: they are different clusters, one was restored from a snapshot of the other, or all members were \
+         replaced; {}",
+        found.message
+    );
+    new_finding(
+        VerifySeverity::Error,
+        OTHER_CLUSTER,
+        message,
+        "do not replace that cluster with this file, unless the file is from the lost cluster that you want to recover",
+    )
+}
+
+/// Reports that a damaged file was not compared.
+fn report_not_compared(name: &str) -> SnapshotFinding {
+    let message = format!("not compared with {name}, because the file is damaged");
+    new_finding(VerifySeverity::Info, "not_compared", message, "")
+}
+
+/// Reports different data at the same revision.
+fn report_different(name: &str, revision: i64, is_unrelated: bool) -> SnapshotFinding {
+    let (code, reason) = match is_unrelated {
+        true => (OTHER_CLUSTER, "they have no common members, so these are different clusters"),
+        false => (OTHER_HISTORY, "these are different clusters, or their histories have diverged"),
+    };
+    let remedy = "do not replace that cluster with this file. To see the differences, run `snapshot diff`";
+    new_finding(
+        VerifySeverity::Error,
+        code,
+        format!("the data differ from {name} at revision {revision}: {reason}"),
+        remedy,
+    )
+}
+
+/// Reports the same history, and which side is newer.
+fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions, revision: i64) -> SnapshotFinding {
+    let (behind, ahead) = (theirs.newest - ours.newest, ours.newest - theirs.newest);
+    let history = format!("the history is the same as in {name} up to revision {revision}");
+    match (behind, ahead) {
+        (1.., _) => {
+            let message = format!("{history}, and the file is {behind} revisions behind");
+            new_finding(VerifySeverity::Info, "behind", message, "")
+        }
+        (_, 1..) => {
+            let message = format!("{history}, and the file is {ahead} revisions ahead");
+            new_finding(
+                VerifySeverity::Warning,
+                "ahead",
+                message,
+                "the other side lacks changes: find out why before you use it",
+            )
+        }
+        _ => new_finding(VerifySeverity::Info, "same_history", format!("{history}, the newest one of both"), ""),
+    }
+}
+
+fn report_compacted(name: &str, revision: i64, compacted: Option<i64>) -> SnapshotFinding {
+    let to = compacted.map_or_else(String::new, |compacted| format!(" to revision {compacted}"));
+    let message =
+        format!("cannot compare with {name}: the newest common revision is {revision}, and one side is compacted{to}");
+    new_finding(VerifySeverity::Info, NOT_COMPARABLE, message, "use a newer snapshot to compare")
+}
+
+fn report_not_comparable(name: &str, reason: &str) -> SnapshotFinding {
+    new_finding(
+        VerifySeverity::Warning,
+        NOT_COMPARABLE,
+        format!("cannot compare with {name}: {reason}"),
+        "check the members with `health`",
+    )
+}
