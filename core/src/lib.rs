@@ -24,6 +24,7 @@ pub mod data_source;
 pub mod foreign_words;
 pub mod host;
 pub mod judgement;
+mod line_file;
 pub mod offline;
 pub mod operation;
 pub mod ops;

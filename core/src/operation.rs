@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use crate::args::{Args, DRY_RUN, Kind, Param, ParamList, complete_args};
+use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationCard, OperationEffect};
 use crate::context::CallContext;
 use crate::error::Result;
@@ -22,6 +23,11 @@ pub trait Operation: 'static {
     /// Result.
     type Report: OperationReport;
 
+    /// Returns the capability of a call, if it is another one than on the card.
+    fn find_capability(_dirs: &CallerDirs, _args: &Record) -> Option<Capability> {
+        None
+    }
+
     /// Runs the operation.
     fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
 }
@@ -38,6 +44,7 @@ pub struct CatalogueEntry {
     pub shape: ReportShape,
     /// Shortens its result for a table that people read.
     pub condense: fn(Value) -> Value,
+    find_capability: fn(&CallerDirs, &Record) -> Option<Capability>,
     run: RunFn,
 }
 
@@ -53,6 +60,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
         param_list: ParamList::for_args::<O::Args>(),
         shape: O::Report::SHAPE,
         condense: O::CONDENSE,
+        find_capability: O::find_capability,
         run: |ctx, record| {
             Box::pin(async move {
                 let args = O::Args::read(record)?;
@@ -91,9 +99,9 @@ impl CatalogueEntry {
 
     /// Returns the capability that a script needs for a call with these arguments. A dry run changes nothing and runs no closure, so
     /// it only needs `read`.
-    pub fn required_capability(&self, args: &Record) -> Capability {
+    pub fn required_capability(&self, dirs: &CallerDirs, args: &Record) -> Capability {
         let is_dry = self.has_dry_run() && args.get(DRY_RUN) == Some(&Value::Bool(true));
-        if is_dry { Capability::Read } else { self.card.capability }
+        if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.card.capability) }
     }
 
     /// Returns the positional parameters in order.

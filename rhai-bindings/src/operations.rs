@@ -73,7 +73,7 @@ fn run_operation(
     let session = cluster.session();
     let mut hooks = ArgumentClosures::default();
     let args = read_arguments(entry.card.name, entry.param_list, values, &mut hooks)?;
-    check_allowed(session, entry.required_capability(&args), &entry.card.to_identifier())?;
+    check_allowed(session, entry.required_capability(&session.setup.places, &args), &entry.card.to_identifier())?;
     let hooks = hooks.into_inner();
     let hooks: Vec<ClosureFn<'_>> = hooks.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
     let subject = entry.card.target.needs_source(&args).then(|| cluster.resolve_subject()).transpose()?;

@@ -116,6 +116,14 @@ crate::choice! {
         LastRoot = "last_root",
         /// Nobody is known to be able to log in as root after authentication is enabled.
         LoginUnverified = "login_unverified",
+        /// A peer URL of a restored cluster is in use.
+        MemberAnswers = "member_answers",
+        /// The cluster that a restore replaces still serves clients.
+        ClusterServes = "cluster_serves",
+        /// The hosts have data of another cluster than the snapshot.
+        OtherCluster = "other_cluster",
+        /// Members that do not respond have newer data on disk than the snapshot.
+        NewerData = "newer_data",
     }
 }
 

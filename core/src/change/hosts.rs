@@ -74,12 +74,20 @@ pub(super) fn call_host_closure(
     Ok(StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() })
 }
 
-pub(super) fn find_driver(ctx: &CallContext<'_>, name: &str) -> Result<Option<MemberDriver>> {
+pub(crate) fn find_driver(ctx: &CallContext<'_>, name: &str) -> Result<Option<MemberDriver>> {
     MemberDriver::find_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs(), name)
 }
 
 pub(super) fn require_driver(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {
     find_driver(ctx, name)?.ok_or_else(|| NoHostDriver { member: name.to_owned() }.into())
+}
+
+/// Runs work for all hosts at the same time. It waits for all of them, so that a failure on one interrupts nothing on the others.
+pub(crate) async fn run_on_all<H, T>(
+    hosts: impl IntoIterator<Item = H>,
+    work: impl AsyncFn(H) -> Result<T>,
+) -> Result<Vec<T>> {
+    join_all(hosts.into_iter().map(|host| work(host))).await.into_iter().collect()
 }
 
 /// Observes the hosts of all named members and of these further ones.

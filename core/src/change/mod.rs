@@ -162,7 +162,8 @@ pub struct PlanStep {
 
 impl PlanStep {
     fn describe(&self, view: &ClusterView) -> String {
-        format!("{} {}", self.action.word(), self.action.target_label(view)).trim_end().to_owned()
+        let name_target = || format!("{} {}", self.action.word(), self.action.target_label(view)).trim_end().to_owned();
+        self.action.announce().unwrap_or_else(name_target)
     }
 }
 
@@ -225,7 +226,7 @@ impl<A> ChangeArgs<A> {
         unanswered: Error,
     ) -> Result<ChangeReport> {
         let ChangeArgs { args, given, options } = self;
-        engine::start_without_quorum::start_stopped(
+        actions::start_without_quorum::start_stopped(
             ctx,
             operation,
             |view| choose(view, args),
@@ -320,7 +321,8 @@ async fn run_change<C: ClusterChange>(
         // Nothing else sets it, so it is empty here.
         let _ = ctx.new_password.set(request.read(ctx)?);
     }
-    engine::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures).await
+    engine::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None)
+        .await
 }
 
 /// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.

@@ -6,12 +6,9 @@
 //!
 //! A line holds the time, the revision, the raft term, the system's boot id and the nanoseconds since boot, separated by blanks.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-
 use super::*;
 use crate::context::ReadSource;
+use crate::line_file::LineFile;
 use crate::units::{UtcTimestamp, format_minutes, format_rfc3339};
 use crate::value::parse_time;
 
@@ -41,7 +38,7 @@ impl RevisionSample {
     fn format_line(&self) -> String {
         let RevisionSample { time, revision, term, uptime: ran } = self;
         let ran = ran.as_ref().map(|(boot, for_ns)| format!(" {boot} {for_ns}")).unwrap_or_default();
-        format!("{} {revision} {term}{ran}\n", format_rfc3339(*time))
+        format!("{} {revision} {term}{ran}", format_rfc3339(*time))
     }
 
     /// Parses a line. Older versions wrote only time and revision.
@@ -68,37 +65,27 @@ fn read_uptime() -> Option<(String, i64)> {
     Some((boot.trim().to_owned(), i64::try_from(span.as_nanos()).ok()?))
 }
 
-fn samples_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
-    dirs.state.join("beacons").join(format!("{cluster}.txt"))
+fn samples_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+    LineFile::new(dirs, &format!("{cluster}.txt"))
 }
 
-fn read_samples(path: &Path) -> Vec<RevisionSample> {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    text.lines().filter_map(RevisionSample::parse_line).collect()
+fn read_samples(dirs: &CallerDirs, cluster: ClusterId) -> Vec<RevisionSample> {
+    samples_file(dirs, cluster).read_lines(RevisionSample::parse_line)
 }
 
 /// Records the cluster's current revision. Write errors are ignored, because no change depends on it.
 pub(crate) fn record_revision(dirs: &CallerDirs, view: &ClusterView) {
     let Some(now) = RevisionSample::take_sample(view) else { return };
-    let path = samples_path(dirs, view.cluster_id);
-    let written = read_samples(&path);
+    let written = read_samples(dirs, view.cluster_id);
     let current_samples = find_current_samples(&written, &now);
     if filter_plausible(current_samples, &now).last().is_some_and(|last| now.time - last.time < SAMPLE_INTERVAL_NS) {
         return;
     }
-    let Some(folder) = path.parent() else { return };
-    let _ = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    let file = samples_file(dirs, view.cluster_id);
     if written.len() > MAX_SAMPLES || current_samples.len() < written.len() {
-        let kept: String = current_samples
-            .iter()
-            .skip(current_samples.len().saturating_sub(MAX_SAMPLES / 2))
-            .map(RevisionSample::format_line)
-            .collect();
-        let part = path.with_extension("part");
-        let _ = std::fs::write(&part, kept).and_then(|()| std::fs::rename(&part, &path));
+        file.keep_last(current_samples.len().min(MAX_SAMPLES / 2));
     }
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path);
-    let _ = file.and_then(|mut file| file.write_all(now.format_line().as_bytes()));
+    file.append_line(&now.format_line());
 }
 
 /// Returns the samples of the current cluster. A lower revision or term means that the cluster was recreated, so older samples belong to
@@ -137,20 +124,20 @@ fn filter_plausible(current_samples: &[RevisionSample], now: &RevisionSample) ->
 pub(crate) fn find_revision_older_than(dirs: &CallerDirs, view: &ClusterView, age: Duration) -> Option<Revision> {
     let now = RevisionSample::take_sample(view)?;
     let until = now.time.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX));
-    let written = read_samples(&samples_path(dirs, view.cluster_id));
+    let written = read_samples(dirs, view.cluster_id);
     let known = filter_plausible(find_current_samples(&written, &now), &now);
     known.into_iter().rev().find(|sample| sample.time <= until).map(|sample| Revision(sample.revision))
 }
 
 /// Returns the last recorded revision of a cluster, with its time.
 pub(crate) fn find_last_sample(dirs: &CallerDirs, cluster: ClusterId) -> Option<(UtcTimestamp, Revision)> {
-    read_samples(&samples_path(dirs, cluster)).last().map(|last| (UtcTimestamp(last.time), Revision(last.revision)))
+    read_samples(dirs, cluster).last().map(|last| (UtcTimestamp(last.time), Revision(last.revision)))
 }
 
 /// Returns the raft terms of the recorded samples with their times, the oldest first.
 pub(crate) fn list_terms(dirs: &CallerDirs, view: &ClusterView) -> Vec<(i64, i64)> {
     let Some(now) = RevisionSample::take_sample(view) else { return Vec::new() };
-    let written = read_samples(&samples_path(dirs, view.cluster_id));
+    let written = read_samples(dirs, view.cluster_id);
     let known = filter_plausible(find_current_samples(&written, &now), &now);
     known.into_iter().filter(|sample| sample.term > 0).map(|sample| (sample.time, sample.term)).collect()
 }
@@ -175,7 +162,7 @@ pub(crate) fn find_revision_at(
     at: UtcTimestamp,
 ) -> Result<RecordedRevision, Option<UtcTimestamp>> {
     let now = RevisionSample::take_sample(view).ok_or(None)?;
-    let written = read_samples(&samples_path(dirs, view.cluster_id));
+    let written = read_samples(dirs, view.cluster_id);
     let known = filter_plausible(find_current_samples(&written, &now), &now);
     let later = known.iter().position(|sample| sample.time > at.0).unwrap_or(known.len());
     let found = later.checked_sub(1).and_then(|last| known.get(last));
@@ -192,22 +179,22 @@ pub(crate) fn list_revision_times(
     newest: Revision,
 ) -> Vec<(Revision, UtcTimestamp)> {
     let now = RevisionSample { time: UtcTimestamp::now().0, revision: newest.0, term: i64::MAX, uptime: read_uptime() };
-    let written = read_samples(&samples_path(dirs, cluster));
+    let written = read_samples(dirs, cluster);
     let known = filter_plausible(find_current_samples(&written, &now), &now);
     known.into_iter().map(|sample| (Revision(sample.revision), UtcTimestamp(sample.time))).collect()
 }
 
 /// Returns the time at which a cluster had reached a revision, if that is recorded.
 pub(crate) fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revision) -> Option<UtcTimestamp> {
-    let samples = read_samples(&samples_path(dirs, cluster));
+    let samples = read_samples(dirs, cluster);
     samples.iter().rev().take_while(|sample| sample.revision >= revision.0).last().map(|s| UtcTimestamp(s.time))
 }
 
 /// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this machine. A source
-/// is named as in [`record_restored_cluster`].
+/// is named as in [`record_restore`].
 pub(crate) fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option<(UtcTimestamp, Revision)> {
     let known = |of: String| {
-        let own = of.parse().map(|cluster| read_samples(&samples_path(dirs, cluster))).unwrap_or_default();
+        let own = of.parse().map(|cluster| read_samples(dirs, cluster)).unwrap_or_default();
         let own = own.into_iter().map(|sample| (sample.revision, sample.time));
         own.chain(restored_clusters(dirs, &of).into_iter().map(|(_, revision, time)| (revision, time))).max()
     };
@@ -233,53 +220,43 @@ pub(crate) fn descendants(dirs: &CallerDirs, of: Vec<String>) -> Vec<String> {
     visited
 }
 
-/// Records that a cluster was restored, and its first revision. The source is a snapshot, named by its SHA-256, or the data of another
+/// Records that a cluster was restored, and its first revision. A source is a snapshot, named by its SHA-256, or the data of another
 /// cluster, named by its ID. Clients of the old cluster may use the new one, so a later restore has to begin above this revision.
-///
-/// # Errors
-/// The file cannot be written.
-pub(crate) fn record_restored_cluster(
+pub(crate) fn record_restore(
     dirs: &CallerDirs,
-    of: &str,
+    sources: impl IntoIterator<Item = String>,
     restored: ClusterId,
     revision: Revision,
-) -> std::io::Result<()> {
-    let path = restored_clusters_path(dirs, of);
-    if let Some(folder) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    }
-    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
-    file.write_all(format!("{} {revision} {restored}\n", format_rfc3339(UtcTimestamp::now().0)).as_bytes())?;
-    file.sync_all()
+) -> Result<()> {
+    let line = format!("{} {revision} {restored}", format_rfc3339(UtcTimestamp::now().0));
+    // A resumed restore may find the new cluster itself at the endpoints.
+    let sources: BTreeSet<_> = sources.into_iter().filter(|source| *source != restored.to_string()).collect();
+    sources.iter().try_for_each(|source| restored_clusters_file(dirs, source).append_durably(&[&line]))
 }
 
 /// Records that a restored cluster is started. From then on its members hold more than the restored data.
-///
-/// # Errors
-/// The file cannot be written.
-pub(crate) fn record_cluster_start(dirs: &CallerDirs, cluster: ClusterId) -> std::io::Result<()> {
-    OpenOptions::new().append(true).create(true).mode(0o600).open(samples_path(dirs, cluster))?.sync_all()
+pub(crate) fn record_cluster_start(dirs: &CallerDirs, cluster: ClusterId) -> Result<()> {
+    samples_file(dirs, cluster).append_durably(&[])
 }
 
 /// Returns whether a cluster is known to have run.
 pub(crate) fn has_run(dirs: &CallerDirs, cluster: ClusterId) -> bool {
-    samples_path(dirs, cluster).exists()
+    samples_file(dirs, cluster).path.exists()
 }
 
-fn restored_clusters_path(dirs: &CallerDirs, of: &str) -> PathBuf {
-    dirs.state.join("beacons").join(format!("{of}.heirs.txt"))
+fn restored_clusters_file(dirs: &CallerDirs, source: &str) -> LineFile {
+    LineFile::new(dirs, &format!("{source}.heirs.txt"))
 }
 
 /// Reads the clusters that were restored from a source: id, first revision, and time of the restore.
 fn restored_clusters(dirs: &CallerDirs, of: &str) -> Vec<(String, i64, i64)> {
-    let text = std::fs::read_to_string(restored_clusters_path(dirs, of)).unwrap_or_default();
     let parse_line = |line: &str| {
         let mut words = line.split(' ');
         let time = parse_time(&Value::from(words.next()?))?;
         let revision = words.next()?.parse().ok()?;
         Some((words.next()?.parse::<ClusterId>().ok()?.to_string(), revision, time))
     };
-    text.lines().filter_map(parse_line).collect()
+    restored_clusters_file(dirs, of).read_lines(parse_line)
 }
 
 /// The age of a recorded revision, before the requested time, from which on the user is told.
@@ -377,7 +354,7 @@ mod tests {
     fn found(lines: &[String], view: &ClusterView, minutes: u64) -> Option<i64> {
         let folder = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
-        let file = samples_path(&dirs, view.cluster_id);
+        let file = samples_file(&dirs, view.cluster_id).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, lines.concat()).unwrap();
         find_revision_older_than(&dirs, view, Duration::from_secs(minutes * 60)).map(|revision| revision.0)
@@ -389,7 +366,7 @@ mod tests {
 
     fn line(hours: i64, revision: i64, ran: Option<(&str, i64)>) -> String {
         let ran = ran.map(|(boot, hours)| (boot.to_owned(), hours * HOUR));
-        RevisionSample { time: at(hours), revision, term: 2, uptime: ran }.format_line()
+        RevisionSample { time: at(hours), revision, term: 2, uptime: ran }.format_line() + "\n"
     }
 
     #[test]
@@ -402,8 +379,9 @@ mod tests {
         assert_eq!(newest(&["abc", "5ad"]), None);
         record_revision(&dirs, &view(50, 2));
         assert_eq!((newest(&["abc"]), newest(&["5ad"])), (Some(50), None));
-        let record =
-            |of, cluster, revision| record_restored_cluster(&dirs, of, ClusterId(cluster), Revision(revision)).unwrap();
+        let record = |of: &str, cluster, revision| {
+            record_restore(&dirs, [of.to_owned()], ClusterId(cluster), Revision(revision)).unwrap()
+        };
         record("abc", 0xd, 1000);
         record("5ad", 0xd, 900);
         // Two clusters that are restored from each other do not loop.
@@ -427,7 +405,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
         let now = view(30, 2);
-        let file = samples_path(&dirs, now.cluster_id);
+        let file = samples_file(&dirs, now.cluster_id).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, [line(-3, 10, None), line(-2, 20, None), line(-1, 20, None)].concat()).unwrap();
         let found = |minutes: i64| {
@@ -474,13 +452,13 @@ mod tests {
     fn sampling_continues_after_a_clock_that_was_ahead() {
         let folder = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
-        let file = samples_path(&dirs, ClusterId(0xabc));
+        let file = samples_file(&dirs, ClusterId(0xabc)).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, line(40_000, 5, None)).unwrap();
         for revision in [7, 8, 3] {
             record_revision(&dirs, &view(revision, 2));
         }
-        let revisions: Vec<_> = read_samples(&file).iter().map(|sample| sample.revision).collect();
+        let revisions: Vec<_> = read_samples(&dirs, ClusterId(0xabc)).iter().map(|sample| sample.revision).collect();
         // The second sample came too soon after the first, and the third belongs to a recreated cluster.
         assert_eq!(revisions, [3]);
     }

@@ -228,6 +228,12 @@ pub struct DataComparison {
 }
 
 impl ClusterView {
+    /// Returns the view of a cluster of which nothing is known.
+    pub(crate) fn without_members(cluster_id: ClusterId) -> Self {
+        let (members, alarms, hosting, inputs) = Default::default();
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, inputs }
+    }
+
     /// Returns the view of members without hosts, whose list no quorum has confirmed.
     pub(crate) fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
         members.sort_by(|a, b| a.member.compare_by_name(&b.member));

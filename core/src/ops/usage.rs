@@ -2,10 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +11,7 @@ use crate::caller_dirs::CallerDirs;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
 use crate::id::ClusterId;
+use crate::line_file::LineFile;
 use crate::offline;
 use crate::rpc::{KeySink, KeyValue, read_keys};
 use crate::units::{ByteSize, KeyBytes, ShareOfWhole, UtcTimestamp};
@@ -265,10 +262,9 @@ fn to_hex(bytes: &[u8]) -> String {
 /// Fills in the growth since the last look at the same keys, and stores this one. Errors of the file are ignored, because the sizes do not
 /// depend on it.
 fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: LookScope, rows: &mut [UsageRow]) {
-    let path = dirs.state.join("beacons").join(format!("{cluster}.usage.jsonl"));
-    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let file = LineFile::new(dirs, &format!("{cluster}.usage.jsonl"));
     let now = UtcTimestamp::now().0;
-    let looks: Vec<UsageLook> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let looks: Vec<UsageLook> = file.read_lines(|line| serde_json::from_str(line).ok());
     let is_same = |look: &&UsageLook| look.form <= LOOK_FORMAT && look.scope == scope && look.time <= now;
     let last = looks.iter().rev().find(is_same);
     if let Some(last) = last {
@@ -284,24 +280,9 @@ fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: LookScope, ro
         let sizes = rows.iter().filter_map(|row| Some((to_hex(&row.prefix.as_ref()?.0), row.size.0)));
         let sizes: BTreeMap<String, i64> = sizes.take(MAX_PREFIXES).collect();
         let look = UsageLook { form: LOOK_FORMAT, time: now, scope, complete: sizes.len() == rows.len(), sizes };
-        let _ = store_look(&path, &looks, &look);
+        serde_json::to_string(&look).iter().for_each(|line| file.append_line(line));
+        file.keep_last(MAX_LOOKS);
     }
-}
-
-fn store_look(path: &PathBuf, looks: &[UsageLook], look: &UsageLook) -> std::io::Result<()> {
-    if let Some(folder) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    }
-    let kept = looks.iter().skip((looks.len() + 1).saturating_sub(MAX_LOOKS));
-    let mut text = String::new();
-    for look in kept.chain([look]) {
-        text.push_str(&serde_json::to_string(look)?);
-        text.push('\n');
-    }
-    let part = path.with_extension("part");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
-    file.write_all(text.as_bytes())?;
-    std::fs::rename(&part, path)
 }
 
 #[cfg(test)]

@@ -18,7 +18,11 @@ use crate::rpc::{Alarm, AlarmKind, StatusResponse};
 use crate::text_commands::TextCommand;
 
 /// The refusals whose remedy is not carried out here, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 5] = [
+const NOT_CARRIED_OUT: [(&str, &str); 6] = [
+    (
+        "they belong to restores, which tests/it/restore_safety.rs has",
+        "member_answers cluster_serves other_cluster newer_data",
+    ),
     (
         "they need machines, which tests/it/hosts has",
         "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered",

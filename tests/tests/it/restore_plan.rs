@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
-    ETCD_VERSIONS, MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, get_column, is_full_run,
-    run_command, run_on_versions, select_versions,
+    CrashOutcome, ETCD_VERSIONS, MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, get_column,
+    is_full_run, run_command, run_on_versions, select_versions,
 };
 use serde_json::{Value as Json, json};
 
@@ -162,8 +162,8 @@ fn killed_restore_on_hosts_can_be_resumed() {
         assert!(printed_token.is_none_or(|printed_token| report["token"] == printed_token), "{report}");
         check_restored(&cluster, &report);
         cluster.run_etcdctl(&["put", "later", "1"]);
-        // Most of the restore happens after the data are copied.
-        at += if at < 7 { 3 } else { usize::from(!is_full_run()) + 1 };
+        // A step has four events. A stride of three meets each kind of them.
+        at += if is_full_run() { 1 } else { 3 };
     }
     assert!(kills >= 4, "it was killed {kills} times");
     // The next restore removes the temporary files of the killed one.
@@ -175,6 +175,87 @@ fn killed_restore_on_hosts_can_be_resumed() {
     let dirs = cluster.sandbox.members().unwrap().into_iter().map(|member| member.data_dir());
     left.extend(dirs.flat_map(|data_dir| [names(&data_dir), names(data_dir.parent().unwrap())].concat()));
     assert!(left.iter().all(|name| !name.contains(".tmp-") && !name.contains(".etcdsh-")), "{left:?}");
+}
+
+/// Runs `restore cluster` until it crashes at an event, and returns the run as `change show` has it.
+fn crash_restore(cluster: &TestCluster, event: &str, args: Json) -> Json {
+    let ended = cluster.run_until_crash(cluster.sandbox.name(), &[event], Some(1), "restore cluster", &args);
+    assert_eq!(ended, CrashOutcome::Crashed);
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    cluster.call("change show", json!({ "id": id })).unwrap()
+}
+
+fn list_run_states(cluster: &TestCluster) -> Vec<String> {
+    list_texts(&cluster.call("change list", json!({})).unwrap(), "state")
+}
+
+#[test]
+fn crashed_restore_is_resumed_from_its_journal() {
+    let cluster = start_without_tls(3);
+    write_test_data(&cluster);
+    let file = save_snapshot(&cluster, "backup.db");
+    cluster.run_etcdctl(&["put", "later", "1"]);
+    let other_file = save_snapshot(&cluster, "later.db");
+    // The cluster that `live` reads is stopped when the restore is resumed.
+    let args = json!({ "file": file, "live": true, "allow": ["cluster_serves"] });
+    let run = crash_restore(&cluster, "acted stop_members", args);
+    let id = run["id"].as_str().unwrap();
+    let facts = [&run["operation"], &run["state"], &run["planned"], &run["allow"]];
+    assert_eq!(json!(facts), json!(["restore cluster", "interrupted", 6, ["cluster_serves"]]), "{run}");
+    assert_eq!(list_texts(&run["steps"], "step"), ["create_data_dirs", "copy_data_dirs", "stop_members"]);
+    assert_eq!(list_texts(&run["steps"], "outcome"), ["done", "done", "null"]);
+
+    let dry = cluster.call("change resume", json!({ "id": id, "dry_run": true })).unwrap();
+    assert_eq!(json!([dry["ok"], dry["executed"], get_column(&dry["plan"], "step").len()]), json!([true, false, 6]));
+    let snapshot = std::fs::read(&file).unwrap();
+    std::fs::copy(other_file, &file).unwrap();
+    assert_eq!(cluster.call("change resume", json!({ "id": id })).unwrap_err().code(), "file_changed");
+    std::fs::write(&file, snapshot).unwrap();
+
+    let script = format!("try {{ print(etcd.change_resume({id:?}).ok) }} catch (error) {{ print(error.code) }}");
+    cluster.write_file("resume.rhai", &script);
+    let resume_with = |capability: &str| {
+        let mut command = cluster.command(find_program("etcdsh"));
+        command.args(["run", "--profile", cluster.sandbox.name(), "--allow", capability]);
+        ProgramOutput::run(command.arg(cluster.home().join("resume.rhai")))
+    };
+    for (capability, printed) in [("membership", "not_allowed"), ("restore", "true"), ("restore", "run_over")] {
+        let output = resume_with(capability);
+        assert_eq!(output.stdout.trim(), printed, "{output:?}");
+    }
+    assert_eq!(list_run_states(&cluster), ["done", "resumed"]);
+    assert_eq!((read_value(&cluster, "/k/07/x").as_str(), read_value(&cluster, "later").as_str()), ("value 2", ""));
+    assert_eq!(cluster.call("quorum", json!({})).unwrap()["cluster_id"], run["cluster_id"]);
+
+    // What was allowed for one cluster is not allowed for the cluster of a later restore.
+    let args = json!({ "file": file, "allow": ["cluster_serves"] });
+    let stale = crash_restore(&cluster, "intent create_data_dirs", args.clone());
+    cluster.call("restore cluster", args).unwrap();
+    let before = list_process_ids(&cluster);
+    let error = cluster.call("change resume", json!({ "id": stale["id"] })).unwrap_err();
+    assert_eq!((error.code(), list_process_ids(&cluster)), ("cluster_mismatch", before), "{}", error_text(&error));
+}
+
+#[test]
+fn crashed_restore_is_resumed_by_its_token_with_or_without_a_journal() {
+    let cluster = start_without_tls(3);
+    write_test_data(&cluster);
+    let file = save_snapshot(&cluster, "backup.db");
+    let crash_and_resume = |event: &str, forgotten: &[&str]| {
+        let run = crash_restore(&cluster, event, json!({ "file": file, "allow": ["cluster_serves"] }));
+        forgotten.iter().for_each(|name| std::fs::remove_dir_all(cluster.caller.dirs.state.join(name)).unwrap());
+        let args =
+            json!({ "file": file, "hosts": true, "initial_cluster_token": run["args"]["initial_cluster_token"] });
+        let report = restore_cluster(&cluster, args);
+        check_restored(&cluster, &report);
+        assert_eq!(report["cluster_id"], run["cluster_id"]);
+        list_texts(&report["members"], "outcome")
+    };
+    // Another machine has none of these folders.
+    assert_eq!(crash_and_resume("intent install_data_dirs", &["changes", "beacons", "members"]), ["restored"; 3]);
+    assert_eq!(list_run_states(&cluster), ["done"]);
+    assert_eq!(crash_and_resume("acted install_data_dirs", &[]), ["already"; 3]);
+    assert_eq!(list_run_states(&cluster), ["done", "resumed", "done"]);
 }
 
 #[test]

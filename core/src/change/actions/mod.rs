@@ -13,15 +13,20 @@ pub(crate) mod move_leader;
 pub(crate) mod promote_member;
 pub(crate) mod remove_member;
 pub(crate) mod restart_member;
+pub(crate) mod restore_cluster;
 pub(crate) mod restore_keys;
 pub(crate) mod revoke_lease;
 pub(crate) mod save_snapshot;
 pub(crate) mod start_member;
+pub(super) mod start_without_quorum;
 pub(crate) mod stop_member;
 pub(crate) mod update_peer_urls;
 pub(crate) mod write_keys;
 
 use async_trait::async_trait;
+
+use self::restore_cluster::RestoreStep;
+use self::start_without_quorum::StartWithoutQuorum;
 
 // What every action may use, by `use super::*`.
 use super::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, describe_health, judge_serving};
@@ -111,6 +116,8 @@ list_actions! {
     // Each of the following is an enum, whose variants have their own words.
     ;
     Access(AccessChange),
+    Restore(RestoreStep),
+    WithoutQuorum(StartWithoutQuorum),
 }
 
 /// The questions that the planner, the guards and the executor ask about an action. What is not `async` does no I/O.
@@ -131,6 +138,11 @@ pub trait Action {
 
     fn target_label(&self, view: &ClusterView) -> String {
         self.target_member().map_or_else(String::new, |id| view.member_label(id))
+    }
+
+    /// Returns the line with which the step begins, if that is not its word and its target.
+    fn announce(&self) -> Option<String> {
+        None
     }
 
     // What it needs.
@@ -184,9 +196,9 @@ pub trait Action {
 
     // What speaks against it. The guards check the quorum themselves.
 
-    /// Returns whether it only starts a member, which needs no quorum.
+    /// Returns whether it needs no quorum, because it only starts a member or works without the cluster.
     fn only_starts(&self, _view: &ClusterView) -> bool {
-        false
+        self.traits().is_on_hosts
     }
 
     /// Returns whether it is only safe if this machine reaches a quorum of healthy members.
@@ -277,6 +289,10 @@ pub struct ActionTraits {
     pub writes_keys: bool,
     /// It changes how much of a database is in use, so later steps cannot check their disks in advance.
     pub frees_space: bool,
+    /// It works on hosts while the cluster may be silent, so the cluster is not observed for it.
+    pub is_on_hosts: bool,
+    /// Neighbouring steps with this trait run at the same time.
+    pub runs_together: bool,
     pub moves_leader: bool,
     pub stops_process: bool,
     pub starts_process: bool,
@@ -308,6 +324,8 @@ impl ActionTraits {
         leaves_no_trace: false,
         writes_keys: false,
         frees_space: false,
+        is_on_hosts: false,
+        runs_together: false,
         moves_leader: false,
         stops_process: false,
         starts_process: false,
@@ -320,6 +338,7 @@ impl ActionTraits {
     const AGREED: Self = ActionTraits { needs_agreement: true, ..Self::REQUEST };
     const MEMBERSHIP: Self = ActionTraits { needs_lock: true, ..Self::AGREED };
     const ANSWERED: Self = ActionTraits { is_confirmed_by_answer: true, ..Self::REQUEST };
+    const ON_HOSTS: Self = ActionTraits { is_on_hosts: true, needs_lock: true, ..Self::ANSWERED };
     const KEYS: Self = ActionTraits { writes_keys: true, ..Self::ANSWERED };
     const READ: Self = ActionTraits { is_read_only: true, ..Self::ANSWERED };
 

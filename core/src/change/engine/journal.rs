@@ -106,9 +106,9 @@ impl RunJournal {
     ///
     /// # Errors
     /// The disk is full or broken.
-    pub fn write_entry(&mut self, entry: JournalEntry<'_>) -> Result<()> {
+    pub fn write_entry(&self, entry: JournalEntry<'_>) -> Result<()> {
         let text = entry.into_line()?;
-        let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_data());
+        let written = (&self.file).write_all(text.as_bytes()).and_then(|()| self.file.sync_data());
         written.map_err(|source| JournalFailed { path: self.path.clone(), source }.into())
     }
 
@@ -267,7 +267,8 @@ impl RunRecord {
                 "outcome" => {
                     let (outcome, detail) = (Some(word(line, "outcome")), word(line, "detail"));
                     let result = line.get("result").cloned().unwrap_or_default();
-                    match run.steps.last_mut().filter(|step| step.number == number && step.outcome.is_none()) {
+                    // Steps that run at the same time end in any order.
+                    match run.steps.iter_mut().rfind(|step| step.number == number && step.outcome.is_none()) {
                         Some(step) => {
                             (step.outcome, step.detail, step.result, step.time) = (outcome, detail, result, time);
                         }

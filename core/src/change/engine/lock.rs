@@ -1,14 +1,20 @@
 //! The lock for changes that affect members. Only one such change runs at a time, from any machine. The lock is a key in the cluster, on a
-//! lease that its holder keeps alive. It is not a file, because two operators share no disk. It separates operators, but safety does not
-//! depend on it: the cluster is checked again before each step.
+//! lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it, a file on this machine does. It
+//! separates operators, but safety does not depend on it: the cluster is checked again before each step.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::file::FileWriteError;
 use crate::sandbox::process::{ProcessCondition, ProcessHandle};
 
 /// The key of the lock.
 pub(crate) const LOCK_KEY: &str = "etcdsh/change";
+/// The lock file in the state folder.
+const LOCK_FILE: &str = "restore.lock";
 /// The lifetime of the lock after its holder has died.
 const LOCK_TTL: Duration = Duration::from_secs(30);
 /// The delay before another attempt to release the lock.
@@ -132,6 +138,11 @@ impl ChangeLock {
         Ok(ChangeLock { voters, lease, renewing })
     }
 
+    /// Returns false if the cluster refused to write it.
+    pub(super) fn is_held(&self) -> bool {
+        self.lease.is_some()
+    }
+
     /// Releases the lock. If no endpoint responds, as during an election, a background task retries until the lease has expired. This
     /// process may live on, so others would take it for an active holder.
     pub(crate) async fn release(mut self) {
@@ -145,6 +156,50 @@ impl ChangeLock {
                 sleep(RELEASE_RETRY_DELAY).await;
             }
         });
+    }
+}
+
+/// The lock on this machine, held until it is dropped. Nobody waits for it: without a cluster to check, the plan would be stale then.
+pub(crate) struct MachineLock(Vec<File>);
+
+impl MachineLock {
+    /// Excludes all other runs that lock this machine. The cluster that a restore replaces may be unknown.
+    pub(crate) fn for_restore(state: &Path) -> Result<Self> {
+        MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
+    }
+
+    /// Excludes restores, and other changes of the same cluster. After a power cut, many clusters may be started at once.
+    pub(super) fn for_change(state: &Path, cluster: ClusterId) -> Result<Self> {
+        let lock =
+            MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
+        let busy = ChangeInProgress { holder: "a run on this machine".to_owned() };
+        lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
+    }
+
+    fn with_file(
+        mut self,
+        state: &Path,
+        name: &str,
+        try_lock: fn(&File) -> Result<(), TryLockError>,
+        busy: Error,
+    ) -> Result<Self> {
+        let path = state.join(name);
+        let file = (DirBuilder::new().recursive(true).mode(0o700).create(state))
+            .and_then(|()| OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path))
+            .map_err(|source| FileWriteError::from_io("open", &path, source))?;
+        // Other errors come from file systems without locks.
+        if let Err(TryLockError::WouldBlock) = try_lock(&file) {
+            return Err(busy);
+        }
+        self.0.push(file);
+        Ok(self)
+    }
+}
+
+impl Drop for MachineLock {
+    /// A child that is just being started has copies of the open files, which would keep the locks for a moment.
+    fn drop(&mut self) {
+        self.0.iter().for_each(|file| drop(file.unlock()));
     }
 }
 
@@ -284,7 +339,7 @@ pub(crate) async fn write_while<T>(
 
 /// Returns the warning for a change without a lock.
 fn explain_missing_lock(error: &Error) -> String {
-    format!("other changes are not locked out: {}", error.to_single_line())
+    format!("changes from other machines are not locked out: {}", error.to_single_line())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -303,6 +358,12 @@ struct ChangeInProgress {
     holder: String,
 }
 
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("a restore, or a change that etcd cannot lock, is running on this machine")]
+#[info(code = "restore_in_progress", sent = SendState::Never)]
+#[help("wait until it has finished; `change list` shows it")]
+struct RestoreInProgress;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -312,6 +373,22 @@ mod tests {
         let text = |text: &str| text.to_owned();
         let (run, operation) = (text("20261126T031500Z-defrag-87b8"), text("defrag"));
         LockHolder { run, operation, machine: read_hostname(), place: read_process_scope(), process }
+    }
+
+    #[test]
+    fn machine_lock_separates_restores_and_changes_of_one_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let state = home.path().join("state");
+        let lock_restore = || MachineLock::for_restore(&state).map_err(|error| error.code());
+        let lock_change = |id| MachineLock::for_change(&state, ClusterId(id)).map_err(|error| error.code());
+        let restore = lock_restore().unwrap();
+        assert_eq!([lock_restore().err(), lock_change(1).err()], [Some("restore_in_progress"); 2]);
+        drop(restore);
+        let change = lock_change(1).unwrap();
+        let refusals = [lock_restore().err(), lock_change(1).err(), lock_change(2).err()];
+        assert_eq!(refusals, [Some("restore_in_progress"), Some("change_under_way"), None]);
+        drop(change);
+        assert!(lock_restore().is_ok());
     }
 
     #[test]

@@ -4,7 +4,6 @@
 
 pub mod journal;
 pub(crate) mod lock;
-pub(super) mod start_without_quorum;
 mod step;
 
 use std::cell::{Cell, RefCell};
@@ -13,8 +12,9 @@ use tracing::Instrument;
 
 use super::*;
 use crate::change::actions::MoveLeader;
+use crate::change::actions::restore_cluster::ClusterRestore;
 use crate::change::engine::journal::{RunRecord, list_runs};
-use crate::change::engine::lock::{ChangeLock, write_while};
+use crate::change::engine::lock::{ChangeLock, MachineLock, write_while};
 use crate::change::guard::ApprovedPlan;
 use crate::change::report::{ChangeStopped, StepReport};
 use step::StepResult;
@@ -36,12 +36,29 @@ pub struct Executor<'r> {
     /// The time limit of a step.
     pub(super) timeout: Duration,
     pub(super) closures: HostClosures,
+    /// The new cluster, if the plan is a restore.
+    pub(super) restore: Option<&'r ClusterRestore>,
     /// The ID that the server assigned to an added member.
     pub(super) added: Cell<Option<MemberId>>,
     /// The cluster as it was when the last step was confirmed.
     pub(super) last_view: RefCell<ClusterView>,
     /// Set once this run or the interrupted one has applied a step. The cluster then needs time to settle.
     has_applied_step: Cell<bool>,
+}
+
+/// Approves and executes a plan that acts on hosts only, or reports it as a dry run. The cluster need not respond.
+pub(crate) async fn run_on_hosts(
+    ctx: &CallContext<'_>,
+    plan: ChangePlan,
+    before: &ClusterView,
+    options: &ChangeOptions,
+    restore: Option<&ClusterRestore>,
+) -> Result<ChangeReport> {
+    if options.dry_run {
+        return Ok(report_dry_run(plan, before, &options.allow));
+    }
+    let approved = guard::approve_plan(plan, before, &options.allow)?;
+    execute_plan(ctx, approved, before, options.wait.to_duration(), HostClosures::default(), restore).await
 }
 
 /// Executes a plan.
@@ -55,14 +72,15 @@ pub(crate) async fn execute_plan(
     before: &ClusterView,
     timeout: Duration,
     closures: HostClosures,
+    restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
     let plan = approved.plan();
-    let mut journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
+    let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
     let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
-    let lock =
+    let (lock, machine_lock) =
         lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
     let run = Executor {
         ctx,
@@ -70,6 +88,7 @@ pub(crate) async fn execute_plan(
         approved: &approved,
         timeout,
         closures,
+        restore,
         added: Cell::new(None),
         last_view: RefCell::new(before.clone()),
         has_applied_step: Cell::new(ctx.resume_state().is_some()),
@@ -77,11 +96,16 @@ pub(crate) async fn execute_plan(
     let done = async {
         if lock.is_some() {
             run.check_members_unchanged().await?;
+        }
+        if lock.is_some() || machine_lock.is_some() {
             check_not_resumed(ctx, journal.run_id())?;
         }
-        run.run_steps(before, &mut journal, &mut report).await
+        run.run_steps(before, &journal, &mut report).await
     };
+    let start = Instant::now();
     let done = done.await;
+    let took = start.elapsed();
+    drop(machine_lock);
     if let Some(lock) = lock {
         lock.release().await;
     }
@@ -91,30 +115,39 @@ pub(crate) async fn execute_plan(
     (report.ok, report.after, report.member_id) = (done.is_ok(), QuorumReport::from_view(&after), run.added.get());
     plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
     if let Err(error) = done {
-        return Err(run.explain_stop(report, &after, error));
+        return Err(match restore {
+            Some(restore) => restore.abort(error).await,
+            None => run.explain_stop(report, &after, error),
+        });
     }
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
     let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
-    let took = report.steps.iter().map(|step| step.took.to_duration()).sum();
     Ok(report.with_result(took, result))
 }
 
-/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock.
+/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock. Where etcd
+/// cannot hold the lock, this machine does.
 async fn acquire_lock(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &ChangePlan,
     run: &str,
     timeout: Duration,
-) -> Result<Option<ChangeLock>> {
+) -> Result<(Option<ChangeLock>, Option<MachineLock>)> {
     if !plan.actions().any(|action| action.traits().needs_lock && view.find_reason_to_skip(action).is_none()) {
-        return Ok(None);
+        return Ok((None, None));
     }
-    if let Some(message) = find_lock_obstacle(view) {
-        ctx.send_event(&OperationEvent::Warning { message });
-        return Ok(None);
+    let lock = match find_lock_obstacle(view) {
+        Some(message) => {
+            ctx.send_event(&OperationEvent::Warning { message });
+            None
+        }
+        None => Some(ChangeLock::acquire(ctx, view, plan, run, timeout).await.map_err(Error::mark_not_sent)?),
+    };
+    if lock.as_ref().is_some_and(ChangeLock::is_held) {
+        return Ok((lock, None));
     }
-    ChangeLock::acquire(ctx, view, plan, run, timeout).await.map(Some).map_err(Error::mark_not_sent)
+    Ok((lock, Some(MachineLock::for_change(&ctx.caller_dirs().state, plan.cluster_id)?)))
 }
 
 /// Returns why the lock cannot be written, if the cluster accepts no writes.
@@ -125,7 +158,9 @@ fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
         None if !view.accepts_writes() => "no quorum".to_owned(),
         None => return None,
     };
-    Some(format!("other changes are not locked out: the cluster has {has}, so the lock cannot be written"))
+    Some(format!(
+        "changes from other machines are not locked out: the cluster has {has}, so the lock cannot be written"
+    ))
 }
 
 /// Checks that no other run resumed the same change while this one waited for the lock.
@@ -180,28 +215,55 @@ impl<'r> Executor<'r> {
         if is_same { Ok(()) } else { Err(PlanRefused::stale_plan(self.plan().operation).into()) }
     }
 
-    /// Runs the steps in order, and stops at the first error.
-    async fn run_steps(&self, before: &ClusterView, journal: &mut RunJournal, report: &mut ChangeReport) -> Result<()> {
+    /// Runs the steps in order, and stops at the first error. Steps that run at the same time all run to their end.
+    async fn run_steps(&self, before: &ClusterView, journal: &RunJournal, report: &mut ChangeReport) -> Result<()> {
         let plan = self.plan();
         for action in plan.actions() {
             action.prepare(self).await.map_err(Error::mark_not_sent)?;
         }
-        for (step, number) in plan.steps.iter().zip(1..) {
-            self.ctx.send_event(&OperationEvent::Step { number, of: plan.steps.len(), step: step.describe(before) });
-            for step in self.find_leader_transfer(&step.action).await.iter().chain([step]) {
-                if let Err(error) = self.run_and_record_step(step, number, before, journal, report).await {
-                    let rest = plan.steps.iter().skip(number);
-                    report
-                        .steps
-                        .extend(rest.map(|step| StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO)));
-                    return Err(error);
-                }
+        let numbered: Vec<(&PlanStep, usize)> = plan.steps.iter().zip(1..).collect();
+        let runs_together = |step: &PlanStep| step.action.traits().runs_together;
+        let mut done = Ok(());
+        for group in numbered.chunk_by(|(a, _), (b, _)| runs_together(a) && runs_together(b)) {
+            if done.is_err() {
+                let skip = |(step, _): &(&PlanStep, usize)| {
+                    StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO)
+                };
+                report.steps.extend(group.iter().map(skip));
+                continue;
+            }
+            for &(step, number) in group {
+                self.ctx.send_event(&OperationEvent::Step { number, of: numbered.len(), step: step.describe(before) });
+            }
+            let runs = group.iter().map(|&(step, number)| self.run_planned_step(step, number, before, journal));
+            for (row, ended) in join_all(runs).await.into_iter().flatten() {
+                report.steps.push(row);
+                done = done.and(ended);
             }
         }
+        done?;
         for action in plan.actions() {
             action.clean_up(self).await?;
         }
         Ok(())
+    }
+
+    /// Runs a step of the plan, after the leadership transfer that it may need.
+    async fn run_planned_step(
+        &self,
+        step: &PlanStep,
+        number: usize,
+        before: &ClusterView,
+        journal: &RunJournal,
+    ) -> Vec<(StepReport, Result<()>)> {
+        let mut results = Vec::new();
+        if let Some(transfer) = self.find_leader_transfer(&step.action).await {
+            results.push(self.run_and_record_step(&transfer, number, before, journal).await);
+        }
+        if results.iter().all(|(_, ended)| ended.is_ok()) {
+            results.push(self.run_and_record_step(step, number, before, journal).await);
+        }
+        results
     }
 
     /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the leader after planning.
@@ -226,9 +288,8 @@ impl<'r> Executor<'r> {
         step: &PlanStep,
         number: usize,
         before: &ClusterView,
-        journal: &mut RunJournal,
-        report: &mut ChangeReport,
-    ) -> Result<()> {
+        journal: &RunJournal,
+    ) -> (StepReport, Result<()>) {
         let (start, word, last_endpoint, added) =
             (Instant::now(), step.action.word(), RefCell::new(None), self.added.get());
         let span = tracing::info_span!("step", number, step = word);
@@ -250,12 +311,14 @@ impl<'r> Executor<'r> {
         let member = new_id.map_or_else(|| row.target.clone(), |id| format!("{} ({id})", row.target));
         let endpoint = last_endpoint.take().map(tracing::field::display);
         tracing::info!(parent: &span, member, endpoint, took = ?start.elapsed(), outcome = outcome.word(), "step");
-        report.steps.push(row);
-        error.or(written.err()).map_or(Ok(()), Err)
+        (row, error.or(written.err()).map_or(Ok(()), Err))
     }
 
     /// Observes the cluster once more for the report. A failure is no error, and after Ctrl-C this wait is short.
     async fn observe_finally(&self) -> ClusterView {
+        if self.plan().has_step(|it| it.is_on_hosts) {
+            return self.last_view.borrow().clone();
+        }
         let given_up = async {
             self.ctx.cancel_token().cancelled().await;
             sleep(FINAL_OBSERVE_TIMEOUT).await;

@@ -90,7 +90,7 @@ impl Executor<'_> {
         &self,
         step: &PlanStep,
         number: usize,
-        journal: &mut RunJournal,
+        journal: &RunJournal,
         last_endpoint: &RefCell<Option<Endpoint>>,
     ) -> Result<StepResult> {
         let (action, traits) = (&step.action, step.action.traits());
@@ -99,7 +99,10 @@ impl Executor<'_> {
         {
             return Ok(StepResult::already_done(StepEffect::already(reason)));
         }
-        let view = &self.wait_until_allowed(step).await.map_err(Error::mark_not_sent)?;
+        let view = &match traits.is_on_hosts {
+            true => self.last_view.borrow().clone(),
+            false => self.wait_until_allowed(step).await.map_err(Error::mark_not_sent)?,
+        };
         self.ctx.check_cancelled().map_err(Error::mark_not_sent)?;
         if let Some(reason) = self.find_nothing_to_do(action, view) {
             return Ok(StepResult::already_done(StepEffect::already(reason)));
@@ -109,7 +112,7 @@ impl Executor<'_> {
         self.ctx.send_event(&OperationEvent::Intent { number, step: action.word().to_owned() });
         let running = &RunningStep { run: self, action, view, last_endpoint, permit: WritePermit(()) };
         let mut effect = match action.perform(running).await {
-            Err(lost) if lost.send_state() == Some(SendState::Maybe) && !traits.is_read_only => {
+            Err(lost) if lost.send_state() == Some(SendState::Maybe) && !traits.is_read_only && !traits.is_on_hosts => {
                 action.resolve_lost_answer(running, lost).await?
             }
             performed => performed?,

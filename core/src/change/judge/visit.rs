@@ -2,10 +2,6 @@
 //! samples, one JSON object a line.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +10,7 @@ use super::metrics::{LatencyHistogram, MemberMetrics};
 use crate::caller_dirs::CallerDirs;
 use crate::change::view::MemberView;
 use crate::id::{ClusterId, MemberId};
+use crate::line_file::LineFile;
 use crate::units::format_rfc3339;
 use crate::value::{Value, parse_time};
 
@@ -69,19 +66,18 @@ pub(crate) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// The name of the histogram of writes to the database.
 pub(crate) const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
 
-fn visits_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
-    dirs.state.join("beacons").join(format!("{cluster}.visits.jsonl"))
+fn visits_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+    LineFile::new(dirs, &format!("{cluster}.visits.jsonl"))
 }
 
 /// Reads the earlier visits to a cluster, the oldest first. Those of a cluster that was recreated under the same ID do not count, nor those
 /// of a wrong clock.
 pub(crate) fn read_visits(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64, i64)) -> Vec<VisitRecord> {
-    let text = std::fs::read_to_string(visits_path(dirs, cluster)).unwrap_or_default();
     let (time, revision, term) = now;
     let is_earlier = |visit: &VisitRecord| {
         visit.form <= VISIT_FORMAT && visit.time < time && visit.revision <= revision && visit.term <= term
     };
-    text.lines().filter_map(|line| serde_json::from_str(line).ok()).filter(is_earlier).collect()
+    visits_file(dirs, cluster).read_lines(|line| serde_json::from_str(line).ok().filter(is_earlier))
 }
 
 /// Stores the counters of this visit, unless the last one is recent. Write errors are ignored, because the findings do not depend on it.
@@ -89,25 +85,11 @@ pub(crate) fn record_visit(dirs: &CallerDirs, facts: &ClusterFacts) {
     let is_recent = facts.visits.last().is_some_and(|last| facts.now.0 - last.time < VISIT_INTERVAL_NS);
     let Some(visit) = build_visit(facts).filter(|_| !is_recent) else { return };
     let Ok(line) = serde_json::to_string(&visit) else { return };
-    let path = visits_path(dirs, facts.view.cluster_id);
-    let Some(folder) = path.parent() else { return };
-    let _ = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    let file = visits_file(dirs, facts.view.cluster_id);
     if facts.visits.len() >= MAX_VISITS {
-        let _ = keep_newest(&path);
+        file.keep_last(MAX_VISITS / 2);
     }
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path);
-    let _ = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
-}
-
-/// Deletes the older half of the visits.
-fn keep_newest(path: &Path) -> std::io::Result<()> {
-    let text = std::fs::read_to_string(path)?;
-    let lines: Vec<&str> = text.lines().collect();
-    let kept: String =
-        lines.iter().skip(lines.len().saturating_sub(MAX_VISITS / 2)).map(|line| format!("{line}\n")).collect();
-    let part = path.with_extension("part");
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?.write_all(kept.as_bytes())?;
-    std::fs::rename(&part, path)
+    file.append_line(&line);
 }
 
 fn build_visit(facts: &ClusterFacts) -> Option<VisitRecord> {

@@ -7,9 +7,6 @@ mod folder;
 pub mod list;
 pub mod run;
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::caller_dirs::CallerDirs;
@@ -18,30 +15,24 @@ use crate::change::judge::facts::SoundBackup;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::id::{ClusterId, Revision};
+use crate::line_file::LineFile;
 use crate::units::UtcTimestamp;
 use folder::{has_backup_name, note_path, read_folder};
 
-fn folders_path(dirs: &CallerDirs, cluster: ClusterId) -> PathBuf {
-    dirs.state.join("beacons").join(format!("{cluster}.backups.txt"))
+fn folders_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+    LineFile::new(dirs, &format!("{cluster}.backups.txt"))
 }
 
 fn read_folders(dirs: &CallerDirs, cluster: ClusterId) -> Vec<PathBuf> {
-    let text = std::fs::read_to_string(folders_path(dirs, cluster)).unwrap_or_default();
-    text.lines().map(PathBuf::from).collect()
+    folders_file(dirs, cluster).read_lines(|line| Some(line.into()))
 }
 
 /// Records a folder with backups of a cluster. Write errors are ignored, because only messages need it.
 fn record_folder(dirs: &CallerDirs, cluster: ClusterId, folder: &Path) {
-    let path = folders_path(dirs, cluster);
     let Some(name) = folder.to_str().filter(|name| !name.contains('\n')) else { return };
-    if read_folders(dirs, cluster).iter().any(|known| known == folder) {
-        return;
+    if !read_folders(dirs, cluster).iter().any(|known| known == folder) {
+        folders_file(dirs, cluster).append_line(name);
     }
-    if let Some(parent) = path.parent() {
-        let _ = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
-    }
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
-    let _ = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()));
 }
 
 /// Returns the newest known backup of a cluster.

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 
 use super::prelude::*;
 use crate::args::Kind;
+use crate::caller_dirs::CallerDirs;
 use crate::change::actions::check_space::SpaceNotFreed;
 use crate::change::engine::journal::{
     RunName, RunRecord, RunState, find_last_resume, find_run, list_runs, list_unreadable,
@@ -18,9 +19,10 @@ use crate::error::{Error, ErrorInfo, SendState};
 use crate::event::OperationEvent;
 use crate::id::ClusterId;
 use crate::operation::{CatalogueEntry, OperationList};
+use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};
 use crate::units::{ClosureId, UtcTimestamp};
-use crate::value::{Record, Value};
+use crate::value::{Record, Value, to_value};
 
 record! {
     /// A run of a change.
@@ -202,7 +204,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         details: "The change is planned again from the current state of the cluster, with its original arguments. \
                   Completed steps are skipped. The journal shows those that the cluster does not, such as a restart. \
                   From another machine, which has no journal, run the original command again. Refusals that were \
-                  overridden stay overridden.",
+                  overridden stay overridden. To resume a restore, a script needs the capability `restore` instead.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
         examples: &[
             example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
@@ -212,6 +214,12 @@ impl<L: OperationList> Operation for ChangeResume<L> {
     };
     type Args = ChangeArgs<ChangeResumeArgs>;
     type Report = ForwardedReport<ChangeReport>;
+
+    /// To resume a restore is to restore.
+    fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
+        let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
+        is_restore(&run).then_some(Capability::Restore)
+    }
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<Self::Report> {
         let state = &ctx.caller_dirs().state;
@@ -223,11 +231,15 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         if run.stopped_by.as_deref() == Some(SpaceNotFreed::CODE) {
             return Err(SpaceStillExhausted { id: run.id, operation: run.operation }.into());
         }
-        let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change());
+        let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change() || is_restore(&run));
         let entry =
             entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
         let record = restore_arguments(entry, &run, args.closure, &options)?;
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
+        if is_restore(&run) {
+            let report = Box::pin(resume_restore(&resumed, entry.card.name, record)).await?;
+            return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));
+        }
         match Box::pin(entry.run(&resumed, record)).await? {
             OperationOutput::Value(report) => Ok(Self::Report::new(report)),
             OperationOutput::Stream(_) => Err(Error::internal("a change returned a stream")),

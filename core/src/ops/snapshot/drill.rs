@@ -1,13 +1,13 @@
 //! `snapshot drill`: restores a temporary cluster from a snapshot, and compares the two.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::change::actions::restore_cluster::ClusterCheck;
 use crate::change::hash::{self, DataConsistency};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::context::CallContext;
@@ -46,22 +46,6 @@ args! {
         members: i64 = 1,
         /// Timeout until all members serve.
         wait: ElapsedTime = "120s",
-    }
-}
-
-record! {
-    /// A check of a restored cluster.
-    pub struct ClusterCheck {
-        /// The check. A drill has healthy, hash (contents if members have no hash), keys, users, roles, leases and write. After contents,
-        /// several members are also compared by hash.
-        check: String,
-        /// True if it passed; null if it could not be compared.
-        #[role(Verdict)]
-        ok: Option<bool>,
-        /// The value in the snapshot.
-        expected: String,
-        /// The value in the cluster.
-        found: String,
     }
 }
 
@@ -358,7 +342,7 @@ async fn compare_with_snapshot(
 ) -> Result<Vec<ClusterCheck>> {
     let cluster = Arc::new(Cluster::new(sandbox.profile()?)?);
     let view = observe_cluster(&cluster, ObserveDepth::Reads).await?;
-    let mut checks = vec![check_equal("healthy", members, view.healthy_voters() as u64)];
+    let mut checks = vec![ClusterCheck::compare("healthy", members, view.healthy_voters() as u64)];
     let hashed = compare_hashes(ctx, &cluster, &view, file).await?;
     let has_hash = hashed.is_some();
     checks.push(match hashed {
@@ -368,17 +352,12 @@ async fn compare_with_snapshot(
     let node = find_reader(&cluster, rpc::ReadConsistency::Linearizable).await?;
     let deadline = || Instant::now() + REQUEST_TIMEOUT;
     checks.push(compare_key_count(&node, file).await?);
-    checks.push(check_equal("users", file.records.users.len(), node.user_names(deadline()).await?.len()));
-    checks.push(check_equal("roles", file.records.roles.len(), node.role_names(deadline()).await?.len()));
+    checks.push(ClusterCheck::compare("users", file.records.users.len(), node.user_names(deadline()).await?.len()));
+    checks.push(ClusterCheck::compare("roles", file.records.roles.len(), node.role_names(deadline()).await?.len()));
     checks.push(compare_leases(node.lease_ids(deadline()).await?, file, started_at).await?);
     let written = sandbox.write_test_key(TEST_KEY, deadline()).await;
     let outcome = written.as_ref().map_or_else(|error| error.to_single_line(), |()| "accepted".to_owned());
-    checks.push(ClusterCheck {
-        check: "write".to_owned(),
-        ok: Some(written.is_ok()),
-        expected: "accepted".to_owned(),
-        found: outcome,
-    });
+    checks.push(ClusterCheck::new("write", Some(written.is_ok()), "accepted", outcome));
     if written.is_ok() && !has_hash && members > 1 {
         checks.push(compare_members(ctx, &cluster).await?);
     }
@@ -390,7 +369,7 @@ async fn compare_with_snapshot(
 async fn compare_members(ctx: &CallContext<'_>, cluster: &Arc<Cluster>) -> Result<ClusterCheck> {
     let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
     let report = hash::compare_members(ctx, cluster, &view, None, REQUEST_TIMEOUT).await?;
-    let check = check_equal("hash", DataConsistency::Consistent.to_string(), report.verdict.to_string());
+    let check = ClusterCheck::compare("hash", DataConsistency::Consistent.to_string(), report.verdict.to_string());
     Ok(ClusterCheck { ok: check.ok.filter(|_| report.verdict != DataConsistency::NotComparable), ..check })
 }
 
@@ -418,7 +397,7 @@ async fn compare_hashes(
     let found = of_members.iter().map(|(hash, _)| format!("{hash:08x}")).collect::<Vec<_>>().join(", ");
     let ok = of_members.len() == view.voters().count() && of_members.iter().all(|(hash, _)| *hash == own.hash);
     let expected = format!("{:08x} at revision {revision}", own.hash);
-    Ok(Some(ClusterCheck { check: "hash".to_owned(), ok: Some(ok), expected, found }))
+    Ok(Some(ClusterCheck::new("hash", Some(ok), expected, found)))
 }
 
 /// Compares all keys, with their values and revisions.
@@ -429,7 +408,7 @@ async fn compare_contents(cluster: &Arc<Cluster>, file: DrillSource<'_>) -> Resu
             .await;
     let (diffed, _) = compared.map_err(|error| error.with_renamed_argument("a", "file"))?;
     let DifferenceCounts { added, removed, changed, touched, .. } = diffed.summary.total;
-    Ok(check_equal(
+    Ok(ClusterCheck::compare(
         "contents",
         "0 keys differ".to_owned(),
         format!("{} keys differ", added + removed + changed + touched),
@@ -442,7 +421,7 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
     let found = node.read_range(&query, Instant::now() + REQUEST_TIMEOUT).await?.count.unsigned_abs();
     let all = file.figures.keys;
     if found + 1 != all {
-        return Ok(check_equal("keys", all, found));
+        return Ok(ClusterCheck::compare("keys", all, found));
     }
     let image = Arc::clone(file.image);
     let has_bump = tokio::task::spawn_blocking(move || {
@@ -454,14 +433,14 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
         Ok::<_, Error>(has_bump)
     });
     let has_bump = has_bump.await.map_err(Error::internal)??;
-    Ok(check_equal("keys", all - u64::from(has_bump), found))
+    Ok(ClusterCheck::compare("keys", all - u64::from(has_bump), found))
 }
 
 /// Compares the leases. Leases that have expired since may be missing.
 async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: Instant) -> Result<ClusterCheck> {
     let (all, found) = (file.records.leases, live.len() as u64);
     if found == all {
-        return Ok(check_equal("leases", all, found));
+        return Ok(ClusterCheck::compare("leases", all, found));
     }
     let passed = started_at.elapsed().as_secs_f64();
     let image = Arc::clone(file.image);
@@ -481,17 +460,12 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
     let expired = of_file.values().filter(|life| may_have_expired(**life, passed)).count();
     let ok = unknown == 0 && expired == of_file.len();
     let found = if expired > 0 { format!("{found}, and {expired} that have expired") } else { found.to_string() };
-    Ok(ClusterCheck { check: "leases".to_owned(), ok: Some(ok), expected: all.to_string(), found })
+    Ok(ClusterCheck::new("leases", Some(ok), all, found))
 }
 
 /// Returns true if a lease with this TTL may have expired after a time, in seconds.
 fn may_have_expired(life: i64, passed: f64) -> bool {
     u32::try_from(life).is_ok_and(|life| f64::from(life) <= passed)
-}
-
-pub(crate) fn check_equal<T: PartialEq + Display>(check: &str, expected: T, found: T) -> ClusterCheck {
-    let ok = expected == found;
-    ClusterCheck { check: check.to_owned(), ok: Some(ok), expected: expected.to_string(), found: found.to_string() }
 }
 
 #[cfg(test)]

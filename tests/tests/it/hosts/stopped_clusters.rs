@@ -87,9 +87,18 @@ fn member_without_its_data_is_not_started() {
     cluster.call("sandbox wipe", json!({ "member": "infra3" })).unwrap();
     let error = cluster.call("rolling-restart", json!({ "members": ["infra3"] })).unwrap_err();
     assert_eq!(error.code(), "data_missing", "{error:?}");
+    // No member is started while a restore holds the lock of this machine.
+    let lock = std::fs::File::create(cluster.caller.dirs.state.join("restore.lock")).unwrap();
+    lock.lock().unwrap();
+    assert_eq!(cluster.call("rolling-restart", json!({})).unwrap_err().code(), "restore_in_progress");
+    lock.unlock().unwrap();
     // The others are a quorum without it.
     let started = cluster.call("rolling-restart", json!({})).unwrap();
     assert_eq!((&started["ok"], get_column(&started["steps"], "step").len()), (&json!(true), 2), "{started}");
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    let run = cluster.call("change show", json!({ "id": id })).unwrap();
+    assert_eq!(get_column(&run["steps"], "step"), ["start_member"; 2], "{run}");
+    assert_eq!(get_column(&run["steps"], "outcome"), ["done"; 2], "{run}");
     let health = cluster.call("health", json!({})).unwrap();
     assert_eq!(["infra1", "infra3"].map(|name| &get_row(&health, name)["verdict"]), ["healthy", "down"], "{health}");
 }

@@ -1,528 +1,650 @@
-//! Creates the data dirs of a whole cluster, and installs them on its members' hosts.
-//!
-//! The steps: create all data dirs on this machine, and copy them beside the old ones; stop all members; check that their peer URLs are
-//! free; rename the old data dirs and install the new ones; start and compare all members. No member is stopped before all copies are
-//! complete. An interrupted restore leaves each member with its old data (in place or renamed) or with the new ones.
-//!
-//! There is no journal. The IDs in restored data follow from the token and the peer URLs. So a run with the same token recognizes restored
-//! members and does the rest, from any machine.
+//! The restore on the members' hosts: all that is checked before its first step, and its plan. The engine of changes runs the steps.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use serde::Deserialize;
 
-use super::checks::connect_any_cluster;
-use super::checks::{RestoreIncomplete, RestoreRefusal};
-use super::checks::{SnapshotBasis, check_newer_data};
-use super::checks::{
-    check_host_can_restore, check_no_quorum_running, check_same_cluster, inspect_hosts, list_clusters_on_disk,
-};
-use super::plan::{check_peer_urls_free, list_members};
+use super::plan::{Args, PlannedRestore, RestoreOverride, is_restore, list_members};
 use crate::caller_dirs::CallerDirs;
-use crate::change::hash::{DataConsistency, compare_members};
-use crate::change::hosts::MemberExited;
-use crate::change::{ClusterView, ObserveDepth, observe_cluster, revision_samples};
-use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::change::actions::restore_cluster::{
+    RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
+};
+use crate::change::engine::journal::list_runs;
+use crate::change::engine::lock::MachineLock;
+use crate::change::engine::run_on_hosts;
+use crate::change::guard::RefusalCode;
+use crate::change::hosts::run_on_all;
+use crate::change::view::{MemberView, quorum_of, same_urls};
+use crate::change::{
+    ChangeOptions, ChangePlan, ChangeReport, ClusterView, ObserveDepth, observe_cluster, revision_samples,
+};
+use crate::context::{CallContext, ResumeState};
+use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
-use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
-use crate::format::bolt::BoltFile;
-use crate::format::storage_error::{StorageError, StorageFileError};
-use crate::host::{DataOwner, HostProcessState, MemberDriver, StagedData};
+use crate::file::StagingDir;
+use crate::host::{DataOwner, HostProcessState, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
-use crate::offline;
-use crate::ops::snapshot::drill::{ClusterCheck, check_equal};
-use crate::restore::{RestoreSpec, check_free_space, restore_data_dir};
-use crate::units::quote_argument;
-use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
+use crate::ops::snapshot::drill::{check_wait, find_target_version};
+use crate::restore::check_free_space;
+use crate::units::{escape_word, quote_argument};
+use crate::value::{Record, Value};
+use crate::version::Version;
+use crate::wait::sleep_cancellable;
 
-/// The base name of the staging dir inside an existing folder.
-const STAGING_NAME: &str = "members";
+/// The time for which a process must run. Processes in a restart loop do not serve.
+const STABLE_PERIOD: Duration = Duration::from_secs(3);
 
-/// A member of the new cluster.
-#[derive(Debug)]
-pub(super) struct RestoreTarget {
-    pub(super) member: MemberId,
-    pub(super) cluster: ClusterId,
-    pub(super) peer_urls: Vec<String>,
-    pub(super) host: Option<MemberDriver>,
-    pub(super) spec: RestoreSpec,
-    /// The version of its etcd, if it responded.
-    pub(super) etcd: Option<String>,
-    pub(super) outcome: Option<&'static str>,
-    /// The new path of its old data, once they are renamed.
-    pub(super) renamed_data: OnceLock<String>,
-}
-
-impl RestoreTarget {
-    /// Returns the path of its final data dir.
-    pub(super) fn final_data_dir(&self) -> String {
-        let hosts = self.host.as_ref().map(MemberDriver::data_dir);
-        hosts.unwrap_or_else(|| self.spec.data_dir.to_string_lossy().into_owned())
+impl PlannedRestore {
+    /// Replaces the cluster of the profile on its hosts, unless it is a dry run.
+    pub(super) async fn restore_on_hosts(
+        &mut self,
+        ctx: &CallContext<'_>,
+        operation: &'static str,
+    ) -> Result<ChangeReport> {
+        self.check_old_cluster(ctx).await?;
+        // Another restore would change the hosts while they are checked.
+        let _lock = MachineLock::for_restore(&ctx.caller_dirs().state)?;
+        self.check_hosts(ctx).await?;
+        let staging = create_staging_dir(ctx.caller_dirs(), self.new.list_pending().count(), self.size())?;
+        self.new.progress.staging.replace(Some(staging));
+        let view = self.old.clone().unwrap_or_else(|| ClusterView::without_members(self.new.cluster_id));
+        let plan = ChangePlan { resume_args: self.list_resume_args(), ..ChangePlan::new(operation, &view) };
+        let is_allowed = |code: &RefusalCode| self.args.allow.iter().any(|check| check.word() == code.word());
+        let allow = RefusalCode::ALL.iter().copied().filter(is_allowed).collect();
+        let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait };
+        let resumed = self.find_interrupted_run(ctx).map(|state| ctx.with_resume_state(state));
+        run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
     }
 
-    pub(super) fn require_host(&self) -> Result<&MemberDriver> {
-        self.host
-            .as_ref()
-            .filter(|host| host.is_known())
-            .ok_or_else(|| RestoreRefusal::NoHostDriver { member: self.spec.name.clone() }.into())
+    /// Returns the arguments with all decisions made. The cluster that `--live` reads is stopped later.
+    fn list_resume_args(&self) -> Record {
+        let Args { file, target_version, rewrite, scrub_alarms, scrub_auth, skip_hash_check, wait, .. } = &self.args;
+        let members = self.new.members.iter().take(1).flat_map(|member| &member.spec.initial_cluster);
+        let args = [
+            ("file", file.to_string_lossy().into_owned().into()),
+            ("initial_cluster", Value::List(members.map(|(name, url)| format!("{name}={url}").into()).collect())),
+            ("initial_cluster_token", self.new.token.clone().into()),
+            ("target_version", target_version.map_or(Value::Null, |version| version.to_string().into())),
+            ("rewrite", (*rewrite).into()),
+            ("scrub_alarms", (*scrub_alarms).into()),
+            ("scrub_auth", (*scrub_auth).into()),
+            ("skip_hash_check", (*skip_hash_check).into()),
+            ("wait", format!("{}ns", wait.0).into()),
+        ];
+        args.into_iter().filter(|(_, value)| *value != Value::Null).collect()
     }
 
-    /// Returns true if the data is those of this restore.
-    fn has_restored_data(&self, data: &DataOwner) -> bool {
-        *data == DataOwner::Member { member: self.member, cluster: self.cluster }
+    /// Finds the run of this machine that the token resumes, so that `change list` does not offer it any more.
+    fn find_interrupted_run(&self, ctx: &CallContext<'_>) -> Option<ResumeState> {
+        let state = &ctx.caller_dirs().state;
+        let mut runs = list_runs(state).into_iter();
+        // The cluster ID follows from the token.
+        let run = runs.find(|run| run.cluster_id == self.new.cluster_id && is_restore(run))?;
+        (ctx.resume_state().is_none() && run.state.is_resumable()).then(|| ResumeState::load(state, &run))
     }
-}
 
-/// Creates the data dirs of all members in one folder, which gets its name when all of them are complete.
-pub(super) async fn create_data_dirs(
-    ctx: &CallContext<'_>,
-    source: RestoreSource<'_>,
-    targets: &mut [RestoreTarget],
-    folder: &Path,
-    size: u64,
-    dry_run: bool,
-) -> Result<()> {
-    // An existing folder is not replaced: it may be a mount point or a link.
-    let exists = folder.symlink_metadata().is_ok();
-    let place = if exists { folder.join(STAGING_NAME) } else { folder.to_owned() };
-    let not_empty = || RestoreRefusal::FolderNotEmpty { path: folder.to_owned() };
-    if exists && !folder.is_dir() {
-        return Err(not_empty().into());
+    fn is_resumed(&self) -> bool {
+        self.args.initial_cluster_token.as_ref() == Some(&self.new.token)
     }
-    let staged = StagingDir::create_beside(&place).map_err(|error| error.for_argument("data_dirs"))?;
-    if exists && !is_empty_folder(folder, staged.path()) {
-        return Err(not_empty().into());
-    }
-    check_free_space(staged.path(), targets.len(), size).map_err(|error| error.for_argument("data_dirs"))?;
-    if dry_run {
-        return Ok(());
-    }
-    source.create_data_dirs(ctx, targets.iter().map(|target| &target.spec), staged.path()).await?;
-    let failed = |source| Error::from(FileWriteError::from_io("rename", folder, source)).for_argument("data_dirs");
-    if exists {
-        for target in &*targets {
-            std::fs::rename(data_dir_in(staged.path(), &target.spec), data_dir_in(folder, &target.spec))
-                .map_err(failed)?;
+
+    /// Checks what the members' answers and the snapshot show.
+    async fn check_old_cluster(&self, ctx: &CallContext<'_>) -> Result<()> {
+        if ctx.resume_state().is_some() && !self.is_resumed() {
+            return Err(RestoreRefusal::SnapshotChanged { path: self.args.file.clone() }.into());
         }
-    } else {
-        std::fs::rename(staged.path(), folder).map_err(failed)?;
-    }
-    let parent = place.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_folder(parent).map_err(failed)?;
-    for target in targets {
-        target.outcome = Some("made");
-    }
-    Ok(())
-}
-
-/// Returns true if a folder contains only the staging dir and lost+found.
-fn is_empty_folder(folder: &Path, own: &Path) -> bool {
-    let entries = std::fs::read_dir(folder).map(|entries| entries.flatten().map(|entry| entry.path()));
-    entries.is_ok_and(|mut paths| paths.all(|path| path == own || path.ends_with(LOST_AND_FOUND)))
-}
-
-/// Replaces the cluster of the profile on its hosts, and returns the checks of the new cluster.
-pub(super) async fn restore_on_hosts(
-    ctx: &CallContext<'_>,
-    source: RestoreSource<'_>,
-    targets: &mut [RestoreTarget],
-    revision: Revision,
-    options: HostRestoreOptions<'_>,
-) -> Result<Vec<ClusterCheck>> {
-    let HostRestoreOptions {
-        patience,
-        answers_allowed,
-        unknown_state,
-        old,
-        snapshot,
-        data,
-        size,
-        dry_run,
-        check_replaceable,
-        is_related,
-        basis,
-        record_restore,
-    } = options;
-    let _lock = lock_restores(ctx)?;
-    let known = [old.map(list_members).unwrap_or_default(), snapshot.to_vec()].concat();
-    let before = inspect_hosts(ctx, targets, &known).await?;
-    let fresh: Vec<bool> =
-        targets.iter().zip(&before).map(|(target, view)| !target.has_restored_data(&view.data)).collect();
-    if let Some(reason) = unknown_state {
-        // The endpoints may belong to another cluster than the hosts.
-        let old_view = old.filter(|old| list_clusters_on_disk(&before).contains(&old.cluster_id));
-        check_no_quorum_running(ctx, targets, &fresh, old_view, snapshot, reason).await?;
-    }
-    check_same_cluster(&before, &fresh, is_related)?;
-    let lost: Vec<&str> =
-        targets.iter().zip(&fresh).filter(|(_, f)| **f).map(|(target, _)| &*target.spec.name).collect();
-    let id = targets.first().map_or(ClusterId(0), |target| target.cluster);
-    let is_running = old.is_some_and(|old| old.cluster_id == id);
-    if !lost.is_empty() && (is_running || revision_samples::has_run(ctx.caller_dirs(), id)) {
-        return Err(RestoreRefusal::RestoredClusterHasRun { cluster_id: id, lost: lost.join(", ") }.into());
-    }
-    check_newer_data(ctx, targets, &fresh, old, basis).await?;
-    let remaining = || targets.iter().zip(&fresh).filter(|(_, fresh)| **fresh).map(|(target, _)| target);
-    run_in_parallel(remaining(), async |target| check_host_can_restore(ctx, target, data, size).await).await?;
-    let staged = create_staging_dir(ctx.caller_dirs(), remaining().count(), size)?;
-    if dry_run {
-        return Ok(Vec::new());
-    }
-    let token = targets.first().map(|target| target.spec.initial_cluster_token.clone()).unwrap_or_default();
-    // The token is reported first: a killed process cannot report it later.
-    report_step(
-        ctx,
-        1,
-        &format!(
-            "create the data dirs; the restore can be resumed with `--initial-cluster-token {}`",
-            quote_argument(&token)
-        ),
-    );
-    source.create_data_dirs(ctx, remaining().map(|target| &target.spec), staged.path()).await?;
-    let copies = copy_to_hosts(ctx, targets, &fresh, staged.path()).await?;
-    drop(staged);
-    let replaced = async {
-        // The old cluster may have recovered in the meantime.
-        match ctx.run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads)).await {
-            Ok(view) if view.cluster_id != id => check_replaceable(&view)?,
-            _ => ctx.check_cancelled()?,
+        if let Some(old) = self.old.as_ref().filter(|old| old.cluster_id != self.new.cluster_id) {
+            check_replaceable(old, &self.args)?;
+            if self.args.initial_cluster.is_empty() {
+                self.check_peer_urls_unchanged(old)?;
+            }
         }
-        record_restore(&list_clusters_on_disk(&before))?;
-        replace_data_dirs(ctx, targets, &copies, patience, answers_allowed)
-            .await
-            .map_err(|source| explain_resume(targets, source))
-    };
-    let replaced = replaced.await;
-    if replaced.is_err() {
-        remove_copies(copies.iter().flatten()).await;
-    }
-    replaced?;
-    for (target, fresh) in targets.iter_mut().zip(&fresh) {
-        target.outcome = Some(if *fresh { "restored" } else { "already" });
-    }
-    let add_resume_help = |source| explain_resume(targets, source);
-    ctx.check_cancelled().map_err(add_resume_help)?;
-    let failed = |source| {
-        add_resume_help(FileWriteError::from_io("write to", &ctx.caller_dirs().state.join("beacons"), source).into())
-    };
-    revision_samples::record_cluster_start(ctx.caller_dirs(), id).map_err(failed)?;
-    report_step(ctx, 5, "start all members");
-    let started =
-        run_in_parallel(targets.iter(), async |target| target.require_host()?.start(ctx, None, patience).await).await;
-    started.map_err(add_resume_help)?;
-    report_step(ctx, 6, "compare all members");
-    compare_new_cluster(ctx, targets, revision, patience).await.map_err(add_resume_help)
-}
-
-/// Adds the token that resumes the restore, and the paths of the renamed data, to an error.
-fn explain_resume(targets: &[RestoreTarget], source: Error) -> Error {
-    let token = targets.first().map(|target| target.spec.initial_cluster_token.clone()).unwrap_or_default();
-    RestoreIncomplete {
-        token,
-        renamed_data: targets.iter().filter_map(|target| target.renamed_data.get().cloned()).collect(),
-        source,
-    }
-    .into()
-}
-
-/// Options and context of a restore on hosts.
-pub(super) struct HostRestoreOptions<'h> {
-    /// The timeout of each step.
-    pub(super) patience: Duration,
-    /// Allows peer URLs that are in use.
-    pub(super) answers_allowed: bool,
-    /// The reason why the old cluster's state is unknown, if it might still serve.
-    pub(super) unknown_state: Option<Error>,
-    /// The cluster that responds. It may already be the new one.
-    pub(super) old: Option<&'h ClusterView>,
-    /// The members in the snapshot.
-    pub(super) snapshot: &'h [Member],
-    /// The etcd version that the data is for.
-    pub(super) data: &'h str,
-    /// The size of the database in bytes.
-    pub(super) size: u64,
-    /// Run the checks only.
-    pub(super) dry_run: bool,
-    /// Checks that a cluster may be replaced.
-    pub(super) check_replaceable: &'h dyn Fn(&ClusterView) -> Result<(), RestoreRefusal>,
-    /// Returns true if the data of a member may come from the snapshot's cluster.
-    pub(super) is_related: &'h dyn Fn(MemberId, ClusterId) -> bool,
-    /// The snapshot that newer data is compared with.
-    pub(super) basis: &'h SnapshotBasis,
-    /// Records the new cluster and the clusters that it replaces, before it serves clients.
-    pub(super) record_restore: &'h dyn Fn(&[ClusterId]) -> Result<()>,
-}
-
-/// Locks restores on hosts for this machine. Nothing excludes restores from other machines.
-fn lock_restores(ctx: &CallContext<'_>) -> Result<File> {
-    let path = ctx.caller_dirs().state.join("restore.lock");
-    let opened = || {
-        DirBuilder::new().recursive(true).mode(0o700).create(&ctx.caller_dirs().state)?;
-        OpenOptions::new().create(true).append(true).mode(0o600).open(&path)
-    };
-    let file = opened().map_err(|source| FileWriteError::from_io("open", &path, source))?;
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(RestoreRefusal::RestoreInProgress.into()),
-        // Some file systems do not support locks.
-        _ => Ok(file),
-    }
-}
-
-/// Reports the next step.
-fn report_step(ctx: &CallContext<'_>, number: usize, step: &str) {
-    ctx.send_event(&OperationEvent::Step { number, of: 6, step: step.to_owned() });
-}
-
-/// Runs a task for all items in parallel. It waits for all of them, so that a failure interrupts no other task.
-pub(super) async fn run_in_parallel<S, T>(
-    items: impl Iterator<Item = S>,
-    work: impl AsyncFn(S) -> Result<T>,
-) -> Result<Vec<T>> {
-    join_all(items.map(|item| work(item))).await.into_iter().collect()
-}
-
-/// Copies the new data to all hosts that lack them. After a failure, all copies are removed.
-async fn copy_to_hosts(
-    ctx: &CallContext<'_>,
-    targets: &[RestoreTarget],
-    fresh: &[bool],
-    staged: &Path,
-) -> Result<Vec<Option<StagedData>>> {
-    report_step(ctx, 2, "copy the data dirs to the members' machines");
-    let copy =
-        async |target: &RestoreTarget| target.require_host()?.stage_data(ctx, &data_dir_in(staged, &target.spec)).await;
-    let copies = targets.iter().zip(fresh).map(async |(target, fresh)| match fresh {
-        true => copy(target).await.map(Some),
-        false => Ok(None),
-    });
-    let copies = join_all(copies).await;
-    if copies.iter().any(Result::is_err) {
-        remove_copies(copies.iter().flatten().flatten()).await;
-    }
-    copies.into_iter().collect()
-}
-
-async fn remove_copies(copies: impl Iterator<Item = &StagedData>) {
-    join_all(copies.map(StagedData::delete_staged)).await;
-}
-
-/// Stops all members that get new data, and replaces their data dirs.
-async fn replace_data_dirs(
-    ctx: &CallContext<'_>,
-    targets: &[RestoreTarget],
-    copies: &[Option<StagedData>],
-    patience: Duration,
-    answers_allowed: bool,
-) -> Result<()> {
-    let remaining = || targets.iter().zip(copies).filter(|(_, copied)| copied.is_some()).map(|(target, _)| target);
-    run_in_parallel(remaining(), async |target| guard_member(ctx, target.require_host()?).await).await?;
-    report_step(ctx, 3, "stop the members");
-    run_in_parallel(remaining(), async |target| target.require_host()?.stop(ctx, patience).await).await?;
-    if copies.iter().all(Option::is_some) && !answers_allowed {
-        check_peer_urls_free(targets).await?;
-    }
-    report_step(ctx, 4, "rename the old data dirs, and install the new ones");
-    run_in_parallel(targets.iter().zip(copies), async |(target, copied)| {
-        let Some(copied) = copied else { return Ok(()) };
-        ctx.check_cancelled()?;
-        // Ctrl-C must not leave a member without data.
-        if let Some(renamed) = target.require_host()?.archive_data(&ctx.without_cancellation(), Some(copied)).await? {
-            target.renamed_data.get_or_init(|| renamed);
+        self.check_login(ctx)?;
+        check_wait(self.args.wait)?;
+        if !self.allows(RestoreOverride::MemberAnswers) {
+            self.check_old_members_stopped().await?;
         }
-        Ok(copied.move_into_place().await?)
-    })
-    .await?;
-    run_in_parallel(targets.iter(), async |target| target.require_host()?.remove_restore_guard(ctx).await)
-        .await
-        .map(drop)
-}
-
-/// Keeps a member from starting without data. A user who may not write units can still restore.
-async fn guard_member(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<()> {
-    match host.set_restore_guard().await {
-        Err(error) if !error.is_retryable() => {
+        if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
             let message = format!(
-                "do not reboot or start {} until the restore has finished, because nothing keeps it from starting without data: {error}",
-                host.member_name()
+                "{member} has revision {revision}, which is newer than the snapshot: restoring from its data would lose less"
             );
             ctx.send_event(&OperationEvent::Warning { message });
-            Ok(())
         }
-        guarded => guarded,
+        Ok(())
     }
-}
 
-/// Returns true if all members have joined, even if some cannot be reached from here, as behind a load balancer. A member publishes its
-/// client URLs when it joins, which takes a quorum.
-fn have_joined(view: &ClusterView) -> bool {
-    view.healthy_voters() > 0 && view.members.iter().all(|member| !member.member.client_urls.is_empty())
-}
-
-/// Waits until all members of the new cluster serve, and compares them.
-async fn compare_new_cluster(
-    ctx: &CallContext<'_>,
-    targets: &[RestoreTarget],
-    revision: Revision,
-    patience: Duration,
-) -> Result<Vec<ClusterCheck>> {
-    let id = targets.first().map_or(ClusterId(0), |target| target.cluster);
-    // Cached tokens of the old cluster are no longer valid, for later calls too.
-    ctx.require_cluster()?.drop_token();
-    let cluster = connect_any_cluster(ctx)?;
-    let (all, mut reached) = (targets.len(), None);
-    let check_members = async || {
-        for target in targets {
-            let host = target.require_host()?;
-            if host.inspect_member(ctx).await?.process == HostProcessState::Stopped {
-                let log = host.last_log(ctx).await.unwrap_or_default();
-                return Err(MemberExited { member: target.spec.name.clone(), host: host.describe_driver(), log }.into());
+    /// Checks that members with the same name have the same peer URLs as in the snapshot. Otherwise the others would use outdated URLs.
+    fn check_peer_urls_unchanged(&self, old: &ClusterView) -> Result<(), RestoreRefusal> {
+        for new in &self.new.members {
+            let current = find_by_name(old, &new.spec.name).map(|view| &view.member.peer_urls);
+            if let Some(current) = current.filter(|urls| !same_urls(urls, &new.peer_urls)) {
+                let (snapshot_urls, current_urls) = (new.peer_urls.join(", "), current.join(", "));
+                return Err(RestoreRefusal::PeerUrlsChanged {
+                    member: new.spec.name.clone(),
+                    snapshot_urls,
+                    current_urls,
+                });
             }
         }
-        Ok(match observe_cluster(&cluster, ObserveDepth::Reads).await {
-            Ok(view) if view.cluster_id == id && view.healthy_voters() == all => WaitStatus::Ready(view),
-            Ok(view) => {
-                let status = format!("{} of {all} members serve, cluster {}", view.healthy_voters(), view.cluster_id);
-                reached = Some(view).filter(|view| view.cluster_id == id && have_joined(view));
-                WaitStatus::NotYet(status)
-            }
-            // Waiting does not change the user's permissions.
-            Err(error) if ["unauthenticated", "permission_denied"].contains(&error.code()) => {
-                return Err(
-                    error.with_help("the restored cluster has the users and passwords from the time of the snapshot")
-                );
-            }
-            Err(error) => WaitStatus::NotYet(error.to_single_line()),
-        })
-    };
-    let result = poll_until(ctx, "all members of the new cluster serve", patience, check_members).await;
-    let view = result.or_else(|error| match (error.code(), reached) {
-        (WaitTimedOut::CODE, Some(reached)) => Ok(reached),
-        (WaitTimedOut::CODE, None) => Err(error.with_help(
-            "check the members' logs. If the members are on new machines, list them with `--initial-cluster`, and pass their `--endpoints`",
-        )),
-        _ => Err(error),
-    })?;
-    let mut members = check_equal("members", all, view.members.len());
-    if view.healthy_voters() < all {
-        members.ok = members.ok.filter(|ok| !ok);
-        members.found = format!("{}, of which {} can be reached from here", members.found, view.healthy_voters());
+        Ok(())
     }
-    let mut checks = vec![
-        check_equal("cluster_id", id, view.cluster_id),
-        members,
-        ClusterCheck {
-            check: "revision".to_owned(),
-            ok: Some(view.newest_revision() >= Some(revision)),
-            expected: format!("{revision} or newer"),
-            found: view.newest_revision().map_or_else(|| "unknown".to_owned(), |revision| revision.to_string()),
-        },
-    ];
-    let alarms: Vec<_> = view.alarms.iter().map(|alarm| format!("{} of {}", alarm.kind, alarm.member_id)).collect();
-    checks.push(ClusterCheck {
-        check: "alarms".to_owned(),
-        ok: Some(alarms.is_empty()),
-        expected: "none".to_owned(),
-        found: if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") },
-    });
-    let report = compare_members(ctx, &cluster, &view, None, patience).await?;
-    checks.push(ClusterCheck {
-        check: "hash".to_owned(),
-        // etcd 3.4 has no hash for the compacted revision, which is the current one after a revision bump.
-        ok: (report.verdict != DataConsistency::NotComparable).then_some(report.verdict == DataConsistency::Consistent),
-        expected: DataConsistency::Consistent.to_string(),
-        found: format!("{}: {}", report.verdict, report.reason),
-    });
-    Ok(checks)
-}
 
-/// The snapshot that data dirs are created from.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RestoreSource<'s> {
-    pub(super) file: &'s Path,
-    /// The SHA-256 of the checked data, in hex.
-    pub(super) sha256: &'s str,
-}
-
-impl RestoreSource<'_> {
-    /// Creates data dirs in parallel, each under its own name. The file is read once per member, so its hash is compared each time: members
-    /// would differ if the file were replaced in between.
-    pub(super) async fn create_data_dirs(
-        self,
-        ctx: &CallContext<'_>,
-        specs: impl Iterator<Item = &RestoreSpec>,
-        folder: &Path,
-    ) -> Result<()> {
-        let make = async |spec: &RestoreSpec| {
-            let spec = RestoreSpec { data_dir: data_dir_in(folder, spec), ..spec.clone() };
-            let checked = self.sha256.to_owned();
-            let make = move |image: &BoltFile| match restore_data_dir(image, &spec)?.sha256 == checked {
-                true => Ok(()),
-                false => Err(StorageError::new(image.file_location(), StorageFileError::Changed).into()),
-            };
-            offline::create_from_file(ctx, "file", self.file, make).await
+    /// Checks that the configured user can log in to the restored cluster and compare its members. Authentication is enabled there if it
+    /// was in the snapshot.
+    fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let (profile, records) = (ctx.require_cluster()?.profile(), &self.checked.records);
+        let is_root = |name: &str| {
+            let user = records.users.iter().find(|user| user.name == name);
+            user.is_some_and(|user| user.roles.iter().any(|role| role == "root"))
         };
-        run_in_parallel(specs, make).await.map(drop)
+        match &profile.user {
+            _ if records.auth_enabled != Some(true) => Ok(()),
+            Some(user) if !is_root(&user.name) => Err(RestoreRefusal::NotRoot { user: user.name.clone() }.into()),
+            None if profile.tls.cert.is_none() && profile.token.is_none() => Err(RestoreRefusal::NoUser.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that no old member still runs that is not part of the new cluster. If none responds, the old members are those in the
+    /// snapshot, unless the new cluster shares no peer URL with them: then it is a copy, and replaces none.
+    async fn check_old_members_stopped(&self) -> Result<()> {
+        let members = self.old.as_ref().map_or_else(|| self.checked.records.members.clone(), list_members);
+        let urls = members.iter().flat_map(|member| &member.peer_urls);
+        let (shared, others): (Vec<_>, Vec<_>) = urls.partition(|url| self.new.peer_urls().any(|new| new == *url));
+        if self.old.is_none() && shared.is_empty() {
+            return Ok(());
+        }
+        find_url_in_use(others.into_iter())
+            .await
+            .map_or(Ok(()), |url| Err(RestoreRefusal::OldMemberRuns { url }.into()))
+    }
+
+    /// Checks what the hosts show, and finds the members that are restored already.
+    async fn check_hosts(&mut self, ctx: &CallContext<'_>) -> Result<()> {
+        let hosts = self.inspect_hosts(ctx).await?;
+        let (cluster_id, mut replaced) = (self.new.cluster_id, Vec::new());
+        for (new, host) in self.new.members.iter_mut().zip(&hosts) {
+            let DataOwner::Member { member, cluster } = host.data else { continue };
+            new.is_restored = (member, cluster) == (new.id, cluster_id);
+            replaced.extend((!new.is_restored).then_some((member, cluster)));
+        }
+        let on_disk: Vec<ClusterId> = replaced.iter().map(|(_, cluster)| *cluster).collect();
+        self.check_same_as_first_run(ctx, &on_disk)?;
+        if let Some(silence) = self.silence.take().filter(|_| !self.allows(RestoreOverride::ClusterServes)) {
+            self.check_no_quorum_running(ctx, &hosts, silence).await?;
+        }
+        self.check_same_cluster(ctx, &replaced)?;
+        let lost: Vec<&str> = self.new.list_pending().map(|member| &*member.spec.name).collect();
+        let is_running = self.old.as_ref().is_some_and(|old| old.cluster_id == cluster_id);
+        if !lost.is_empty() && (is_running || revision_samples::has_run(ctx.caller_dirs(), cluster_id)) {
+            return Err(RestoreRefusal::RestoredClusterHasRun { cluster_id, lost: lost.join(", ") }.into());
+        }
+        self.check_newer_data(ctx).await?;
+        run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member).await).await?;
+        self.new.replaces.extend(on_disk);
+        self.new.replaces.dedup();
+        Ok(())
+    }
+
+    /// Reads the state of all hosts, and checks that each belongs to its member.
+    async fn inspect_hosts(&self, ctx: &CallContext<'_>) -> Result<Vec<HostView>> {
+        let members = &self.new.members;
+        for (at, new) in members.iter().enumerate() {
+            let (host, member) = (new.require_host()?, new.spec.name.clone());
+            if let Some(known) = host.peer_urls().filter(|urls| !same_urls(urls, &new.peer_urls)) {
+                let (new_urls, host_urls) = (new.peer_urls.join(", "), known.join(", "));
+                return Err(RestoreRefusal::PeerUrlsDiffer { member, new_urls, host_urls }.into());
+            }
+            let locate = |host: &MemberDriver| (host.machine_name(), host.data_dir());
+            let is_same = |other: &&RestoreMember| other.host.as_ref().map(locate) == Some(locate(host));
+            if let Some(other) = members.iter().take(at).find(is_same) {
+                let ((place, data_dir), other) = (locate(host), other.spec.name.clone());
+                return Err(HostMismatch::SharedDataDir { member, other, data_dir, place }.into());
+            }
+        }
+        let old = self.old.iter().flat_map(|old| &old.members).map(|view| &view.member);
+        let known = old.chain(&self.checked.records.members).map(|member| (member.id, &*member.name));
+        let known: Vec<_> = known.chain(members.iter().map(|new| (new.id, &*new.spec.name))).collect();
+        run_on_all(members, async |new| {
+            let host = new.require_host()?;
+            let view = host.inspect_member(ctx).await.map_err(|error| match error.code() {
+                "host_unreachable" => error
+                    .with_help("if that machine is permanently lost, list the other members with `--initial-cluster`"),
+                _ => error,
+            })?;
+            check_host_identity(&new.spec.name, &view.data, host.configured_name(ctx).await?.as_deref(), &known)?;
+            Ok(view)
+        })
+        .await
+    }
+
+    /// Checks that `change resume` replaces only clusters that the interrupted run was to replace. What the user allowed then was not meant
+    /// for the cluster of a later restore, or for that of another profile.
+    fn check_same_as_first_run(&self, ctx: &CallContext<'_>, on_disk: &[ClusterId]) -> Result<(), RestoreRefusal> {
+        let Some(resumed) = ctx.resume_state() else { return Ok(()) };
+        let planned = resumed.planned.iter().flat_map(|step| match RestoreStep::deserialize(step) {
+            Ok(RestoreStep::InstallDataDirs { replaces, .. }) => replaces,
+            _ => Vec::new(),
+        });
+        let planned: Vec<ClusterId> = planned.chain([self.new.cluster_id]).collect();
+        let Some(&cluster_id) = on_disk.iter().find(|cluster| !planned.contains(cluster)) else { return Ok(()) };
+        Err(RestoreRefusal::ClusterChanged { cluster_id, run: resumed.run.clone(), token: self.new.token.clone() })
+    }
+
+    /// Checks that too few old members run for a quorum. The old cluster did not respond, but could serve clients that reach it.
+    async fn check_no_quorum_running(&self, ctx: &CallContext<'_>, views: &[HostView], source: Error) -> Result<()> {
+        let hosts = list_hosts(ctx)?;
+        let read_process_id = async |host: &MemberDriver| match self.new.find_member(host.member_name()) {
+            Some(member) if member.is_restored => Ok(None),
+            Some(_) => host.process_id(ctx).await,
+            // This member is left out, perhaps because its machine is lost.
+            None => Ok(host.process_id(ctx).await.unwrap_or_default()),
+        };
+        let before = run_on_all(&hosts, &read_process_id).await?;
+        sleep_cancellable(ctx, STABLE_PERIOD).await?;
+        let after = run_on_all(&hosts, &read_process_id).await?;
+        let running = before.iter().zip(&after).filter(|(before, after)| before.is_some() && before == after).count();
+        // The endpoints may belong to another cluster than the hosts.
+        let is_on_hosts = |old: &&ClusterView| {
+            views.iter().any(|view| matches!(view.data, DataOwner::Member { cluster, .. } if cluster == old.cluster_id))
+        };
+        let members =
+            count_old_voters(self.old.as_ref().filter(is_on_hosts), &self.checked.records.members, hosts.len());
+        if running >= quorum_of(members) {
+            return Err(RestoreRefusal::ClusterMayServe { running, members, source }.into());
+        }
+        Ok(())
+    }
+
+    /// Checks that the data to replace come from the snapshot's cluster, or from a cluster that was restored from it on this machine. A
+    /// member's ID never changes.
+    fn check_same_cluster(
+        &self,
+        ctx: &CallContext<'_>,
+        replaced: &[(MemberId, ClusterId)],
+    ) -> Result<(), RestoreRefusal> {
+        let related = revision_samples::descendants(ctx.caller_dirs(), self.new.origins.clone());
+        let is_related = |(member, cluster): &(MemberId, ClusterId)| {
+            related.contains(&cluster.to_string()) || self.is_in_snapshot(*member)
+        };
+        match replaced.first() {
+            Some(&(_, cluster_id))
+                if !self.allows(RestoreOverride::OtherCluster) && !replaced.iter().any(is_related) =>
+            {
+                Err(RestoreRefusal::OtherCluster { cluster_id })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_in_snapshot(&self, id: MemberId) -> bool {
+        self.checked.records.members.iter().any(|member| member.id == id)
+    }
+
+    /// Checks that no member that does not respond has newer data on disk than the snapshot. Starting the members would recover that data.
+    ///
+    /// Newer data on a running member is accepted if too few members have usable data for a quorum: that cluster cannot recover.
+    async fn check_newer_data(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let (mut usable, mut newer) = (0, Vec::new());
+        for host in list_hosts(ctx)? {
+            let name = host.member_name();
+            if self.old.as_ref().and_then(|old| find_by_name(old, name)?.known_status()).is_some() {
+                usable += 1;
+            } else if !self.new.find_member(name).is_some_and(|member| member.is_restored) {
+                let found = self.read_disk_data(ctx, &host).await.unwrap_or_else(|error| {
+                    let message =
+                        format!("cannot compare the data of {name} with the snapshot: {}", error.to_single_line());
+                    ctx.send_event(&OperationEvent::Warning { message });
+                    None
+                });
+                usable += usize::from(found.is_some());
+                newer.extend(found.filter(|data| data.revision > data.limit || data.pending > 0));
+            }
+        }
+        let voters = self.checked.records.members.iter().filter(|member| !member.is_learner).count();
+        let may_come_back = newer.iter().any(|data| data.is_stopped) || usable >= quorum_of(voters);
+        let Some(DiskData { revision, pending, member, limit, .. }) = newer.into_iter().max() else { return Ok(()) };
+        let refusal = RestoreRefusal::NewerData { member, revision, pending, snapshot: limit };
+        // A resumed restore was allowed to replace newer data when it began.
+        let is_allowed = self.allows(RestoreOverride::NewerData) || self.allows(RestoreOverride::ClusterServes);
+        if may_come_back && !is_allowed && !self.is_resumed() {
+            return Err(refusal.into());
+        }
+        ctx.send_event(&OperationEvent::Warning { message: refusal.to_string() });
+        Ok(())
+    }
+
+    /// Reads a member's data from its disk; none without data, or if its revisions are not comparable. The WAL is read only if it makes a
+    /// difference.
+    async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<DiskData>> {
+        let view = host.inspect_member(ctx).await?;
+        let DataOwner::Member { member, cluster } = view.data else { return Ok(None) };
+        let limit = if self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string()) {
+            Some(Revision(self.checked.span.newest_revision()))
+        } else {
+            revision_samples::find_first_revision(ctx.caller_dirs(), self.new.origins.clone(), cluster)
+        };
+        let Some(limit) = limit else { return Ok(None) };
+        let stored = host.read_stored_state(ctx).await?;
+        let pending =
+            if stored.revision == limit { host.count_pending_writes(ctx, stored.applied_index).await? } else { 0 };
+        let (member, is_stopped) = (host.member_name().to_owned(), view.process == HostProcessState::Stopped);
+        Ok(Some(DiskData { revision: stored.revision, pending, member, limit, is_stopped }))
+    }
+
+    /// Checks that a host can take the data, and that its etcd version can read it.
+    async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember) -> Result<()> {
+        let (host, member) = (new.require_host()?, new.spec.name.clone());
+        host.check_unit_loaded(ctx).await?;
+        host.check_profile_dirs(ctx).await?;
+        host.check_can_receive_data(ctx, self.size()).await?;
+        host.rehearse_work(ctx, HostWork::Restore).await?;
+        let find_reported = || Some(find_by_name(self.old.as_ref()?, &member)?.known_status()?.version.clone());
+        let Some(etcd) = host.etcd_version(ctx).await?.or_else(find_reported) else { return Ok(()) };
+        let wanted = new.spec.target_version.map(|version| version.to_string());
+        let data = wanted.as_deref().unwrap_or_else(|| self.checked.records.applied.detect_storage_version());
+        let Some(target) = find_target_version(&etcd, data) else { return Ok(()) };
+        Err(RestoreRefusal::DataTooNew { member, etcd: escape_word(&etcd), data: escape_word(data), target }.into())
     }
 }
 
-/// Returns the path of a member's data dir in a folder.
-pub(super) fn data_dir_in(folder: &Path, spec: &RestoreSpec) -> PathBuf {
-    folder.join(spec.data_dir.file_name().unwrap_or_default())
+/// Data on a member's disk.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DiskData {
+    revision: Revision,
+    /// The number of writes that only the WAL has.
+    pending: usize,
+    member: String,
+    /// The revision above which data of this cluster is newer. For a cluster that was restored on this machine, it is its first one.
+    limit: Revision,
+    is_stopped: bool,
 }
 
-/// Creates a staging dir for a restore on hosts, with enough space for all members.
-pub(super) fn create_staging_dir(places: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
-    let folder = places.state.join("restore");
-    let staged = StagingDir::create_beside(&folder.join("made"))?;
-    let has_room = check_free_space(&folder, members, size).map_err(|error| {
-        error
-            .for_argument("hosts")
-            .with_help("all data dirs are created in that folder first. It may be a link to a folder on another disk")
-    });
-    has_room.map(|()| staged)
+/// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error is set if too few
+/// members respond to know that the cluster does not serve.
+pub(super) async fn observe_old_cluster(
+    ctx: &CallContext<'_>,
+    args: &Args,
+) -> Result<(Option<ClusterView>, Option<Error>)> {
+    if !args.live && !args.hosts {
+        return Ok((None, None));
+    }
+    // A cached auth token of a previous cluster would delay the members' answers.
+    ctx.require_cluster()?.drop_token();
+    // With a token, this may be the new cluster of an interrupted restore.
+    let may_be_new = args.hosts && args.initial_cluster_token.is_some();
+    let cluster = if may_be_new { connect_any_cluster(ctx)? } else { ctx.require_cluster()?.clone() };
+    match ctx.run_cancellable(observe_cluster(&cluster, ObserveDepth::Reads)).await {
+        Ok(view) => {
+            if args.hosts && !may_be_new {
+                check_replaceable(&view, args)?;
+            }
+            let silence = find_silent_quorum(&view);
+            Ok((Some(view), silence))
+        }
+        Err(error) if args.live || error.code() == CallInterrupted::CODE => Err(error),
+        Err(error) => Ok((None, Some(error))),
+    }
+}
+
+fn check_replaceable(old: &ClusterView, args: &Args) -> Result<()> {
+    if args.allow.contains(&RestoreOverride::ClusterServes) { Ok(()) } else { Ok(check_not_serving(old)?) }
+}
+
+fn find_by_name<'v>(view: &'v ClusterView, name: &str) -> Option<&'v MemberView> {
+    view.members.iter().find(|member| member.member.name == name)
+}
+
+pub(super) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
+    MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())
+}
+
+/// Creates the folder in which the data dirs are made, with enough space for all members.
+fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
+    let folder = dirs.state.join("restore");
+    let staging = StagingDir::create_beside(&folder.join("made"))?;
+    let help = "all data dirs are created in that folder first. It may be a link to a folder on another disk";
+    check_free_space(&folder, members, size).map_err(|error| error.for_argument("hosts").with_help(help))?;
+    Ok(staging)
+}
+
+/// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other clients.
+fn find_silent_quorum(old: &ClusterView) -> Option<Error> {
+    // etcd 3.4 returns its status without authentication, but not reads.
+    let is_known =
+        |m: &&MemberView| m.known_status().is_some() && m.first_failure().is_none_or(|f| f.code != "unauthenticated");
+    let mut silent = old.voters().filter(|m| m.member.has_started() && !is_known(m));
+    let first = silent.next()?.first_failure()?.clone();
+    (silent.count() + 1 >= old.quorum_size()).then(|| first.into())
+}
+
+/// Checks that a host belongs to its member. The name of its process decides if it is a member's name, otherwise the data do.
+fn check_host_identity(
+    name: &str,
+    data: &DataOwner,
+    called: Option<&str>,
+    known: &[(MemberId, &str)],
+) -> Result<(), HostMismatch> {
+    let member = || name.to_owned();
+    if let Some(called) = called.filter(|called| known.iter().any(|(_, known)| known == called)) {
+        return if called == name {
+            Ok(())
+        } else {
+            Err(HostMismatch::OtherProcess { member: member(), called: called.to_owned() })
+        };
+    }
+    let DataOwner::Member { member: owner, .. } = data else { return Ok(()) };
+    let names = || known.iter().filter(|(id, name)| id == owner && !name.is_empty()).map(|(_, name)| *name);
+    match names().next() {
+        Some(owner) if names().all(|known| known != name) => {
+            Err(HostMismatch::OtherData { member: member(), owner: owner.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the number of voters of the old cluster. If none responds, it is estimated from the snapshot, and limited to the number of
+/// hosts: members may have been removed since, and etcd 3.4 keeps members from before a restore.
+fn count_old_voters(old: Option<&ClusterView>, snapshot: &[Member], hosts: usize) -> usize {
+    match (old, snapshot.iter().filter(|member| !member.is_learner).count()) {
+        (Some(old), _) => old.voters().count(),
+        (None, 0) => hosts,
+        (None, voters) => voters.min(hosts),
+    }
+}
+
+/// A restore that is refused before anything changes.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(sent = SendState::Never)]
+pub(super) enum RestoreRefusal {
+    #[error(
+        "the cluster may still serve clients: too few members respond, but {running} of {members} etcd processes are running"
+    )]
+    #[info(code = "cluster_serves")]
+    #[help(
+        "run `health` from a machine that reaches all members. If the cluster does not serve, add `--allow cluster_serves`"
+    )]
+    ClusterMayServe { running: usize, members: usize, source: Error },
+    #[error("peer URL {url} is still in use by a member that is not part of the new cluster")]
+    #[info(code = "member_answers")]
+    #[help(
+        "stop that member, or include it with `--initial-cluster`. To continue while it runs, add `--allow member_answers`"
+    )]
+    OldMemberRuns { url: String },
+    #[error("the members have data of cluster {cluster_id}, and none of them is in the snapshot")]
+    #[info(code = "other_cluster", argument = "file")]
+    #[help(
+        "check the snapshot and the profile. If this cluster was restored from the snapshot's cluster, or should be replaced by \
+         it, add `--allow other_cluster`, and set `--bump-revision` above the revisions that its clients have seen"
+    )]
+    OtherCluster { cluster_id: ClusterId },
+    /// Starting the members would recover more than the snapshot has.
+    #[error("{}", describe_newer_data(member, *revision, *pending, *snapshot))]
+    #[info(code = "newer_data", argument = "file", member)]
+    #[help(
+        "start the members with `rolling-restart`: they keep their data, and nothing is lost. To replace the newer data anyway, \
+         add `--allow newer_data`"
+    )]
+    NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
+    #[error("restored cluster {cluster_id} has already run, and these members lack its data: {lost}")]
+    #[info(code = "cluster_has_run")]
+    #[help(
+        "if these members were restored again, they could outvote the others, and newer writes would be lost. Replace them one \
+         at a time with `member replace`; add `--allow data_in_use` where old data exist. If the quorum is permanently lost, \
+         restore all members: run the restore without `--initial-cluster-token`"
+    )]
+    RestoredClusterHasRun { cluster_id: ClusterId, lost: String },
+    #[error("snapshot {} is damaged", path.display())]
+    #[info(code = "snapshot_unsound", argument = "file")]
+    #[help("run `snapshot verify` for details, and use another backup. If there is none, add `--skip-hash-check`")]
+    SnapshotDamaged { path: PathBuf },
+    #[error("{member} runs etcd {etcd}, which does not start with data of etcd {data}")]
+    #[info(code = "invalid_argument", argument = "target_version", member)]
+    #[help("add `--target-version {}.{}`, or upgrade the members first", target.major, target.minor)]
+    DataTooNew { member: String, etcd: String, data: String, target: Version },
+    #[error("the restored cluster will require authentication, and no user is configured to check its health")]
+    #[info(code = "unauthenticated")]
+    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
+    NoUser,
+    #[error("user {user} does not have the role root in the snapshot, which is needed to compare the restored members")]
+    #[info(code = "permission_denied")]
+    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
+    NotRoot { user: String },
+    #[error("{member} would get the peer URLs {new_urls}, but its host starts it with {host_urls}")]
+    #[info(code = "invalid_argument", argument = "initial_cluster", member)]
+    #[help("pass the URLs that the members are started with")]
+    PeerUrlsDiffer { member: String, new_urls: String, host_urls: String },
+    #[error("{member} has the peer URLs {snapshot_urls} in the snapshot, but {current_urls} in the current cluster")]
+    #[info(code = "invalid_argument", argument = "initial_cluster", member)]
+    #[help("add `--live` to use the current members, or list them with `--initial-cluster`")]
+    PeerUrlsChanged { member: String, snapshot_urls: String, current_urls: String },
+    #[error("{} already exists and is not an empty folder", path.display())]
+    #[info(code = "file_exists", argument = "data_dirs")]
+    #[help("choose a folder that is empty or does not exist")]
+    FolderNotEmpty { path: PathBuf },
+    #[error("{} is no longer the snapshot that the interrupted restore used", path.display())]
+    #[info(code = "file_changed")]
+    #[help("put that snapshot back, or restore all members from this one with `restore cluster`")]
+    SnapshotChanged { path: PathBuf },
+    #[error("the members have data of cluster {cluster_id}, which run {run} was not to replace")]
+    #[info(code = "cluster_mismatch")]
+    #[help(
+        "check the profile, and look for a later restore in `change list`. To replace that cluster too, run the restore itself \
+         again with `--initial-cluster-token {}`",
+        quote_argument(token)
+    )]
+    ClusterChanged { cluster_id: ClusterId, run: String, token: String },
+}
+
+fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapshot: Revision) -> String {
+    let pending = if pending > 0 { format!(" and {pending} later writes in its WAL") } else { String::new() };
+    format!("{member} has revision {revision}{pending} on disk, newer than revision {snapshot} of the snapshot")
+}
+
+/// A host in the profile that does not belong to its member.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "data_in_use", member, sent = SendState::Never)]
+enum HostMismatch {
+    #[error("{member} and {other} have the same data dir, {data_dir} on {place}")]
+    #[help("correct `hosts` in the profile: each member needs its own data dir")]
+    SharedDataDir { member: String, other: String, data_dir: String, place: String },
+    #[error("the etcd process on the host of {member} has the name {called}")]
+    #[help(
+        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
+         change the name of its etcd process first"
+    )]
+    OtherProcess { member: String, called: String },
+    #[error("the data on the host of {member} belong to {owner}")]
+    #[help(
+        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
+         change the name of its etcd process first"
+    )]
+    OtherData { member: String, owner: String },
 }
 
 #[cfg(test)]
 mod tests {
-    use etcdsh_storage::fixtures::{default_spec, small_snapshot};
-
     use super::*;
-    use crate::blocking::OperationRunner;
-    use crate::context::CancelToken;
+    use crate::change::actions::restore_cluster::{RestoreIncomplete, RestoreObstacle};
+    use crate::change::exhaustive::TestMemberState::{self, Cut, Down, Unstarted};
+    use crate::change::exhaustive::{build_member, build_view};
+    use crate::change::view::MemberFailure;
+    use crate::host::HostError;
+    use crate::tests::summarize_errors;
+
+    fn view(states: [TestMemberState; 3]) -> ClusterView {
+        let members = (1..).zip(states).map(|(id, state)| build_member(id, state, false, None, 0)).collect();
+        ClusterView { confirmed: false, ..build_view(members) }
+    }
 
     #[test]
-    fn a_disk_of_its_own_is_an_empty_folder() {
-        let disk = tempfile::tempdir().unwrap();
-        let own = disk.path().join("own");
-        for (name, empty) in [("own", true), (LOST_AND_FOUND, true), ("other", false)] {
-            std::fs::create_dir(disk.path().join(name)).unwrap();
-            assert_eq!(is_empty_folder(disk.path(), &own), empty, "{name}");
+    fn silent_quorum_may_still_serve() {
+        let states = [[Cut, Down, Down], [Cut, Cut, Down], [Cut, Cut, Cut], [Cut, Unstarted, Down]];
+        assert_eq!(states.map(|states| find_silent_quorum(&view(states)).is_some()), [true, false, false, false]);
+        // A refused login says nothing about the quorum.
+        let mut refused_view = view([Cut, Cut, Cut]);
+        for member in &mut refused_view.members {
+            let refused = Some(Err(MemberFailure::without_request("unauthenticated", "user name is empty")));
+            (member.serializable, member.linearizable) = (refused.clone(), refused);
+        }
+        assert_eq!(find_silent_quorum(&refused_view).map(|error| error.code()), Some("unauthenticated"));
+    }
+
+    #[test]
+    fn host_belongs_to_member_by_process_name_or_data() {
+        let known =
+            [(MemberId(1), "a"), (MemberId(2), "b"), (MemberId(3), ""), (MemberId(4), "old"), (MemberId(4), "a")];
+        let of = |id| DataOwner::Member { member: MemberId(id), cluster: ClusterId(0xc) };
+        let is_own = |data: &DataOwner, called| check_host_identity("a", data, called, &known);
+        // Data of former members may be replaced, and unknown process names are ignored.
+        for (data, called) in [
+            (of(2), Some("a")),
+            (of(1), None),
+            (of(3), None),
+            (of(4), None),
+            (of(9), None),
+            (of(1), Some("default")),
+            (DataOwner::None, None),
+            (DataOwner::Unknown(String::new()), Some("default")),
+        ] {
+            assert!(is_own(&data, called).is_ok(), "{data:?} {called:?}");
+        }
+        let shared = || {
+            let (member, other) = ("a".to_owned(), "b".to_owned());
+            HostMismatch::SharedDataDir { member, other, data_dir: "/data".to_owned(), place: "root@a".to_owned() }
+        };
+        let wrong =
+            [is_own(&of(1), Some("b")), is_own(&DataOwner::None, Some("b")), is_own(&of(2), None), Err(shared())];
+        let wrong = wrong.map(Result::unwrap_err);
+        let is_expected = matches!(
+            &wrong,
+            [
+                HostMismatch::OtherProcess { called: first, .. },
+                HostMismatch::OtherProcess { called: second, .. },
+                HostMismatch::OtherData { owner, .. },
+                HostMismatch::SharedDataDir { .. },
+            ] if [first, second, owner].iter().all(|other| *other == "b")
+        );
+        assert!(is_expected, "{wrong:?}");
+        for error in wrong {
+            assert_eq!((error.code(), error.member().as_deref()), ("data_in_use", Some("a")));
+            assert!(error.help().is_some(), "{error}");
         }
     }
 
     #[test]
-    fn replaced_snapshot_is_refused() {
-        let (checked, newer) = (small_snapshot(100), small_snapshot(200));
-        let home = tempfile::tempdir().unwrap();
-        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-        let image = BoltFile::open(&checked.path).unwrap();
-        let sha256 = restore_data_dir(&image, &default_spec(&home.path().join("first"))).unwrap().sha256;
-        let create_data_dir = |name: &str| {
-            let (source, spec) =
-                (RestoreSource { file: &checked.path, sha256: &sha256 }, default_spec(&home.path().join(name)));
-            let ctx = CallContext::without_cluster(&places, &|_| {}, &CancelToken::new());
-            OperationRunner::new().unwrap().block_on(source.create_data_dirs(&ctx, [&spec].into_iter(), home.path()))
+    fn old_voters_come_from_the_snapshot_limited_by_hosts() {
+        let member = |id, is_learner| Member {
+            id: MemberId(id),
+            name: String::new(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner,
         };
-        create_data_dir("second").unwrap();
-        std::fs::rename(&newer.path, &checked.path).unwrap();
-        let error = create_data_dir("third").unwrap_err();
-        assert_eq!((error.code(), error.argument_name()), ("file_changed", Some("file")), "{error}");
+        let three = [member(1, false), member(2, false), member(3, false), member(4, true)];
+        let gone = |snapshot: &[Member], hosts| count_old_voters(None, snapshot, hosts);
+        assert_eq!([gone(&three, 1), gone(&three, 3), gone(&three, 5), gone(&[], 2)], [1, 3, 3, 2]);
     }
 
     #[test]
@@ -540,5 +662,88 @@ mod tests {
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
         assert_eq!((error.code(), error.argument_name()), ("disk_full", Some("hosts")));
         assert!(error.help().unwrap().contains(" link "), "{error:?}");
+    }
+
+    #[test]
+    fn refused_and_incomplete_restores_name_their_remedy() {
+        let incomplete = |source: Error| -> Error {
+            RestoreIncomplete { token: "again".to_owned(), archives: Vec::new(), source }.into()
+        };
+        let (member, cluster_id) = (|| "infra1".to_owned(), ClusterId(0xc1));
+        let (url, other) = (|| "http://10.0.0.1:2380".to_owned(), || "http://10.0.0.2:2380".to_owned());
+        let (nine, seven) = (Revision(9), Revision(7));
+        let refusals = [
+            RestoreRefusal::OldMemberRuns { url: url() },
+            RestoreRefusal::OtherCluster { cluster_id },
+            RestoreRefusal::NewerData { member: member(), revision: nine, pending: 0, snapshot: seven },
+            RestoreRefusal::NewerData { member: member(), revision: seven, pending: 2, snapshot: seven },
+            RestoreRefusal::RestoredClusterHasRun { cluster_id, lost: "infra1, infra2".to_owned() },
+            RestoreRefusal::ClusterMayServe { running: 2, members: 3, source: CallInterrupted.into() },
+            RestoreRefusal::SnapshotDamaged { path: "/b.db".into() },
+            RestoreRefusal::DataTooNew {
+                member: member(),
+                etcd: "3.6.16".to_owned(),
+                data: "3.7.0".to_owned(),
+                target: Version::new(3, 6, 0),
+            },
+            RestoreRefusal::FolderNotEmpty { path: "/made".into() },
+            RestoreRefusal::PeerUrlsDiffer { member: member(), new_urls: url(), host_urls: other() },
+            RestoreRefusal::PeerUrlsChanged { member: member(), snapshot_urls: url(), current_urls: other() },
+            RestoreRefusal::NoUser,
+            RestoreRefusal::NotRoot { user: "user1".to_owned() },
+            RestoreRefusal::SnapshotChanged { path: "/b.db".into() },
+            RestoreRefusal::ClusterChanged { cluster_id, run: "run-1".to_owned(), token: "again".to_owned() },
+        ];
+        let mut errors: Vec<Error> = refusals.map(Error::from).into();
+        errors.push(RestoreObstacle::PeerUrlInUse { url: url() }.into());
+        errors.push(RestoreObstacle::ClusterServes { cluster_id }.into());
+        errors.push(HostError::TargetExists { path: "/data/member".to_owned(), place: "root@a".to_owned() }.into());
+        errors.push(incomplete(RestoreObstacle::NoHostDriver { member: member() }.into()));
+        errors.push(incomplete(CallInterrupted.into()));
+        insta::assert_snapshot!(summarize_errors(errors), @"
+        member_answers: http://10.0.0.1:2380
+          help: `--allow member_answers` `--initial-cluster`
+        other_cluster (file): c1
+          help: `--allow other_cluster` `--bump-revision`
+        newer_data (file): 7 9 infra1
+          help: `--allow newer_data` `rolling-restart`
+        newer_data (file): 2 7 infra1
+          help: `--allow newer_data` `rolling-restart`
+        cluster_has_run: c1 infra1 infra2
+          help: `--allow data_in_use` `--initial-cluster-token` `member replace`
+        cluster_serves: 2 3
+          because:
+          help: `--allow cluster_serves` `health`
+        snapshot_unsound (file): /b.db
+          help: `--skip-hash-check` `snapshot verify`
+        invalid_argument (target_version): 3.6.16 3.7.0 infra1
+          help: `--target-version 3.6`
+        file_exists (data_dirs): /made
+          help:
+        invalid_argument (initial_cluster): http://10.0.0.1:2380 http://10.0.0.2:2380 infra1
+          help:
+        invalid_argument (initial_cluster): http://10.0.0.1:2380 http://10.0.0.2:2380 infra1
+          help: `--initial-cluster` `--live`
+        unauthenticated:
+          help: `--user`
+        permission_denied: user1
+          help: `--user`
+        file_changed: /b.db
+          help: `restore cluster`
+        cluster_mismatch: c1 run-1
+          help: `--initial-cluster-token again` `change list`
+        member_answers: http://10.0.0.1:2380
+          help: `--allow member_answers`
+        cluster_serves: c1
+          help: `--allow cluster_serves` `member replace`
+        host_data_dir: /data/member
+          help:
+        no_host:
+          because: infra1
+          help: `--data-dirs` `--initial-cluster-token again` `--initial-cluster` `hosts`
+        interrupted:
+          because:
+          help: `--initial-cluster-token again`
+        ");
     }
 }

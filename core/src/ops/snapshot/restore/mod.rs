@@ -1,8 +1,8 @@
 //! `snapshot restore`: creates one member's data dir from a snapshot.
 
-mod checks;
 mod hosts;
 pub mod plan;
+mod report;
 mod revision;
 #[cfg(test)]
 mod tests;
@@ -11,11 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-
-use crate::endpoint::Endpoint;
+use crate::change::actions::restore_cluster::check_urls_free;
+use crate::change::revision_samples::record_restore;
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::offline;
@@ -23,7 +20,6 @@ use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::version::VersionSpec;
-use checks::RestoreRefusal;
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -153,11 +149,8 @@ impl Operation for SnapshotRestore {
         let spec = build_spec(&args, &ctx.caller_dirs().cwd)?;
         // Invalid arguments are reported before any connection is made.
         let cluster = plan_cluster(&spec)?;
-        let urls = cluster.members.iter().flat_map(|member| member.peer_urls.clone());
-        if let Some(url) =
-            find_url_in_use(urls).await.filter(|_| !args.allow.contains(&MemberRestoreOverride::MemberAnswers))
-        {
-            return Err(RestoreRefusal::PeerUrlInUse { url }.into());
+        if !args.allow.contains(&MemberRestoreOverride::MemberAnswers) {
+            check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         offline::warn_of_unapplied(ctx, &args.file).await;
         let wanted_spec = spec.clone();
@@ -165,7 +158,7 @@ impl Operation for SnapshotRestore {
             offline::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
         if let Err(error) =
-            revision::record_restore(ctx, [restored.sha256.clone()], restored.cluster, Revision(restored.revision))
+            record_restore(ctx.caller_dirs(), [restored.sha256.clone()], restored.cluster, Revision(restored.revision))
         {
             ctx.send_event(&revision::warn_not_recorded(&error));
         }
@@ -186,7 +179,7 @@ fn warn_of_single_member(members_before: usize) -> Option<OperationEvent> {
 }
 
 /// Converts the arguments to a restore specification.
-pub(super) fn build_spec(args: &Args, folder: &std::path::Path) -> Result<RestoreSpec> {
+fn build_spec(args: &Args, folder: &std::path::Path) -> Result<RestoreSpec> {
     let mut initial_cluster = parse_initial_cluster(&args.initial_cluster)?;
     let mut advertised: Vec<String> =
         args.initial_advertise_peer_urls.iter().flat_map(|urls| urls.split(',')).map(str::to_owned).collect();
@@ -271,22 +264,8 @@ fn parse_initial_cluster(entries: &[String]) -> Result<Vec<(String, String)>, Ba
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Returns a unique token: members of two clusters with the same token could mix.
-pub(super) fn generate_token() -> String {
+fn generate_token() -> String {
     format!("etcdsh-{:016x}", crate::random::random_number())
-}
-
-/// The timeout of a connection to a peer URL.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Returns the first peer URL that accepts connections.
-pub(super) async fn find_url_in_use(urls: impl Iterator<Item = String>) -> Option<String> {
-    let calls = urls.map(async |url| {
-        let endpoint = Endpoint::parse(&url, false).ok()?;
-        let address = (endpoint.host().to_owned(), endpoint.port());
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        matches!(connected, Ok(Ok(_))).then_some(url)
-    });
-    join_all(calls).await.into_iter().flatten().next()
 }
 
 fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) -> RestoredDataDir {
@@ -318,7 +297,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
 }
 
 /// Returns the recommendations that apply to a restored data dir.
-pub(super) fn list_recommendations(
+fn list_recommendations(
     bump_revision: Option<u64>,
     alarms: usize,
     was_full: bool,
@@ -354,16 +333,12 @@ pub(super) fn list_recommendations(
 type OwnerIds = (u32, u32);
 
 /// Returns the owner of a path.
-pub(super) fn read_owner(path: &Path) -> Option<OwnerIds> {
+fn read_owner(path: &Path) -> Option<OwnerIds> {
     path.metadata().ok().map(|meta| (meta.uid(), meta.gid()))
 }
 
 /// Suggests a `chown` if root created a data dir in another user's folder: etcd could not write to it.
-pub(super) fn suggest_chown(
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-    owner: impl Fn(&Path) -> Option<OwnerIds>,
-) -> Option<String> {
+fn suggest_chown(data_dir: &Path, wal_dir: Option<&Path>, owner: impl Fn(&Path) -> Option<OwnerIds>) -> Option<String> {
     const ROOT: u32 = 0;
     let member = data_dir.join("member");
     owner(&member).filter(|(user, _)| *user == ROOT)?;

@@ -1,33 +1,36 @@
-//! `snapshot restore plan` and `restore cluster`: the restore of a whole cluster from one snapshot, its members, and its report.
+//! `snapshot restore plan` and `restore cluster`: the restore of a whole cluster from one snapshot, up to the point where hosts matter.
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::Instant;
 
-use super::checks::{self, RestoreRefusal, SnapshotBasis, add_member_names, list_replaced_members};
-use super::hosts::{self, HostRestoreOptions, RestoreSource, RestoreTarget};
-use super::revision::{self, RevisionBump, TokenInputs};
-use super::{find_url_in_use, generate_token, list_recommendations, parse_initial_cluster};
-use crate::args::{self, Param};
-use crate::change::ClusterView;
-use crate::change::view::{MemberView, same_urls};
-use crate::error::{ErrorInfo, Result};
-use crate::event::OperationEvent;
-use crate::format::archive::ArchiveKind;
+use futures_util::future::join_all;
+
+use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
+use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
+use super::{generate_token, parse_bump, parse_initial_cluster};
+use crate::args::{self, Args as _, Param};
+use crate::change::ChangeReport;
+use crate::change::actions::restore_cluster::{
+    ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
+};
+use crate::change::engine::journal::RunRecord;
+use crate::change::hosts::find_driver;
+use crate::change::view::same_urls;
+use crate::error::{Error, ErrorInfo};
+use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
 use crate::format::check::{FileCheckReport, check_file};
-use crate::format::mvcc::StoreRevisionRange;
-use crate::host::MemberDriver;
+use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
-use crate::member::{Member, StartConfiguration, find_local_only};
+use crate::member::{Member, find_local_only};
 use crate::offline;
 use crate::ops::prelude::*;
-use crate::ops::snapshot::drill::{ClusterCheck, check_wait};
-use crate::profile::Profile;
-use crate::restore::{self, KeptAlarms, NewCluster, RestoreSpec};
-use crate::rpc::AlarmKind;
-use crate::units::{ElapsedTime, escape_word, quote_argument};
+use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
+use crate::units::ElapsedTime;
 use crate::value::{Record, Value, to_value};
 use crate::version::VersionSpec;
+
+/// The base name of the staging dir inside an existing folder.
+const STAGING_NAME: &str = "members";
 
 choice! {
     /// Checks of `snapshot restore plan` that the user can override.
@@ -184,37 +187,135 @@ impl Operation for SnapshotRestorePlan {
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
-        let refusal = match Box::pin(Self::restore(ctx, args.clone())).await {
-            Err(error) if args.dry_run && is_refusal(&error) => error,
-            done => return done,
-        };
-        let plan = Box::pin(Self::restore(ctx, Args { hosts: false, data_dirs: None, ..args })).await;
-        // The advice is for a restore by hand.
-        let plan =
-            plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
-        Err(refusal.with_refused_plan(plan))
+        run_restore(ctx, Self::CARD.name, args).await
     }
 }
 
-/// Returns true if a check has objected, and false if it could not be made.
-fn is_refusal(error: &crate::Error) -> bool {
+/// The parameters of `snapshot restore plan` without its last two, which choose what it does.
+pub struct ClusterArgs(Args);
+
+impl args::Args for ClusterArgs {
+    const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - 2).0;
+
+    fn read(mut record: Record) -> Result<Self, BadArgument> {
+        record.insert("data_dirs", Value::Null);
+        record.insert("hosts", true);
+        Args::read(record).map(ClusterArgs)
+    }
+
+    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
+        Args::fits(name, value)
+    }
+}
+
+pub struct RestoreCluster;
+
+impl Operation for RestoreCluster {
+    const CARD: OperationCard = OperationCard {
+        name: "restore cluster",
+        summary: "Stop all members, and replace their data with a snapshot.",
+        details: "It needs `hosts` in the profile. Members are stopped only after the new data is on all machines. A cluster that still \
+                  serves clients is replaced only if you allow it. Old data dirs are renamed, never deleted. The revision is raised, so \
+                  that watchers resync. To resume an interrupted restore, run it again with its token, or use `change resume`. \
+                  `snapshot restore plan FILE --hosts` does the same.",
+        search: &["disaster", "quorum loss"],
+        target: OperationTarget::Cluster,
+        examples: &[
+            example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
+            example!("Restore a cluster that has lost its quorum", file = "backup.db"),
+        ],
+        ..SnapshotRestorePlan::CARD
+    };
+    type Args = ClusterArgs;
+    type Report = RestorePlan;
+
+    async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
+        run_restore(ctx, Self::CARD.name, args).await
+    }
+}
+
+/// A restore of a whole cluster, after all checks that need no host.
+pub(super) struct PlannedRestore {
+    pub(super) args: Args,
+    pub(super) checked: FileCheckReport,
+    /// The cluster that responds. It may already be the new one.
+    pub(super) old: Option<ClusterView>,
+    /// The reason why the old cluster's state is unknown, if it might still serve.
+    pub(super) silence: Option<Error>,
+    pub(super) recommended: RevisionBump,
+    /// The number by which the revision is raised.
+    pub(super) bump: u64,
+    pub(super) new: ClusterRestore,
+}
+
+/// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
+async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
+    let run = async |args: Args| {
+        let start = Instant::now();
+        let mut planned = PlannedRestore::new(ctx, args).await?;
+        if let Some(folder) = planned.args.data_dirs.clone() {
+            planned.create_in_folder(ctx, &folder).await?;
+        } else if planned.args.hosts {
+            planned.restore_on_hosts(ctx, operation).await?;
+        }
+        planned.into_report(ctx, start)
+    };
+    let refusal = match Box::pin(run(args.clone())).await {
+        Err(error) if args.dry_run && is_refusal(&error) => error,
+        done => return done,
+    };
+    let plan = Box::pin(run(Args { hosts: false, data_dirs: None, ..args })).await;
+    // The advice is for a restore by hand.
+    let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
+    Err(refusal.with_refused_plan(plan))
+}
+
+/// Returns true if a run of the journal is a restore on hosts.
+pub(crate) fn is_restore(run: &RunRecord) -> bool {
+    [SnapshotRestorePlan::CARD.name, RestoreCluster::CARD.name].contains(&run.operation.as_str())
+}
+
+/// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and the advice.
+pub(crate) async fn resume_restore(
+    ctx: &CallContext<'_>,
+    operation: &'static str,
+    mut given: Record,
+) -> Result<ChangeReport> {
+    if let Some(Value::List(mut codes)) = given.remove("allow") {
+        codes.retain(|code| RestoreOverride::ALL.iter().any(|check| code.as_text() == Some(check.word())));
+        given.insert("allow", Value::List(codes));
+    }
+    given.insert("hosts", true);
+    let args = Args::read(args::complete_args(&[Args::PARAMS], given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
+    let mut planned = PlannedRestore::new(ctx, args).await?;
+    let report = planned.restore_on_hosts(ctx, operation).await?.with_summary();
+    let result = planned.into_report(ctx, Instant::now())?;
+    let failed = result.checks.iter().filter_map(ClusterCheck::describe_failure);
+    let lines: Vec<String> = [report.summary.clone()].into_iter().chain(failed).chain(result.advice).collect();
+    Ok(ChangeReport { ok: report.ok && result.ok != Some(false), summary: lines.join("\n"), ..report })
+}
+
+/// Returns true if a check has refused, and false if it could not be made.
+fn is_refusal(error: &Error) -> bool {
     RestoreOverride::ALL.iter().any(|check| check.word() == error.code())
         || matches!(error.code(), "no_host" | "cluster_has_run" | "disk_full" | "file_exists")
 }
 
-impl SnapshotRestorePlan {
-    async fn restore(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
-        let start = Instant::now();
+impl PlannedRestore {
+    pub(super) async fn new(ctx: &CallContext<'_>, args: Args) -> Result<Self> {
         check_arguments(&args)?;
-        let given_bump = super::parse_bump(args.bump_revision)?;
+        let given_bump = parse_bump(args.bump_revision)?;
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
-        let (old, unknown_state) = checks::observe_old_cluster(ctx, &args).await?;
+        let (old, silence) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         offline::warn_of_unapplied(ctx, &args.file).await;
-        let database = offline::find_database(&args.file)?;
-        let (snapshot, mut bump) = revision::recommend_for_snapshot(ctx, &args, &checked, old.as_ref())?;
-        let sha256 = checked.figures.as_ref().map_or("", |figures| &figures.sha256);
-        let (by, token) = choose_bump_and_token(&args, given_bump, &mut bump, sha256);
+        let figures = checked.figures.as_ref().filter(|_| checked.is_sound() || args.skip_hash_check);
+        let sha256 = figures.ok_or_else(|| RestoreRefusal::SnapshotDamaged { path: args.file.clone() })?.sha256.clone();
+        // Clients have seen the newest revision even if its row is already compacted.
+        let snapshot = checked.span.newest_revision();
+        let origins = list_origin_names(&args.file, &sha256);
+        let mut recommended = recommend_for_snapshot(ctx, &args.file, Revision(snapshot), &origins, old.as_ref());
+        let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
         let initial_cluster = match &old {
             _ if !named_members.is_empty() => named_members,
             Some(old) if args.live => list_voter_urls(&list_members(old), "the cluster")?,
@@ -223,95 +324,120 @@ impl SnapshotRestorePlan {
                 list_voter_urls(&members, "the snapshot")?
             }
         };
-        let specs = build_specs(ctx, &args, &initial_cluster, &token, by)?;
-        let (cluster_id, mut targets) = build_targets(ctx, specs, old.as_ref())?;
-        if let Some(old) = old.as_ref().filter(|old| args.hosts && old.cluster_id != cluster_id) {
-            checks::check_replaceable(old, &args)?;
-            if args.initial_cluster.is_empty() {
-                checks::check_peer_urls_unchanged(old, &targets)?;
-            }
-        }
-        if args.data_dirs.is_some() && !args.allow.contains(&RestoreOverride::MemberAnswers) {
-            check_peer_urls_free(&targets).await?;
-        }
-        let revision = Revision(if by > 0 { restore::raise_revision(snapshot.0, by)? } else { snapshot.0 });
-        let size = checked.figures.as_ref().map_or(0, |figures| figures.size);
-        let origins = revision::list_origin_names(&args.file, sha256);
-        let record_restore = |found: &[ClusterId]| {
-            let replaced = old.iter().map(|view| view.cluster_id).chain(found.iter().copied());
-            revision::record_restore(
-                ctx,
-                origins.iter().cloned().chain(replaced.map(|id| id.to_string())),
-                cluster_id,
-                revision,
-            )
-        };
-        let (source, mut checks) = (RestoreSource { file: &args.file, sha256 }, Vec::new());
-        if let Some(folder) = &args.data_dirs {
-            hosts::create_data_dirs(ctx, source, &mut targets, folder, size, args.dry_run).await?;
-            if let Some(Err(error)) = (!args.dry_run).then(|| record_restore(&[])) {
-                ctx.send_event(&revision::warn_not_recorded(&error));
-            }
-        } else if args.hosts {
-            checks::check_login(ctx, &checked.records)?;
-            check_wait(args.wait)?;
-            let answers_allowed = args.allow.contains(&RestoreOverride::MemberAnswers);
-            if !answers_allowed {
-                checks::check_old_members_stopped(
-                    &list_replaced_members(old.as_ref(), &checked.records.members, &targets),
-                    &targets,
-                )
-                .await?;
-            }
-            if let Some(newer) =
-                old.as_ref().filter(|_| !args.dry_run).and_then(|old| describe_newer_data(&checked, old))
-            {
-                ctx.send_event(&OperationEvent::Warning { message: newer });
-            }
-            let unknown_state = unknown_state.filter(|_| !args.allow.contains(&RestoreOverride::ClusterServes));
-            let target = args.target_version.map(|target| target.cluster_version().to_string());
-            let data = target.as_deref().unwrap_or_else(|| checked.records.applied.detect_storage_version());
-            let (patience, dry_run) = (args.wait.to_duration(), args.dry_run);
-            let basis = SnapshotBasis::new(&args, &token, snapshot, &checked.records.members, &origins);
-            let is_related = revision::is_related(ctx, &args, origins.clone(), &checked.records.members);
-            let options = HostRestoreOptions {
-                patience,
-                answers_allowed,
-                unknown_state,
-                old: old.as_ref(),
-                snapshot: &checked.records.members,
-                data,
-                size,
-                dry_run,
-                check_replaceable: &|view| checks::check_replaceable(view, &args),
-                is_related: &is_related,
-                basis: &basis,
-                record_restore: &record_restore,
-            };
-            checks = hosts::restore_on_hosts(ctx, source, &mut targets, revision, options).await?;
-        }
-        let state =
-            RestoreState { by, bump: &bump, old: old.as_ref(), checks: &checks, scrub_alarms: args.scrub_alarms };
-        let mut advice = list_advice(&checked, &targets, &state);
-        advice.extend(recommend_same_token(&args, &token));
-        advice.extend(ctx.cluster.as_ref().and_then(|old| recommend_cluster_id(old.profile(), cluster_id)));
-        Ok(RestorePlan {
-            executed: (args.hosts || args.data_dirs.is_some()) && !args.dry_run,
-            ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
-            path: args.file.to_string_lossy().into_owned(),
-            cluster_id,
+        let (cluster_id, members) = build_members(ctx, &args, &initial_cluster, &token, bump)?;
+        let new = ClusterRestore {
+            file: args.file.clone(),
+            sha256,
             token,
-            snapshot_revision: snapshot,
-            revision,
-            bump_revision: i64::try_from(by).unwrap_or(i64::MAX),
-            recommended_bump: i64::try_from(bump.by).unwrap_or(i64::MAX),
-            advice,
-            reason: bump.reason,
-            members: targets.into_iter().map(|target| build_member_row(target, &database, &checked.span)).collect(),
-            checks,
-            took: start.elapsed().into(),
-        })
+            cluster_id,
+            revision: Revision(if bump > 0 { restore::raise_revision(snapshot, bump)? } else { snapshot }),
+            members,
+            origins,
+            replaces: old.iter().map(|view| view.cluster_id).collect(),
+            progress: RestoreProgress::default(),
+        };
+        Ok(PlannedRestore { args, checked, old, silence, recommended, bump, new })
     }
+
+    pub(super) fn allows(&self, check: RestoreOverride) -> bool {
+        self.args.allow.contains(&check)
+    }
+
+    /// Returns the size of the database in bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.checked.figures.as_ref().map_or(0, |figures| figures.size)
+    }
+
+    /// Creates the data dirs of all members in one folder, which gets its name when all of them are complete.
+    async fn create_in_folder(&self, ctx: &CallContext<'_>, folder: &Path) -> Result<()> {
+        if !self.allows(RestoreOverride::MemberAnswers) {
+            check_urls_free(self.new.peer_urls()).await?;
+        }
+        // An existing folder is not replaced: it may be a mount point or a link.
+        let exists = folder.symlink_metadata().is_ok();
+        let place = if exists { folder.join(STAGING_NAME) } else { folder.to_owned() };
+        let not_empty = || Err(RestoreRefusal::FolderNotEmpty { path: folder.to_owned() }.into());
+        if exists && !folder.is_dir() {
+            return not_empty();
+        }
+        let staging = StagingDir::create_beside(&place).map_err(|error| error.for_argument("data_dirs"))?;
+        let staged = staging.path();
+        if exists && !is_empty_folder(folder, staged) {
+            return not_empty();
+        }
+        check_free_space(staged, self.new.members.len(), self.size())
+            .map_err(|error| error.for_argument("data_dirs"))?;
+        if self.args.dry_run {
+            return Ok(());
+        }
+        self.new.create_data_dirs(ctx, staged).await?;
+        let failed = |source| Error::from(FileWriteError::from_io("rename", folder, source)).for_argument("data_dirs");
+        if exists {
+            for member in &self.new.members {
+                std::fs::rename(member.data_dir_in(staged), member.data_dir_in(folder)).map_err(failed)?;
+            }
+        } else {
+            std::fs::rename(staged, folder).map_err(failed)?;
+        }
+        let parent = place.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        sync_folder(parent).map_err(failed)?;
+        self.new.record_origins(ctx).unwrap_or_else(|error| ctx.send_event(&warn_not_recorded(&error)));
+        Ok(())
+    }
+}
+
+/// Returns the ID of the new cluster, and its members.
+fn build_members(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    initial: &[(String, String)],
+    token: &str,
+    bump: u64,
+) -> Result<(ClusterId, Vec<RestoreMember>)> {
+    let (mut cluster_id, mut members) = (ClusterId(0), Vec::<RestoreMember>::new());
+    let is_path = |name: &&String| name.contains('/') || Path::new(name).components().count() != 1;
+    if let Some(name) = initial.iter().map(|(name, _)| name).find(is_path) {
+        let problem = format!("has the name {name:?}, which is not a valid folder name");
+        let help = "choose another name with `--initial-cluster`";
+        return Err(BadArgument::invalid("initial_cluster", problem, help).into());
+    }
+    let folder = args.data_dirs.as_ref().unwrap_or(&ctx.caller_dirs().cwd);
+    for (name, _) in initial {
+        if members.iter().any(|member| member.spec.name == *name) {
+            continue;
+        }
+        let own_urls = initial.iter().filter(|(owner, _)| owner == name).map(|(_, url)| url.clone());
+        let spec = RestoreSpec {
+            name: name.clone(),
+            initial_cluster: initial.to_vec(),
+            initial_cluster_token: token.to_owned(),
+            initial_advertise_peer_urls: own_urls.collect(),
+            data_dir: folder.join(format!("{name}.etcd")),
+            wal_dir: None,
+            bump_revision: Some(bump).filter(|bump| *bump > 0),
+            mark_compacted: bump > 0,
+            // The data format depends on the minor version only.
+            target_version: args.target_version.map(VersionSpec::cluster_version),
+            rewrite: args.rewrite,
+            kept_alarms: if args.scrub_alarms { KeptAlarms::None } else { KeptAlarms::All },
+            without_auth: args.scrub_auth,
+            skip_hash_check: args.skip_hash_check,
+        };
+        let new = restore::plan_cluster(&spec)?;
+        cluster_id = new.id;
+        let own = new.members.into_iter().find(|member| member.id == new.local);
+        let peer_urls = own.map(|member| member.peer_urls).unwrap_or_default();
+        let host = if ctx.cluster.is_some() { find_driver(ctx, name)? } else { None };
+        let (copy, archive) = Default::default();
+        members.push(RestoreMember { id: new.local, peer_urls, host, spec, is_restored: false, copy, archive });
+    }
+    Ok((cluster_id, members))
+}
+
+/// Returns true if a folder contains only the staging dir and lost+found.
+fn is_empty_folder(folder: &Path, own: &Path) -> bool {
+    let entries = std::fs::read_dir(folder).map(|entries| entries.flatten().map(|entry| entry.path()));
+    entries.is_ok_and(|mut paths| paths.all(|path| path == own || path.ends_with(LOST_AND_FOUND)))
 }
 
 /// Reads and checks the snapshot.
@@ -358,100 +484,38 @@ fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBum
     (by, if is_generated { generate() } else { token.cloned().unwrap_or_else(generate_token) })
 }
 
-pub(super) fn list_members(view: &ClusterView) -> Vec<crate::member::Member> {
+/// Returns the members of the snapshot with their names. etcd before 3.5.20 does not save the names of added members, so missing names come
+/// from the running cluster, or from the hosts by the member IDs in their data.
+async fn add_member_names(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    old: Option<&ClusterView>,
+    known: &[Member],
+) -> Result<Vec<Member>> {
+    if known.iter().all(|member| !member.name.is_empty()) {
+        return Ok(known.to_vec());
+    }
+    if let Some(old) = old {
+        return Ok(fill_in_names(known, &list_members(old)));
+    }
+    let hosts = if args.hosts { list_hosts(ctx)? } else { Vec::new() };
+    let read_member = async |host: &MemberDriver| {
+        let id = match host.inspect_member(ctx).await {
+            Ok(HostView { data: DataOwner::Member { member, .. }, .. }) => member,
+            _ => MemberId(0),
+        };
+        let (name, peer_urls) = (host.member_name().to_owned(), host.peer_urls().unwrap_or_default());
+        Member { id, name, peer_urls, client_urls: Vec::new(), is_learner: false }
+    };
+    Ok(fill_in_names(known, &join_all(hosts.iter().map(read_member)).await))
+}
+
+pub(super) fn list_members(view: &ClusterView) -> Vec<Member> {
     view.members.iter().map(|member| member.member.clone()).collect()
 }
 
-/// Builds the restore specification of each member.
-fn build_specs(
-    ctx: &CallContext<'_>,
-    args: &Args,
-    initial: &[(String, String)],
-    token: &str,
-    bump: u64,
-) -> Result<Vec<RestoreSpec>> {
-    let mut names: Vec<&String> = Vec::new();
-    for (name, _) in initial {
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    let folder = args.data_dirs.clone().unwrap_or_else(|| ctx.caller_dirs().cwd.clone());
-    let spec = |name: &String| {
-        let own = initial.iter().filter(|(owner, _)| owner == name);
-        let spec = RestoreSpec {
-            name: name.clone(),
-            initial_cluster: initial.to_vec(),
-            initial_cluster_token: token.to_owned(),
-            initial_advertise_peer_urls: own.map(|(_, url)| url.clone()).collect(),
-            data_dir: folder.join(format!("{name}.etcd")),
-            wal_dir: None,
-            bump_revision: Some(bump).filter(|bump| *bump > 0),
-            mark_compacted: bump > 0,
-            // The data format depends on the minor version only.
-            target_version: args.target_version.map(VersionSpec::cluster_version),
-            rewrite: args.rewrite,
-            kept_alarms: if args.scrub_alarms { KeptAlarms::None } else { KeptAlarms::All },
-            without_auth: args.scrub_auth,
-            skip_hash_check: args.skip_hash_check,
-        };
-        if name.contains('/') || Path::new(name).components().count() != 1 {
-            let help = "choose another name with `--initial-cluster`";
-            return Err(BadArgument::invalid(
-                "initial_cluster",
-                format!("has the name {name:?}, which is not a valid folder name"),
-                help,
-            )
-            .into());
-        }
-        Ok(spec)
-    };
-    names.into_iter().map(spec).collect()
-}
-
-fn build_targets(
-    ctx: &CallContext<'_>,
-    specs: Vec<RestoreSpec>,
-    old: Option<&ClusterView>,
-) -> Result<(ClusterId, Vec<RestoreTarget>)> {
-    let profile = ctx.cluster.as_ref().map(|cluster| cluster.profile().clone());
-    let mut id = ClusterId(0);
-    let build_target = |spec: RestoreSpec| {
-        let NewCluster { id: cluster, local, members } = restore::plan_cluster(&spec)?;
-        id = cluster;
-        let own = members.into_iter().find(|member| member.id == local);
-        let peer_urls = own.map(|member| member.peer_urls).unwrap_or_default();
-        let host = profile
-            .as_ref()
-            .map(|profile| MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &spec.name))
-            .transpose()?
-            .flatten();
-        let etcd = old.and_then(|view| checks::find_etcd_version(view, &spec.name));
-        Ok(RestoreTarget {
-            member: local,
-            cluster,
-            peer_urls,
-            host,
-            spec,
-            etcd,
-            outcome: None,
-            renamed_data: OnceLock::new(),
-        })
-    };
-    let targets = specs.into_iter().map(build_target).collect::<Result<Vec<_>>>()?;
-    Ok((id, targets))
-}
-
-/// Checks that no peer URL of the new members is in use.
-pub(super) async fn check_peer_urls_free(targets: &[RestoreTarget]) -> Result<()> {
-    match find_url_in_use(targets.iter().flat_map(|target| target.peer_urls.clone())).await {
-        Some(url) => Err(RestoreRefusal::PeerUrlInUse { url }.into()),
-        None => Ok(()),
-    }
-}
-
 /// Adds missing names to the members of a snapshot. Members are matched by ID or peer URLs.
-pub(super) fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member> {
+fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member> {
     let is_same = |one: &Member, other: &Member| {
         one.id == other.id || (!one.peer_urls.is_empty() && same_urls(&one.peer_urls, &other.peer_urls))
     };
@@ -466,7 +530,7 @@ pub(super) fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member
 ///
 /// # Errors
 /// A member has no name, a duplicate name, or no peer URL.
-pub(super) fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<(String, String)>> {
+fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<(String, String)>> {
     let voters = || members.iter().filter(|member| !member.is_learner);
     if voters().next().is_none() {
         return Err(UnusableMembers { source_name, reason: "it has no voters".to_owned() }.into());
@@ -514,241 +578,39 @@ struct UnusableMembers {
     reason: String,
 }
 
-/// The parameters of `snapshot restore plan` without its last two, which choose what it does.
-pub struct ClusterArgs(Args);
-
-impl args::Args for ClusterArgs {
-    const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - 2).0;
-
-    fn read(mut record: Record) -> Result<Self, BadArgument> {
-        record.insert("data_dirs", Value::Null);
-        record.insert("hosts", true);
-        Args::read(record).map(ClusterArgs)
-    }
-
-    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
-        Args::fits(name, value)
-    }
-}
-
-pub struct RestoreCluster;
-
-impl Operation for RestoreCluster {
-    const CARD: OperationCard = OperationCard {
-        name: "restore cluster",
-        summary: "Stop all members, and replace their data with a snapshot.",
-        details: "It needs `hosts` in the profile. Members are stopped only after the new data is on all machines. A cluster that still \
-                  serves clients is replaced only if you allow it. Old data dirs are renamed, never deleted. The revision is raised, so \
-                  that watchers resync. To resume an interrupted restore, run it again with its token. \
-                  `snapshot restore plan FILE --hosts` does the same.",
-        search: &["disaster", "quorum loss"],
-        target: OperationTarget::Cluster,
-        examples: &[
-            example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
-            example!("Restore a cluster that has lost its quorum", file = "backup.db"),
-        ],
-        ..SnapshotRestorePlan::CARD
-    };
-    type Args = ClusterArgs;
-    type Report = RestorePlan;
-
-    async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
-        SnapshotRestorePlan::run(ctx, args).await
-    }
-}
-
-/// Builds the row of a member, with the command that restores it from a database with these revisions.
-pub(super) fn build_member_row(target: RestoreTarget, database: &Path, span: &StoreRevisionRange) -> PlannedMember {
-    let start = build_start_config(&target);
-    let data_dir = target.final_data_dir();
-    let wal_dir = target.host.as_ref().and_then(MemberDriver::wal_dir).map(Into::into);
-    let spec = RestoreSpec { data_dir: data_dir.clone().into(), wal_dir, ..target.spec.clone() };
-    PlannedMember {
-        command: build_command(&spec, database, span.last.is_some_and(|last| last.main == span.newest_revision())),
-        name: target.spec.name,
-        member_id: target.member,
-        peer_urls: target.peer_urls,
-        host: target.host.map(|host| host.describe_driver()),
-        data_dir,
-        start,
-        outcome: target.outcome.map(str::to_owned),
-        data_dir_aside: target.renamed_data.into_inner(),
-    }
-}
-
-fn build_start_config(target: &RestoreTarget) -> Value {
-    let entries = target.spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}"));
-    let initial_cluster = entries.collect::<Vec<_>>().join(",");
-    let start =
-        StartConfiguration { name: target.spec.name.clone(), initial_cluster, peer_urls: target.peer_urls.clone() };
-    let mut record: Record = start.to_record();
-    record.insert("ETCD_INITIAL_CLUSTER_TOKEN", Value::Text(target.spec.initial_cluster_token.clone()));
-    Value::Record(record)
-}
-
-/// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
-/// etcdutl counts from the newest row, which may be compacted.
-fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
-    let list: Vec<_> = spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
-    let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
-    let file = file.to_string_lossy().into_owned();
-    let mut flags = vec![
-        ("name", spec.name.clone()),
-        ("initial-cluster", list.join(",")),
-        ("initial-cluster-token", spec.initial_cluster_token.clone()),
-        ("initial-advertise-peer-urls", spec.initial_advertise_peer_urls.join(",")),
-        ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
-    ];
-    flags.extend(spec.wal_dir.as_ref().map(|wal_dir| ("wal-dir", wal_dir.to_string_lossy().into_owned())));
-    let mut switches = Vec::new();
-    if let Some(bump) = spec.bump_revision {
-        flags.push(("bump-revision", bump.to_string()));
-        switches.push("mark-compacted");
-    }
-    if spec.skip_hash_check {
-        switches.push("skip-hash-check");
-    }
-    let own = [
-        ("rewrite", spec.rewrite),
-        ("scrub-alarms", spec.kept_alarms == KeptAlarms::None),
-        ("scrub-auth", spec.without_auth),
-    ];
-    switches.extend(own.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
-    if let Some(version) = &spec.target_version {
-        flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
-    }
-    let is_common = spec.target_version.is_none() && own.iter().all(|(_, on)| !on);
-    let program =
-        if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
-    let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
-    let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
-    let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
-    words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ")
-}
-
-/// Quotes a word for a shell.
-fn quote_for_shell(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-/// The state of a restore that recommendations depend on.
-#[derive(Clone, Copy)]
-pub(super) struct RestoreState<'m> {
-    pub(super) by: u64,
-    pub(super) bump: &'m RevisionBump,
-    pub(super) old: Option<&'m ClusterView>,
-    pub(super) checks: &'m [ClusterCheck],
-    pub(super) scrub_alarms: bool,
-}
-
-/// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
-/// cluster are raised, and cannot be compared with the snapshot's.
-fn find_newer_member(checked: &FileCheckReport, old: &ClusterView) -> Option<(Revision, String)> {
-    let own = |member: &&MemberView| checked.records.members.iter().any(|own| own.id == member.member.id);
-    let known = old.members.iter().filter(own);
-    let known = known.filter_map(|member| Some((member.known_status()?.revision, member.member.display_name())));
-    known.filter(|(revision, _)| revision.0 > checked.span.newest_revision()).max()
-}
-
-/// Returns a warning if a running member has newer data than the snapshot.
-pub(super) fn describe_newer_data(checked: &FileCheckReport, old: &ClusterView) -> Option<String> {
-    find_newer_member(checked, old).map(|(revision, member)| {
-        format!("{member} has revision {revision}, which is newer than the snapshot: restoring from its data would lose less")
-    })
-}
-
-/// Recommends to take all commands from one plan: the next plan has another random token.
-pub(super) fn recommend_same_token(args: &Args, token: &str) -> Option<String> {
-    let is_plan = !args.hosts && args.data_dirs.is_none() && args.initial_cluster_token.is_none();
-    is_plan.then(|| {
-        format!(
-            "run the commands of one plan on all members: each plan has its own token. To show this plan again, add \
-             `--initial-cluster-token {}`",
-            quote_argument(token)
-        )
-    })
-}
-
-/// Recommends to update the cluster ID in the profile.
-pub(super) fn recommend_cluster_id(profile: &Profile, new: ClusterId) -> Option<String> {
-    let old = profile.cluster_id.filter(|old| *old != new)?;
-    Some(format!("change `cluster_id` in the profile from {old} to {new}: otherwise the new cluster is refused"))
-}
-
-/// Returns the recommendations that apply to a restored cluster.
-pub(super) fn list_advice(
-    checked: &FileCheckReport,
-    targets: &[RestoreTarget],
-    state: &RestoreState<'_>,
-) -> Vec<String> {
-    let RestoreState { by, bump, old, checks, scrub_alarms } = state;
-    let alarms = if *scrub_alarms { 0 } else { checked.records.alarms.len() };
-    let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-    let mut advice = list_recommendations(Some(*by).filter(|by| *by > 0), alarms, was_full, None);
-    if *by > 0 && *by <= bump.ahead {
-        advice.push(format!(
-            "`--bump-revision {by}` is too low: the old cluster was {} revisions ahead, and its clients may mistake old values for new \
-             ones",
-            bump.ahead
-        ));
-    }
-    if let Some((revision, member)) = old.and_then(|old| find_newer_member(checked, old)) {
-        let target = targets.iter().find(|target| target.spec.name == member);
-        let (instruction, more) =
-            match target.and_then(|target| Some((target.renamed_data.get()?, target.host.as_ref()?.machine_name()))) {
-                None => ("Stop it, and pass its data dir".to_owned(), ""),
-                Some((renamed, place)) => {
-                    // The WAL has the cluster ID. A separate WAL is listed after the data.
-                    let (data, more) = renamed
-                        .split_once(" and ")
-                        .map_or((&**renamed, ""), |(data, _)| (data, " and `--allow other_cluster`"));
-                    (format!("They are in {data} on {place}: pass that folder"), more)
-                }
-            };
-        advice.push(format!(
-            "{member} had revision {revision}, which is newer than the snapshot: restoring from its data loses less. {instruction} \
-             in place of the snapshot, with `--skip-hash-check` and `--allow cluster_serves`{more}"
-        ));
-    }
-    let is_left = |name: &&String| !name.is_empty() && targets.iter().all(|target| target.spec.name != **name);
-    let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
-    if !left.is_empty() {
-        let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
-        advice.push(format!(
-            "former members are not part of the new cluster: {left}. Make sure that they never start again with their old data"
-        ));
-    }
-    let own = |target: &RestoreTarget| checked.records.members.iter().any(|member| member.name == target.spec.name);
-    if checked.records.applied.detect_storage_version() == "3.4" && targets.len() > 1 && targets.iter().all(own) {
-        advice.push(
-            "etcd 3.4 keeps members from before a restore in its snapshots: check that all of these are current members, or list the \
-             members with `--initial-cluster`"
-                .to_owned(),
-        );
-    }
-    if checked.records.auth_enabled == Some(true) {
-        advice.push(
-            "restart clients that have logged in: the new cluster does not answer auth tokens of the old one until it has had as many \
-             changes"
-                .to_owned(),
-        );
-    }
-    if checks.iter().any(|check| check.ok.is_none()) {
-        advice.push("some members could not be compared yet: run `hash` after the next write".to_owned());
-    }
-    advice
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{extract_data, summarize_errors};
-    use crate::version::Version;
+    use crate::blocking::OperationRunner;
+    use crate::caller_dirs::CallerDirs;
+    use crate::context::CancelToken;
+    use crate::tests::summarize_errors;
+    use etcdsh_storage::fixtures::small_snapshot;
+
+    #[test]
+    fn a_disk_of_its_own_is_an_empty_folder() {
+        let disk = tempfile::tempdir().unwrap();
+        let own = disk.path().join("own");
+        for (name, empty) in [("own", true), (LOST_AND_FOUND, true), ("other", false)] {
+            std::fs::create_dir(disk.path().join(name)).unwrap();
+            assert_eq!(is_empty_folder(disk.path(), &own), empty, "{name}");
+        }
+    }
+
+    #[test]
+    fn replaced_snapshot_is_refused() {
+        let (checked, newer) = (small_snapshot(100), small_snapshot(200));
+        let home = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let ctx = CallContext::without_cluster(&dirs, &|_| {}, &CancelToken::new());
+        OperationRunner::new().unwrap().block_on(async {
+            let planned = super::super::tests::plan_restore(&ctx, &checked.path).await;
+            planned.create_in_folder(&ctx, &home.path().join("first")).await.unwrap();
+            std::fs::rename(&newer.path, &checked.path).unwrap();
+            let error = planned.create_in_folder(&ctx, &home.path().join("second")).await.unwrap_err();
+            assert_eq!((error.code(), error.argument_name()), ("file_changed", Some("file")), "{error}");
+        });
+    }
 
     fn member(id: u64, name: &str, urls: &[&str]) -> Member {
         let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
@@ -786,75 +648,5 @@ mod tests {
         invalid_argument (initial_cluster): http://localhost:2380
           help: `--initial-cluster` infra1=https://10.0.0.1:2380
         "#);
-    }
-
-    #[test]
-    fn words_are_quoted_for_a_shell() {
-        let words = ["", "infra1=https://10.0.0.1:2380,b=c", "/a b/it's", "$HOME"].map(quote_for_shell);
-        assert_eq!(words, ["''", "infra1=https://10.0.0.1:2380,b=c", r"'/a b/it'\''s'", "'$HOME'"]);
-    }
-
-    #[test]
-    fn command_uses_etcdsh_for_options_that_etcdutl_lacks() {
-        let spec = RestoreSpec {
-            name: "a b".to_owned(),
-            initial_cluster: vec![
-                ("a b".to_owned(), "http://a:1".to_owned()),
-                ("c".to_owned(), "http://c:1".to_owned()),
-            ],
-            initial_cluster_token: "it's".to_owned(),
-            initial_advertise_peer_urls: vec!["http://a:1".to_owned()],
-            data_dir: "/data".into(),
-            wal_dir: None,
-            bump_revision: Some(7),
-            mark_compacted: true,
-            target_version: None,
-            rewrite: false,
-            kept_alarms: KeptAlarms::All,
-            without_auth: false,
-            skip_hash_check: true,
-        };
-        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none());
-        let specs = [
-            spec.clone(),
-            RestoreSpec { wal_dir: Some("/wal".into()), ..spec.clone() },
-            RestoreSpec { target_version: Some(Version::new(3, 6, 0)), ..spec.clone() },
-            RestoreSpec {
-                rewrite: true,
-                kept_alarms: KeptAlarms::None,
-                bump_revision: None,
-                skip_hash_check: false,
-                ..spec
-            },
-        ];
-        insta::assert_snapshot!(specs.map(|spec| shown(&spec)).join("\n"), @r#"
-        etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
-        "#);
-    }
-
-    #[test]
-    fn recommendations_name_possible_losses() {
-        let checked = |auth, members: &[&str]| {
-            let mut checked = FileCheckReport::default();
-            checked.records.auth_enabled = auth;
-            checked.records.members = members.iter().map(|name| member(1, name, &[])).collect();
-            checked
-        };
-        let bump = RevisionBump { by: 9, reason: String::new(), ahead: 5 };
-        let state = RestoreState { by: 9, bump: &bump, old: None, checks: &[], scrub_alarms: false };
-        assert_eq!(list_advice(&checked(None, &[]), &[], &state), [""; 0]);
-        let open = [ClusterCheck { check: String::new(), ok: None, expected: String::new(), found: String::new() }];
-        let advice = [
-            list_advice(&checked(None, &[]), &[], &RestoreState { checks: &open, ..state }),
-            list_advice(&checked(None, &[]), &[], &RestoreState { by: 5, ..state }),
-            list_advice(&checked(None, &["infra3", ""]), &[], &state),
-            list_advice(&checked(Some(true), &[]), &[], &state),
-        ];
-        assert_eq!(advice.each_ref().map(Vec::len), [1; 4]);
-        let data = advice.map(|advice| extract_data(&advice[0]));
-        assert_eq!(data, ["`hash`", "5 `--bump-revision 5`", "infra3", ""]);
     }
 }

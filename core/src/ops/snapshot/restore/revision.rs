@@ -5,24 +5,19 @@
 //! revision, and the writes since then. etcd's documentation proposes 1000000000, which is enough for a week of 1500 writes per second. A
 //! revision has room for nine billion such bumps.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::checks::RestoreRefusal;
-use super::plan::{Args, RestoreOverride};
 use crate::change::{ClusterView, revision_samples};
 use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::error::Error;
 use crate::event::OperationEvent;
-use crate::file::{FileWriteError, random_suffix};
-use crate::format::check::FileCheckReport;
+use crate::file::random_suffix;
 use crate::format::trailer::to_hex;
 use crate::host::{DataOwner, read_wal_owner};
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::member::Member;
+use crate::id::Revision;
 use crate::offline;
 use crate::ops::backup::find_backup;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
@@ -40,11 +35,11 @@ const SECOND: u64 = 1_000_000_000;
 
 /// A known revision of the old cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KnownRevision {
-    pub(super) revision: Revision,
-    pub(super) time: UtcTimestamp,
+struct KnownRevision {
+    revision: Revision,
+    time: UtcTimestamp,
     /// The source of this information.
-    pub(super) by: String,
+    by: String,
 }
 
 /// A recommended revision bump with its reason.
@@ -57,7 +52,7 @@ pub(super) struct RevisionBump {
 }
 
 /// Recommends a bump for a snapshot with this revision and time.
-pub(super) fn recommend_bump(
+fn recommend_bump(
     snapshot: Revision,
     snapshot_time: Option<UtcTimestamp>,
     known: &[KnownRevision],
@@ -115,36 +110,6 @@ pub(super) fn list_origin_names(file: &Path, sha256: &str) -> Vec<String> {
     from_note.or_else(from_wal).map(|cluster| cluster.to_string()).into_iter().chain([sha256.to_owned()]).collect()
 }
 
-/// Records the origin of a new cluster, before it serves clients.
-pub(super) fn record_restore(
-    ctx: &CallContext<'_>,
-    origins: impl IntoIterator<Item = String>,
-    cluster: ClusterId,
-    revision: Revision,
-) -> Result<()> {
-    // A resumed restore finds the new cluster itself on the hosts.
-    for origin in origins.into_iter().filter(|origin| *origin != cluster.to_string()).collect::<BTreeSet<_>>() {
-        let failed = |source| FileWriteError::from_io("write to", &ctx.caller_dirs().state.join("beacons"), source);
-        revision_samples::record_restored_cluster(ctx.caller_dirs(), &origin, cluster, revision).map_err(failed)?;
-    }
-    Ok(())
-}
-
-/// Returns a function that tells if a member's data may come from the snapshot's cluster, or from a cluster that was restored from it on
-/// this machine. A member's ID never changes.
-pub(super) fn is_related(
-    ctx: &CallContext<'_>,
-    args: &Args,
-    origins: Vec<String>,
-    members: &[Member],
-) -> impl Fn(MemberId, ClusterId) -> bool {
-    let related = revision_samples::descendants(ctx.caller_dirs(), origins);
-    let allowed = args.allow.contains(&RestoreOverride::OtherCluster);
-    move |member, cluster| {
-        allowed || related.contains(&cluster.to_string()) || members.iter().any(|known| known.id == member)
-    }
-}
-
 /// Warns that the restore could not be recorded. The restored data is complete.
 pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
     let message = format!(
@@ -154,22 +119,16 @@ pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
     OperationEvent::Warning { message }
 }
 
-/// Returns the snapshot's revision, and the recommended bump.
+/// Recommends a bump from all that this machine knows about the revisions of a snapshot's cluster.
 pub(super) fn recommend_for_snapshot(
     ctx: &CallContext<'_>,
-    args: &Args,
-    checked: &FileCheckReport,
+    file: &Path,
+    snapshot: Revision,
+    origins: &[String],
     old: Option<&ClusterView>,
-) -> Result<(Revision, RevisionBump)> {
-    let figures = checked.figures.as_ref().filter(|_| checked.is_sound() || args.skip_hash_check);
-    let Some(figures) = figures else {
-        return Err(RestoreRefusal::SnapshotDamaged { path: args.file.clone() }.into());
-    };
-    let now = UtcTimestamp::now();
-    let backup = find_backup(&args.file);
-    let mut known = Vec::new();
-    let old_id = old.map(|view| view.cluster_id.to_string());
-    let origins = list_origin_names(&args.file, &figures.sha256).into_iter().chain(old_id).collect();
+) -> RevisionBump {
+    let (now, backup, mut known) = (UtcTimestamp::now(), find_backup(file), Vec::new());
+    let origins = origins.iter().cloned().chain(old.map(|view| view.cluster_id.to_string())).collect();
     if let Some((time, revision)) = revision_samples::find_newest_revision(ctx.caller_dirs(), origins) {
         known.push(KnownRevision { revision, time, by: "recorded by etcdsh".to_owned() });
     }
@@ -182,9 +141,7 @@ pub(super) fn recommend_for_snapshot(
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         known.push(KnownRevision { revision, time, by: format!("the backup {name}") });
     }
-    // Clients have seen the newest revision even if its row is already compacted.
-    let revision = Revision(checked.span.newest_revision());
-    Ok((revision, recommend_bump(revision, snapshot_time, &known, now)))
+    recommend_bump(snapshot, snapshot_time, &known, now)
 }
 
 const FINGERPRINT_DIGITS: usize = 8;
@@ -271,7 +228,7 @@ mod tests {
     #[test]
     fn unrecorded_restore_is_a_warning() {
         let source = std::io::Error::from(std::io::ErrorKind::PermissionDenied);
-        let error = FileWriteError::from_io("write to", "/state/beacons".as_ref(), source).into();
+        let error = crate::file::FileWriteError::from_io("write to", "/state/beacons".as_ref(), source).into();
         assert!(warn_not_recorded(&error).to_line().contains("/state/beacons"));
     }
 

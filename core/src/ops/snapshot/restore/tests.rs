@@ -3,6 +3,23 @@
 use super::*;
 use crate::tests::{extract_data, summarize_errors};
 
+/// Plans a cluster of one member, without hosts.
+pub(super) async fn plan_restore(ctx: &CallContext<'_>, file: &Path) -> plan::PlannedRestore {
+    use crate::args::Args;
+    use crate::value::Value;
+    let given = [
+        ("file", Value::from(file.to_str().unwrap())),
+        ("initial_cluster", Value::List(vec!["a=http://127.0.0.1:1".into()])),
+        ("allow", Value::List(vec!["member_answers".into()])),
+        ("skip_hash_check", true.into()),
+    ];
+    let args = crate::args::complete_args(&[plan::Args::PARAMS], given.into_iter().collect(), &|path| {
+        ctx.caller_dirs().absolute_path(path)
+    })
+    .unwrap();
+    plan::PlannedRestore::new(ctx, plan::Args::read(args).unwrap()).await.unwrap()
+}
+
 #[test]
 fn single_member_from_a_larger_cluster_is_a_warning() {
     assert_eq!([0, 1, 3].map(|members| warn_of_single_member(members).is_some()), [false, false, true]);

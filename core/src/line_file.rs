@@ -1,0 +1,71 @@
+//! The files of lines in which this machine remembers clusters: revisions, visits, sizes, backup folders and restores.
+
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use crate::caller_dirs::CallerDirs;
+use crate::error::Result;
+use crate::file::FileWriteError;
+
+pub(crate) struct LineFile {
+    pub(crate) path: PathBuf,
+}
+
+impl LineFile {
+    pub(crate) fn new(dirs: &CallerDirs, name: &str) -> Self {
+        LineFile { path: dirs.state.join("beacons").join(name) }
+    }
+
+    /// Returns the lines that `parse` accepts. A missing or unreadable file has none.
+    pub(crate) fn read_lines<T>(&self, parse: impl FnMut(&str) -> Option<T>) -> Vec<T> {
+        std::fs::read_to_string(&self.path).unwrap_or_default().lines().filter_map(parse).collect()
+    }
+
+    /// Adds a line that nothing depends on, so errors are ignored.
+    pub(crate) fn append_line(&self, line: &str) {
+        let _ = write_lines(&self.path, OpenOptions::new().append(true), &[line]);
+    }
+
+    /// Adds lines, and waits until they are on disk. Without lines, it only creates the file.
+    pub(crate) fn append_durably(&self, lines: &[&str]) -> Result<()> {
+        let written = write_lines(&self.path, OpenOptions::new().append(true), lines).and_then(|file| file.sync_all());
+        written.map_err(|source| FileWriteError::from_io("write to", &self.path, source).into())
+    }
+
+    /// Deletes all but the last lines. After an error the file stays as it is.
+    pub(crate) fn keep_last(&self, count: usize) {
+        let all = self.read_lines(|line| Some(line.to_owned()));
+        let kept: Vec<&str> = all.iter().skip(all.len().saturating_sub(count)).map(String::as_str).collect();
+        let part = self.path.with_extension("part");
+        let written = write_lines(&part, OpenOptions::new().write(true).truncate(true), &kept);
+        let _ = written.and_then(|_| std::fs::rename(&part, &self.path));
+    }
+}
+
+fn write_lines(path: &Path, options: &mut OpenOptions, lines: &[&str]) -> io::Result<File> {
+    path.parent().map_or(Ok(()), |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder))?;
+    let mut file = options.create(true).mode(0o600).open(path)?;
+    // One write keeps the lines of two programs apart.
+    file.write_all(lines.iter().flat_map(|line| [*line, "\n"]).collect::<String>().as_bytes())?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn trimmed_file_keeps_its_last_lines_and_stays_private() {
+        let home = tempfile::tempdir().unwrap();
+        let file = LineFile::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), "a.txt");
+        file.append_durably(&["1", "2", "torn"]).unwrap();
+        file.append_line("3");
+        file.keep_last(3);
+        assert_eq!(file.read_lines(|line| line.parse::<i32>().ok()), [2, 3]);
+        assert_eq!(file.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}

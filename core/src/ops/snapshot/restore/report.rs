@@ -1,0 +1,302 @@
+//! The report of a cluster's restore: members, commands and advice.
+
+use std::path::Path;
+use std::time::Instant;
+
+use super::list_recommendations;
+use super::plan::{PlannedMember, PlannedRestore, RestorePlan};
+use crate::change::actions::restore_cluster::RestoreMember;
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::format::archive::ArchiveKind;
+use crate::host::MemberDriver;
+use crate::id::Revision;
+use crate::member::StartConfiguration;
+use crate::offline;
+use crate::restore::{KeptAlarms, RestoreSpec};
+use crate::rpc::AlarmKind;
+use crate::units::{escape_word, quote_argument};
+use crate::value::Value;
+
+impl PlannedRestore {
+    pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
+        let (database, advice) = (offline::find_database(&self.args.file)?, self.list_advice(ctx));
+        let checks = self.new.progress.checks.take();
+        Ok(RestorePlan {
+            executed: self.is_executed(),
+            ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
+            path: self.args.file.to_string_lossy().into_owned(),
+            members: self.new.members.iter().map(|member| self.build_member_row(member, &database)).collect(),
+            cluster_id: self.new.cluster_id,
+            token: self.new.token,
+            snapshot_revision: Revision(self.checked.span.newest_revision()),
+            revision: self.new.revision,
+            bump_revision: i64::try_from(self.bump).unwrap_or(i64::MAX),
+            recommended_bump: i64::try_from(self.recommended.by).unwrap_or(i64::MAX),
+            advice,
+            reason: self.recommended.reason,
+            checks,
+            took: start.elapsed().into(),
+        })
+    }
+
+    fn is_executed(&self) -> bool {
+        (self.args.hosts || self.args.data_dirs.is_some()) && !self.args.dry_run
+    }
+
+    fn build_member_row(&self, member: &RestoreMember, database: &Path) -> PlannedMember {
+        let (host, spec, span) = (member.host.as_ref(), &member.spec, &self.checked.span);
+        let data_dir = host.map_or_else(|| spec.data_dir.to_string_lossy().into_owned(), MemberDriver::data_dir);
+        let wal_dir = host.and_then(MemberDriver::wal_dir).map(Into::into);
+        let on_host = RestoreSpec { data_dir: data_dir.clone().into(), wal_dir, ..spec.clone() };
+        let (name, peer_urls) = (spec.name.clone(), member.peer_urls.clone());
+        let mut start = StartConfiguration { name, initial_cluster: join_initial_cluster(spec), peer_urls }.to_record();
+        start.insert("ETCD_INITIAL_CLUSTER_TOKEN", self.new.token.clone());
+        let outcome = match member.is_restored {
+            true => "already",
+            false if self.args.hosts => "restored",
+            false => "made",
+        };
+        PlannedMember {
+            command: build_command(
+                &on_host,
+                database,
+                span.last.is_some_and(|last| last.main == span.newest_revision()),
+            ),
+            name: spec.name.clone(),
+            member_id: member.id,
+            peer_urls: member.peer_urls.clone(),
+            host: host.map(MemberDriver::describe_driver),
+            data_dir,
+            start: Value::Record(start),
+            outcome: self.is_executed().then(|| outcome.to_owned()),
+            data_dir_aside: member.archive.get().cloned(),
+        }
+    }
+
+    /// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
+    /// cluster are raised, and cannot be compared with the snapshot's.
+    pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
+        let known = self.old.as_ref()?.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
+        let known = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
+        known.filter(|(revision, _)| revision.0 > self.checked.span.newest_revision()).max()
+    }
+
+    fn list_advice(&self, ctx: &CallContext<'_>) -> Vec<String> {
+        let (checked, members, by, ahead) = (&self.checked, &self.new.members, self.bump, self.recommended.ahead);
+        let alarms = if self.args.scrub_alarms { 0 } else { checked.records.alarms.len() };
+        let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+        let mut advice = list_recommendations(Some(by).filter(|by| *by > 0), alarms, was_full, None);
+        if by > 0 && by <= ahead {
+            advice.push(format!(
+                "`--bump-revision {by}` is too low: the old cluster was {ahead} revisions ahead, and its clients may mistake old values for new \
+                 ones"
+            ));
+        }
+        if let Some((revision, member)) = self.find_newer_member() {
+            let new = self.new.find_member(&member);
+            let (instruction, more) =
+                match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
+                    None => ("Stop it, and pass its data dir".to_owned(), ""),
+                    Some((archive, place)) => {
+                        // The WAL has the cluster ID. A separate WAL is listed after the data.
+                        let (data, more) = archive
+                            .split_once(" and ")
+                            .map_or((&**archive, ""), |(data, _)| (data, " and `--allow other_cluster`"));
+                        (format!("It is in {data} on {place}: pass that folder"), more)
+                    }
+                };
+            advice.push(format!(
+                "{member} had revision {revision}, which is newer than the snapshot: restoring from its data loses less. {instruction} \
+                 in place of the snapshot, with `--skip-hash-check` and `--allow cluster_serves`{more}"
+            ));
+        }
+        let is_left = |name: &&String| !name.is_empty() && self.new.find_member(name).is_none();
+        let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
+        if !left.is_empty() {
+            let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
+            advice.push(format!(
+                "former members are not part of the new cluster: {left}. Make sure that they never start again with their old data"
+            ));
+        }
+        let is_in_snapshot =
+            |new: &RestoreMember| checked.records.members.iter().any(|member| member.name == new.spec.name);
+        if checked.records.applied.detect_storage_version() == "3.4"
+            && members.len() > 1
+            && members.iter().all(is_in_snapshot)
+        {
+            advice.push(
+                "etcd 3.4 keeps members from before a restore in its snapshots: check that all of these are current members, or list the \
+                 members with `--initial-cluster`"
+                    .to_owned(),
+            );
+        }
+        if checked.records.auth_enabled == Some(true) {
+            advice.push(
+                "restart clients that have logged in: the new cluster does not answer auth tokens of the old one until it has had as many \
+                 changes"
+                    .to_owned(),
+            );
+        }
+        if self.new.progress.checks.borrow().iter().any(|check| check.ok.is_none()) {
+            advice.push("some members could not be compared yet: run `hash` after the next write".to_owned());
+        }
+        if !self.args.hosts && self.args.data_dirs.is_none() && self.args.initial_cluster_token.is_none() {
+            advice.push(format!(
+                "run the commands of one plan on all members: each plan has its own token. To show this plan again, add \
+                 `--initial-cluster-token {}`",
+                quote_argument(&self.new.token)
+            ));
+        }
+        let new = self.new.cluster_id;
+        if let Some(old) =
+            ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
+        {
+            advice.push(format!(
+                "change `cluster_id` in the profile from {old} to {new}: otherwise the new cluster is refused"
+            ));
+        }
+        advice
+    }
+}
+
+fn join_initial_cluster(spec: &RestoreSpec) -> String {
+    spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
+/// etcdutl counts from the newest row, which may be compacted.
+fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
+    let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
+    let file = file.to_string_lossy().into_owned();
+    let mut flags = vec![
+        ("name", spec.name.clone()),
+        ("initial-cluster", join_initial_cluster(spec)),
+        ("initial-cluster-token", spec.initial_cluster_token.clone()),
+        ("initial-advertise-peer-urls", spec.initial_advertise_peer_urls.join(",")),
+        ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
+    ];
+    flags.extend(spec.wal_dir.as_ref().map(|wal_dir| ("wal-dir", wal_dir.to_string_lossy().into_owned())));
+    let mut switches = Vec::new();
+    if let Some(bump) = spec.bump_revision {
+        flags.push(("bump-revision", bump.to_string()));
+        switches.push("mark-compacted");
+    }
+    if spec.skip_hash_check {
+        switches.push("skip-hash-check");
+    }
+    let extras = [
+        ("rewrite", spec.rewrite),
+        ("scrub-alarms", spec.kept_alarms == KeptAlarms::None),
+        ("scrub-auth", spec.without_auth),
+    ];
+    switches.extend(extras.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
+    if let Some(version) = &spec.target_version {
+        flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
+    }
+    let is_common = spec.target_version.is_none() && extras.iter().all(|(_, on)| !on);
+    let program =
+        if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
+    let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
+    let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
+    let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
+    words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes a word for a shell.
+fn quote_for_shell(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blocking::OperationRunner;
+    use crate::caller_dirs::CallerDirs;
+    use crate::change::actions::restore_cluster::ClusterCheck;
+    use crate::context::CancelToken;
+    use crate::id::MemberId;
+    use crate::member::Member;
+    use crate::tests::extract_data;
+    use crate::version::Version;
+    use etcdsh_storage::fixtures::small_snapshot;
+
+    #[test]
+    fn words_are_quoted_for_a_shell() {
+        let words = ["", "infra1=https://10.0.0.1:2380,b=c", "/a b/it's", "$HOME"].map(quote_for_shell);
+        assert_eq!(words, ["''", "infra1=https://10.0.0.1:2380,b=c", r"'/a b/it'\''s'", "'$HOME'"]);
+    }
+
+    #[test]
+    fn command_uses_etcdsh_for_options_that_etcdutl_lacks() {
+        let spec = RestoreSpec {
+            name: "a b".to_owned(),
+            initial_cluster: vec![
+                ("a b".to_owned(), "http://a:1".to_owned()),
+                ("c".to_owned(), "http://c:1".to_owned()),
+            ],
+            initial_cluster_token: "it's".to_owned(),
+            initial_advertise_peer_urls: vec!["http://a:1".to_owned()],
+            data_dir: "/data".into(),
+            wal_dir: None,
+            bump_revision: Some(7),
+            mark_compacted: true,
+            target_version: None,
+            rewrite: false,
+            kept_alarms: KeptAlarms::All,
+            without_auth: false,
+            skip_hash_check: true,
+        };
+        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none());
+        let specs = [
+            spec.clone(),
+            RestoreSpec { wal_dir: Some("/wal".into()), ..spec.clone() },
+            RestoreSpec { target_version: Some(Version::new(3, 6, 0)), ..spec.clone() },
+            RestoreSpec {
+                rewrite: true,
+                kept_alarms: KeptAlarms::None,
+                bump_revision: None,
+                skip_hash_check: false,
+                ..spec
+            },
+        ];
+        insta::assert_snapshot!(specs.map(|spec| shown(&spec)).join("\n"), @r#"
+        etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
+        "#);
+    }
+
+    #[test]
+    fn recommendations_name_possible_losses() {
+        let (snapshot, home) = (small_snapshot(10), tempfile::tempdir().unwrap());
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let ctx = CallContext::without_cluster(&dirs, &|_| {}, &CancelToken::new());
+        let runner = OperationRunner::new().unwrap();
+        let advise = |change: &dyn Fn(&mut PlannedRestore)| {
+            let mut planned = runner.block_on(super::super::tests::plan_restore(&ctx, &snapshot.path));
+            (planned.args.hosts, planned.bump, planned.recommended.ahead) = (true, 9, 5);
+            planned.checked = Default::default();
+            change(&mut planned);
+            planned.list_advice(&ctx).iter().map(|advice| extract_data(advice)).collect::<Vec<_>>()
+        };
+        let member = |name: &str| {
+            let name = name.to_owned();
+            Member { id: MemberId(1), name, peer_urls: Vec::new(), client_urls: Vec::new(), is_learner: false }
+        };
+        assert_eq!(advise(&|_| {}), [""; 0]);
+        let advice = [
+            advise(&|planned| planned.new.progress.checks.get_mut().push(ClusterCheck::new("hash", None, "", ""))),
+            advise(&|planned| planned.bump = 5),
+            advise(&|planned| planned.checked.records.members = vec![member("infra3"), member("")]),
+            advise(&|planned| planned.checked.records.auth_enabled = Some(true)),
+        ];
+        assert_eq!(advice, [["`hash`"], ["5 `--bump-revision 5`"], ["infra3"], [""]]);
+    }
+}
