@@ -274,7 +274,7 @@ fn released_actions_keep_their_json() {
         {"action":"delete_keys","keys":{"prefix":"/a"},"revision":9}
         {"action":"restore_keys","keys":{"key":"/a"},"source":{"revision":5},"since":9,"count":1}
         {"action":"check_object","key":"/a","kind":"Pod"}
-        {"action":"revoke_lease","id":"7"}
+        {"action":"revoke_lease","id":"0000000000000007"}
         {"action":"add_user","user":"ann","no_password":false}
         {"action":"enable_auth"}"#;
     for line in released.lines().map(str::trim) {
