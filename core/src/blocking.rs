@@ -9,10 +9,14 @@ use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
+use crate::args::Kind;
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationEffect};
+use crate::card::{OperationCard, OperationTarget};
+use crate::change::replay::Replay;
 use crate::change::report::interrupted_after_end;
 use crate::change::unreachable_cluster::{advise_start, find_other_members};
+use crate::context::NotRecorded;
 use crate::context::{CallContext, ClosureFn, InputFn, SecretFn, UnpackedFiles};
 use crate::data_source::DataSource;
 use crate::error::{CallInterrupted, Error, Result, SendState};
@@ -22,7 +26,9 @@ use crate::profile::{Profile, discover_endpoints};
 use crate::report::OperationOutput;
 use crate::rpc::Cluster;
 use crate::stream::panic_error;
+use crate::units::UtcTimestamp;
 use crate::value::Record;
+use crate::value::{Value, parse_elapsed};
 
 /// Help for a default endpoint that does not respond.
 const DEFAULT_ENDPOINT_HELP: &str =
@@ -52,6 +58,16 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
     error.with_help(advice)
 }
 
+/// Replaces each duration that stands for a time, so that it counts back from the clock of a replay.
+fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
+    for param in entry.all_params().filter(|param| param.kind == Kind::Time) {
+        let given = args.get(param.name).filter(|value| matches!(value, Value::Text(_) | Value::Elapsed(_)));
+        if let Some(span) = given.and_then(parse_elapsed) {
+            args.insert(param.name, Value::Time(now.0.saturating_sub(span)));
+        }
+    }
+}
+
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
     // After Ctrl-C the operation reports how far it came.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
@@ -64,6 +80,8 @@ pub struct OperationRunner {
     clusters: Mutex<HashMap<String, Arc<Cluster>>>,
     /// Warnings about settings, each of which is sent once.
     warnings: Mutex<HashSet<String>>,
+    /// The recording on which all calls run.
+    replay: Option<Replay>,
 }
 
 /// A call of an operation.
@@ -99,7 +117,30 @@ impl OperationRunner {
         // Two workers are enough: calls mostly wait, and decode while they read.
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().map_err(Error::internal)?;
-        Ok(OperationRunner { runtime, clusters: Mutex::default(), warnings: Mutex::default() })
+        Ok(OperationRunner { runtime, clusters: Mutex::default(), warnings: Mutex::default(), replay: None })
+    }
+
+    /// Lets all calls run on a recording, which keeps their changes. They then reach no cluster, whatever their settings say.
+    #[must_use]
+    pub fn with_replay(self, replay: Option<Replay>) -> Self {
+        OperationRunner { replay, ..self }
+    }
+
+    /// Returns the recording of a call, if it has one.
+    fn find_replay(&self, card: &OperationCard, subject: Option<&DataSource>) -> Result<Option<Replay>> {
+        let replay = match (&self.replay, subject) {
+            (Some(replay), _) => replay.clone(),
+            (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
+            (None, _) => return Ok(None),
+        };
+        // An operation on a cluster asks for that first. The others would write files or start processes.
+        let asks_first = card.target == OperationTarget::Cluster && card.capability != Capability::Restore;
+        if !asks_first && card.capability != Capability::Read {
+            return Err(
+                NotRecorded(format!("`{}` would change this machine, which a replay never does", card.name)).into()
+            );
+        }
+        Ok(Some(replay).filter(|_| !matches!(subject, Some(DataSource::File(_)))))
     }
 
     /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
@@ -108,8 +149,13 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
-        let OperationCall { entry, args, subject, places, hooks, events, input, output, secrets, cancel } = call;
-        let subject = subject.filter(|_| entry.card.target.needs_source(&args));
+        let OperationCall { entry, mut args, subject, places, hooks, events, input, output, secrets, cancel } = call;
+        let replay = self.find_replay(&entry.card, subject.as_ref())?;
+        // Below this path nothing can be read or written, so a replay neither leaves nor finds a trace.
+        let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..places.clone() });
+        let places = stateless.as_ref().unwrap_or(places);
+        replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
+        let subject = subject.filter(|_| replay.is_none() && entry.card.target.needs_source(&args));
         subject.iter().try_for_each(|subject| subject.check_supported(&entry.card))?;
         let (cluster, settings, file) = match subject {
             Some(DataSource::Cluster(profile)) if !entry.card.target.connects() => {
@@ -125,7 +171,7 @@ impl OperationRunner {
                 (Some(cluster), None, None)
             }
             Some(DataSource::File(file)) => (None, None, Some(file)),
-            None => (None, None, None),
+            Some(DataSource::Recording(_)) | None => (None, None, None),
         };
         let used_cluster = cluster.clone();
         let answer = self.block_on(async {
@@ -133,6 +179,7 @@ impl OperationRunner {
                 cluster,
                 settings,
                 file,
+                replay: replay.as_ref().map(|replay| replay as &dyn std::any::Any),
                 places,
                 cancel: cancel.clone(),
                 hooks,
@@ -181,6 +228,9 @@ impl OperationRunner {
     /// # Errors
     /// The profile has an invalid endpoint or certificate.
     pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
+        if self.replay.is_some() {
+            return Err(NotRecorded("a replay connects to no cluster".to_owned()).into());
+        }
         let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
         let identity = profile.cache_key();
         let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);

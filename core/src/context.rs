@@ -86,6 +86,8 @@ pub struct CallContext<'a> {
     pub(crate) settings: Option<Arc<Profile>>,
     /// File to read instead of a cluster.
     pub(crate) file: Option<DbFile>,
+    /// Recording in place of a cluster. Its type belongs to `change`, which is above this module.
+    pub(crate) replay: Option<&'a dyn std::any::Any>,
     pub(crate) places: &'a CallerDirs,
     pub(crate) cancel: CancellationToken,
     pub(crate) hooks: &'a [ClosureFn<'a>],
@@ -109,6 +111,7 @@ impl<'a> CallContext<'a> {
             cluster: None,
             settings: None,
             file: None,
+            replay: None,
             places,
             cancel: cancel.clone(),
             hooks: &[],
@@ -129,7 +132,13 @@ impl CallContext<'_> {
     /// # Errors
     /// The operation's card does not have a cluster as its target, which is a bug.
     pub fn require_cluster(&self) -> Result<&Arc<Cluster>> {
-        self.cluster.as_ref().ok_or_else(|| ClusterMissing.into())
+        self.cluster.as_ref().ok_or_else(|| match self.replay {
+            Some(_) => NotRecorded(
+                "this needs a running cluster, and a recording has only the state of its members".to_owned(),
+            )
+            .into(),
+            None => ClusterMissing.into(),
+        })
     }
 
     /// Returns the settings of the call's cluster.
@@ -179,6 +188,11 @@ impl CallContext<'_> {
         CallContext { cluster: Some(cluster), ..self.derive() }
     }
 
+    /// Returns a context with a recording, and without a cluster.
+    pub(crate) fn with_replay<'r>(&'r self, replay: &'r dyn std::any::Any) -> CallContext<'r> {
+        CallContext { cluster: None, replay: Some(replay), ..self.derive() }
+    }
+
     /// Returns a context whose cluster is a client [for keys](Cluster::for_keys).
     pub(crate) fn for_keys(&self) -> CallContext<'_> {
         let cluster = self.cluster.as_deref().map(Cluster::for_keys);
@@ -191,6 +205,7 @@ impl CallContext<'_> {
             cluster: self.cluster.clone(),
             settings: None,
             file: None,
+            replay: self.replay,
             places: self.places,
             cancel: self.cancel.clone(),
             hooks: self.hooks,
@@ -296,6 +311,13 @@ impl WaitingCall for CallContext<'_> {
         (self.events)(event);
     }
 }
+
+/// A recording cannot answer a call.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{0}")]
+#[info(code = "not_recorded", sent = SendState::Never)]
+#[help("what a recording cannot answer can be tried on a test cluster from `sandbox start`")]
+pub(crate) struct NotRecorded(pub(crate) String);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("a password is needed, and there is no terminal or standard input to read it from")]

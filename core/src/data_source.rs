@@ -22,6 +22,14 @@ crate::args! {
     }
 }
 
+crate::args! {
+    /// The argument that selects a recording instead of a cluster.
+    pub struct ReplayArgs() {
+        /// File of `record` to work on instead of a cluster. Nothing is sent.
+        replay: Option<PathBuf>,
+    }
+}
+
 /// Data source of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each call")]
@@ -30,6 +38,8 @@ pub enum DataSource {
     Cluster(Profile),
     /// A snapshot, or the data dir of a stopped member.
     File(DbFile),
+    /// A file of `record`.
+    Recording(PathBuf),
 }
 
 /// A file to read instead of a cluster.
@@ -47,6 +57,17 @@ impl DataSource {
     /// # Errors
     /// A setting is invalid, or the call has both a file and a cluster.
     pub fn from_layers(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Self> {
+        if let Some(path) = layers.flags.remove("replay").filter(|path| *path != Value::Null) {
+            if let Some((name, _)) =
+                layers.flags.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)))
+            {
+                let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
+                return Err(BadArgument::invalid("replay", problem, "leave out the settings of a cluster").into());
+            }
+            let given = [("replay", path)].into_iter().collect();
+            let given = complete_args(&[ReplayArgs::PARAMS], given, &|path| places.absolute_path(path))?;
+            return Ok(DataSource::Recording(ReplayArgs::read(given)?.replay.unwrap_or_default()));
+        }
         let of_file =
             OfflineArgs::PARAMS.iter().filter_map(|param| Some((param.name, layers.flags.remove(param.name)?)));
         let of_file: Record = of_file.collect();
@@ -109,7 +130,10 @@ impl OperationTarget {
             OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, OfflineArgs::PARAMS),
             OperationTarget::Nothing => ([].as_slice(), [].as_slice()),
         };
-        file.iter().chain(cluster)
+        // Without its switch, such an operation would ignore the recording and work for real.
+        let replay =
+            if matches!(self, OperationTarget::ClusterIf(_)) || cluster.is_empty() { &[] } else { ReplayArgs::PARAMS };
+        file.iter().chain(cluster).chain(replay)
     }
 }
 

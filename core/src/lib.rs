@@ -36,6 +36,7 @@ pub mod standard_streams;
 mod tests;
 pub mod text_commands;
 
+pub use change::replay::Replay;
 pub use etcdsh_base::*;
 pub use etcdsh_client::{profile, rpc};
 pub use etcdsh_storage::{format, kube, restore};

@@ -1,6 +1,7 @@
 //! Runs the command line.
 
 mod scripts;
+mod testing;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -8,10 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::FromArgMatches;
+use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::data_source::DataSource;
+use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
+use tempfile::TempDir;
 
 use crate::cli::{AllowFlag, CliArgs, CliCommand, ConnectionFlags, merge_settings};
 use crate::cluster::selects_source;
@@ -26,6 +31,7 @@ use crate::interrupt::InterruptState;
 use crate::language::CommandLanguage;
 use crate::output::OutputStreams;
 use crate::plain_syntax::translate_text;
+use crate::rehearsal::{Rehearsal, RehearsedCluster};
 use crate::result_output::OutputFormat;
 use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
 use crate::signals::{self, ExitFn, ReceivedSignals};
@@ -38,12 +44,15 @@ const EXIT_USAGE: i32 = 2;
 const EXIT_BROKEN_PIPE: i32 = 141;
 
 /// State of one run of the binary.
+#[derive(Clone)]
 struct CommandRunner {
     output: Arc<OutputStreams>,
     interrupt: Arc<InterruptState>,
     received: Arc<ReceivedSignals>,
     /// True if scripts run inside of the interactive shell, which goes on after them.
     has_shell: bool,
+    /// The recording of `--replay`, and the folder that takes the place of the state folder.
+    recording: Option<(RehearsedCluster, Arc<TempDir>)>,
 }
 
 /// A parsed command line.
@@ -145,9 +154,11 @@ fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, 
     let interrupt = Arc::new(InterruptState::default());
     let received = signals::handle_signals(Arc::clone(&interrupt), shell, leave);
     let received = received.map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell };
+    let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
     match command {
-        ParsedCommand::Operation(call) => Ok(app.run_operation(call)),
+        ParsedCommand::Operation(call) => {
+            app.with_recording(&call.connection.clone(), |app| Ok(app.run_operation(call)))
+        }
         ParsedCommand::Program(cli) => app.run_program(cli, shell),
     }
 }
@@ -155,7 +166,10 @@ fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, 
 impl CommandRunner {
     fn run_program(&self, mut cli: CliArgs, shell: bool) -> Result<i32, String> {
         if !cli.allow.is_empty()
-            && !matches!(cli.command, None | Some(CliCommand::Run { .. } | CliCommand::Check { .. }))
+            && !matches!(
+                cli.command,
+                None | Some(CliCommand::Run { .. } | CliCommand::Check { .. } | CliCommand::Test { .. })
+            )
         {
             return Err(
                 "--allow applies only to scripts: use it with `etcdsh run`, or with a script on standard input"
@@ -167,9 +181,46 @@ impl CommandRunner {
         if connection.get("skip_hash_check").is_some() && connection.get("db").is_none() {
             return Err("--skip-hash-check needs --db, because it applies only to that file".to_owned());
         }
-        match cli.command {
+        self.with_recording(&connection.clone(), |app| app.run_subcommand(cli.command, cli.allow, connection, shell))
+    }
+
+    /// Does work on the recording that the flags name, if they do.
+    fn with_recording(&self, flags: &Record, work: impl FnOnce(&Self) -> Result<i32, String>) -> Result<i32, String> {
+        // A command in the shell of a replay stays in that replay.
+        let Some(given) = flags.get("replay").filter(|_| self.recording.is_none()) else { return work(self) };
+        let layers = SettingLayers { flags: flags.clone(), env: &|_| None, shell: None };
+        let loaded =
+            DataSource::from_layers(layers, &CallerDirs::from_env(current_folder(), read_env)).and_then(|source| {
+                match source {
+                    DataSource::Recording(path) => Replay::load(&path),
+                    _ => Err(etcdsh_core::Error::internal("--replay has selected no recording")),
+                }
+            });
+        match loaded {
+            Ok(replay) => {
+                let recording = (RehearsedCluster::Recording(replay, given.clone()), Arc::new(create_own_folder()?));
+                work(&CommandRunner { recording: Some(recording), ..self.clone() })
+            }
+            Err(error) => {
+                self.output.write_core_error(&error, &translate_text);
+                Ok(EXIT_USAGE)
+            }
+        }
+    }
+
+    fn run_subcommand(
+        &self,
+        command: Option<CliCommand>,
+        granted: AllowFlag,
+        connection: Record,
+        shell: bool,
+    ) -> Result<i32, String> {
+        match command {
+            Some(CliCommand::Test { options, allow, .. }) => {
+                self.run_tests(&connection, &options, &granted.merge_with(allow))
+            }
             Some(CliCommand::Docs { format, .. }) => self.write_reference(format),
-            Some(CliCommand::Check { files, allow, .. }) => self.check_files(&files, &cli.allow.merge_with(allow)),
+            Some(CliCommand::Check { files, allow, .. }) => self.check_files(&files, &granted.merge_with(allow)),
             Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
                 .map_or_else(|error| self.report_write_error(&error), |()| 0)),
             Some(CliCommand::Man { folder }) => write_manual(&folder),
@@ -187,17 +238,14 @@ impl CommandRunner {
                     ));
                 }
                 let (source, text) = read_script(&file)?;
-                let mut job = ScriptJob::new(&source, text, cli.allow.merge_with(allow).to_grants());
+                let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_grants());
                 (job.args, job.opts) = (words.collect(), set);
                 job.script_path = Some(file).filter(|file| file != "-");
                 job.show = print_result.then_some(OutputFormat::Table);
                 Ok(self.run_script(connection, job))
             }
             None if shell => {
-                let session = ScriptSession::new(
-                    self.session_setup(connection, GrantedCapabilities::all()),
-                    Arc::clone(&self.interrupt),
-                );
+                let session = self.open_session(self.session_setup(connection, GrantedCapabilities::all()));
                 let run_program = |mut cli: CliArgs, settings| {
                     let own = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
                     cli.connection.0 = if selects_source(&own) { own } else { merge_settings(settings, own) };
@@ -209,7 +257,7 @@ impl CommandRunner {
             }
             None => {
                 let (source, text) = read_script("-")?;
-                let mut job = ScriptJob::new(&source, text, cli.allow.to_grants());
+                let mut job = ScriptJob::new(&source, text, granted.to_grants());
                 job.is_piped = true;
                 Ok(self.run_script(connection, job))
             }
@@ -219,7 +267,7 @@ impl CommandRunner {
     /// Runs an operation and returns the exit code.
     fn run_operation(&self, mut call: PlainCall) -> i32 {
         let setup = self.session_setup(call.connection.clone(), GrantedCapabilities::all());
-        let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        let session = self.open_session(setup);
         let runner = PlainRunner { session: &session, output: &self.output, has_input: true };
         let running = self.interrupt.begin_evaluation();
         let subject = |call: &PlainCall| session.resolve_with_environment(call.connection.clone());
@@ -268,6 +316,13 @@ impl CommandRunner {
     }
 }
 
+/// Creates a folder that is deleted when it is dropped.
+fn create_own_folder() -> Result<TempDir, String> {
+    let mut builder = tempfile::Builder::new();
+    let created = builder.prefix("etcdsh-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
+    created.map_err(|error| format!("cannot create a temporary folder: {error}; set TMPDIR to a writable one"))
+}
+
 /// Writes the manual pages of all commands.
 fn write_manual(folder: &Path) -> Result<i32, String> {
     if folder == Path::new("-") {
@@ -293,6 +348,17 @@ impl CommandRunner {
             debug: self.output.debug_function(),
             events: self.output.event_handler(CommandLanguage::Rhai),
         }
+    }
+
+    /// Creates a session, which `--replay` confines to its recording.
+    fn open_session(&self, mut setup: SessionSetup) -> Arc<ScriptSession> {
+        let Some((cluster, folder)) = &self.recording else {
+            return ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        };
+        setup.places.state = folder.path().to_owned();
+        let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        session.begin_rehearsal(Rehearsal::new(cluster.clone(), false, self.output.debug_function()), false);
+        session
     }
 
     /// Reports a write error and returns the exit code. A closed pipe is not reported.

@@ -95,6 +95,21 @@ pub enum CliCommand {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
+    /// Run the functions test_… of Rhai scripts, on a recording or a sandbox.
+    ///
+    /// Each test has its own state, and reaches no real cluster. Programs, webhooks and writes to files are held back. The exit
+    /// code is 1 if a test fails.
+    Test {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Further capabilities of tests on a sandbox.
+        #[command(flatten)]
+        allow: AllowFlag,
+        /// Which tests run, and on what.
+        #[command(flatten)]
+        options: TestOptions,
+    },
     /// Print the reference of all Rhai functions.
     Docs {
         /// Connection flags.
@@ -128,10 +143,30 @@ impl CliCommand {
             CliCommand::Run { connection, .. }
             | CliCommand::Eval { connection, .. }
             | CliCommand::Check { connection, .. }
+            | CliCommand::Test { connection, .. }
             | CliCommand::Docs { connection, .. } => std::mem::take(&mut connection.0),
             CliCommand::Completion { .. } | CliCommand::Man { .. } => Record::new(),
         }
     }
+}
+
+#[derive(Debug, Args)]
+pub struct TestOptions {
+    /// Script files, or folders with such files.
+    #[arg(default_value = ".")]
+    pub files: Vec<PathBuf>,
+    /// Run only the tests with this text in their name.
+    #[arg(long, value_name = "TEXT")]
+    pub filter: Option<String>,
+    /// Start a new cluster of three real members for each test.
+    #[arg(long)]
+    pub sandbox: bool,
+    /// Version or program of etcd for the sandbox.
+    #[arg(long, requires = "sandbox", value_name = "VERSION")]
+    pub etcd: Option<String>,
+    /// Also show what the tests that pass have printed.
+    #[arg(long)]
+    pub show_output: bool,
 }
 
 /// A shell with completion.

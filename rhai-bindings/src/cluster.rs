@@ -96,6 +96,9 @@ impl Cluster {
     pub fn short_name(&self) -> Result<String> {
         Ok(match self.resolve_subject()? {
             DataSource::File(file) => escape_text(&file.path.file_name().unwrap_or_default().to_string_lossy()),
+            DataSource::Recording(path) => {
+                format!("replay of {}", escape_text(&path.file_name().unwrap_or_default().to_string_lossy()))
+            }
             DataSource::Cluster(Profile { name: Some(name), .. }) => escape_text(&name),
             DataSource::Cluster(Profile { endpoints, .. }) => {
                 endpoints.first().map_or_else(|| "etcd".to_owned(), |endpoint| endpoint.to_address())
@@ -106,13 +109,14 @@ impl Cluster {
 
 /// Reports whether options select a cluster or file by themselves.
 pub(crate) fn selects_source(options: &Record) -> bool {
-    ["profile", "db", "discovery_srv"].iter().any(|name| options.get(name).is_some())
+    ["profile", "db", "replay", "discovery_srv"].iter().any(|name| options.get(name).is_some())
 }
 
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.resolve_subject() {
             Ok(DataSource::File(file)) => write!(f, "file {}", file.path.display()),
+            Ok(DataSource::Recording(path)) => write!(f, "replay of {}", path.display()),
             Ok(DataSource::Cluster(Profile { name: Some(name), .. })) => write!(f, "cluster {name}"),
             Ok(DataSource::Cluster(profile)) => {
                 let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();

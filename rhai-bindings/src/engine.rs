@@ -98,6 +98,8 @@ impl Interpreter {
         tables::register_tables(&mut engine, &session);
         quantities::register_quantities(&mut engine, &session);
         surroundings::register_outer_functions(&mut engine, &session);
+        crate::rehearsal::register_rehearsal_functions(&mut engine, &session);
+        crate::assertions::register_assertions(&mut engine, &session);
         functions::register_functions(&mut engine, &session);
         options::register_options(&mut engine, &session);
         sized_functions::register_sized_functions(&mut engine);

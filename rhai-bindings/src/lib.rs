@@ -6,6 +6,7 @@
 //! interactive shell.
 
 pub mod app;
+pub mod assertions;
 pub mod check;
 pub mod cli;
 pub mod cluster;
@@ -28,6 +29,7 @@ pub mod plain_syntax;
 pub mod predefined;
 pub mod program;
 pub mod quantities;
+pub mod rehearsal;
 pub mod repl;
 pub mod report;
 pub mod resolver;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::rehearsal::Rehearsal;
 use etcdsh_core::Result;
 use etcdsh_core::args::is_dry_run_flag;
 use etcdsh_core::blocking::OperationRunner;
@@ -53,6 +54,12 @@ impl GrantedCapabilities {
     /// Reading, and the listed capabilities.
     pub fn read_only_and(more: &[Capability]) -> Self {
         GrantedCapabilities { capabilities: [&[Capability::Read], more].concat(), webhooks: Some(Vec::new()) }
+    }
+
+    #[must_use]
+    pub fn without(mut self, withheld: &[Capability]) -> Self {
+        self.capabilities.retain(|capability| !withheld.contains(capability));
+        self
     }
 
     /// Allows webhooks to these addresses only.
@@ -126,6 +133,8 @@ pub struct ScriptSession {
     /// Value of the option `dry_run`, once `options` has read it.
     declared_dry_run: OnceLock<bool>,
     surroundings: OnceLock<Arc<dyn ScriptSurroundings>>,
+    /// The replay or test that this session belongs to, and whether it runs the test itself.
+    rehearsal: OnceLock<(Arc<Rehearsal>, bool)>,
     started: Instant,
 }
 
@@ -145,6 +154,7 @@ impl ScriptSession {
             has_printed,
             declared_dry_run,
             surroundings,
+            rehearsal: OnceLock::new(),
             started: Instant::now(),
         })
     }
@@ -157,7 +167,10 @@ impl ScriptSession {
         let mut driver = self.driver.lock().unwrap_or_else(PoisonError::into_inner);
         match &*driver {
             Some(driver) => Ok(Arc::clone(driver)),
-            None => Ok(Arc::clone(driver.insert(Arc::new(OperationRunner::new()?)))),
+            None => {
+                let replay = self.rehearsal().and_then(|rehearsal| rehearsal.replay().cloned());
+                Ok(Arc::clone(driver.insert(Arc::new(OperationRunner::new()?.with_replay(replay)))))
+            }
         }
     }
 
@@ -174,6 +187,7 @@ impl ScriptSession {
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_with_environment(&self, flags: Record) -> Result<DataSource> {
+        let flags = self.redirect_settings(flags)?;
         DataSource::from_layers(SettingLayers { flags, env: &self.setup.env, shell: None }, &self.setup.places)
     }
 
@@ -183,6 +197,7 @@ impl ScriptSession {
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_subject(&self, settings: Record) -> Result<DataSource> {
+        let settings = self.redirect_settings(settings)?;
         let has_profile = settings.get("profile").is_some();
         let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
         DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.places)
@@ -220,6 +235,27 @@ impl ScriptSession {
     /// Replaces the real clock, files, programs, network and person. Only the first call counts.
     pub fn replace_surroundings(&self, surroundings: Arc<dyn ScriptSurroundings>) {
         self.surroundings.get_or_init(|| surroundings);
+    }
+
+    /// Confines a new session to a recording or a sandbox.
+    pub fn begin_rehearsal(&self, rehearsal: Arc<Rehearsal>, is_test: bool) {
+        self.replace_surroundings(rehearsal.clone());
+        self.rehearsal.get_or_init(|| (rehearsal, is_test));
+    }
+
+    pub fn rehearsal(&self) -> Option<&Arc<Rehearsal>> {
+        self.rehearsal.get().map(|(rehearsal, _)| rehearsal)
+    }
+
+    pub fn is_test(&self) -> bool {
+        matches!(self.rehearsal.get(), Some((_, true)))
+    }
+
+    fn redirect_settings(&self, settings: Record) -> Result<Record> {
+        match self.rehearsal() {
+            Some(rehearsal) => rehearsal.redirect_settings(settings),
+            None => Ok(settings),
+        }
     }
 
     /// Returns the replacement of the real surroundings, if there is one.
@@ -295,8 +331,7 @@ impl ScriptSession {
     /// # Errors
     /// The evaluation was interrupted.
     pub fn sleep_interruptibly(&self, span: Duration) -> EngineResult<()> {
-        if let Some(surroundings) = self.surroundings() {
-            surroundings.sleep(span);
+        if self.surroundings().is_some_and(|other| other.skip_time(span)) {
             return Ok(());
         }
         let driver = self.driver().map_err(|error| to_engine_error(error, self, None))?;

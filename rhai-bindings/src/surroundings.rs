@@ -38,8 +38,8 @@ pub trait ScriptSurroundings: Send + Sync {
     /// Returns the current time.
     fn now(&self) -> UtcTimestamp;
 
-    /// Lets time pass.
-    fn sleep(&self, span: Duration);
+    /// Moves the clock without waiting. Returns false if the time has to pass for real.
+    fn skip_time(&self, span: Duration) -> bool;
 
     /// Answers a call of `run`, `read_file`, `file_exists`, `write_file`, `webhook`, `ask` or `confirm`, whose arguments are
     /// complete and which is allowed. Without an answer, the call is carried out.

@@ -220,6 +220,12 @@ impl fmt::Display for Endpoint {
     }
 }
 
+impl<'de> serde::Deserialize<'de> for Endpoint {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Endpoint::parse(&String::deserialize(deserializer)?, false).map_err(serde::de::Error::custom)
+    }
+}
+
 impl Serialize for Endpoint {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

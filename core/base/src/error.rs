@@ -10,7 +10,7 @@ pub use etcdsh_derive::ErrorInfo;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Progress of a request. Only a request that was never sent may be repeated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendState {
     /// The request was not sent, so a retry is safe.

@@ -164,11 +164,19 @@ impl NewFile {
         if let Some(held) = &self.held {
             self.file.write_all(held).map_err(OutputFailed)?;
         } else {
-            self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
-            self.rename_part_file()?;
+            self.finish()?;
         }
         let whole = std::mem::replace(&mut self.whole, Digest::new(&SHA256)).finish();
         Ok(SavedFileInfo { size: self.size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()) })
+    }
+
+    /// Syncs the file to disk, and gives it its name.
+    ///
+    /// # Errors
+    /// The disk failed, or the file exists by now.
+    pub fn finish(&mut self) -> Result<()> {
+        self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
+        self.rename_part_file()
     }
 
     /// Gives the part file its real name, and syncs the folder so that the name survives a crash.

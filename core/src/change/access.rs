@@ -19,7 +19,7 @@ use crate::rpc::{covers_range, find_certificate_user};
 pub(crate) const ROOT: &str = "root";
 
 /// The users and roles of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct AccessView {
     /// Set if authentication is enabled.
     pub auth_enabled: bool,
@@ -34,6 +34,7 @@ pub struct AccessView {
     /// The storage prefixes of Kubernetes, if the change can take access away.
     pub(crate) kubernetes: BTreeSet<Vec<u8>>,
     /// Whether the caller could log in, if that was checked.
+    #[serde(skip)]
     pub(crate) login: Option<LoginCheck>,
 }
 
@@ -127,16 +128,29 @@ impl UserWithoutPassword {
 
 /// Adds the users and roles to the inputs of a plan.
 pub(crate) async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    if ctx.replay().is_some() {
+        return add_lockout_inputs(ctx, view).await;
+    }
     view.inputs.access = Some(observe_access(ctx.require_cluster()?).await?);
     Ok(())
 }
 
 /// Like [`add_access_inputs`], for a change that can lock API servers of Kubernetes out.
 pub(crate) async fn add_lockout_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    view.inputs.access = Some(observe_lockout(ctx).await?);
+    Ok(())
+}
+
+/// The name of the following result in a recording.
+pub(crate) const USERS_AND_ROLES: &str = "users and roles";
+
+pub(crate) async fn observe_lockout(ctx: &CallContext<'_>) -> Result<AccessView> {
+    if let Some(replay) = ctx.replay() {
+        return replay.recall(USERS_AND_ROLES);
+    }
     let cluster = ctx.require_cluster()?;
     let access = observe_access(cluster).await?;
-    view.inputs.access = Some(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access });
-    Ok(())
+    Ok(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access })
 }
 
 /// Reads all users and roles. With authentication, this needs the role root.

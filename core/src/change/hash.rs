@@ -108,11 +108,17 @@ pub(crate) async fn compare_members(
     }
 }
 
+/// The name of the following result in a recording.
+pub(crate) const DATA_COMPARISON: &str = "comparison of the data";
+
 /// Compares the data of all members for a plan that depends on them. If that fails, the plan states the reason.
 ///
 /// # Errors
 /// Ctrl-C was pressed.
 pub(crate) async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) -> Result<DataComparison> {
+    if let Some(replay) = ctx.replay() {
+        return replay.recall(DATA_COMPARISON);
+    }
     let report = match ctx.run_cancellable(compare_members(ctx, ctx.require_cluster()?, view, None, HASH_TIMEOUT)).await
     {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),

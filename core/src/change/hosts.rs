@@ -125,6 +125,9 @@ pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<Ho
 
 /// Does the same, but leaves the state of the `silent` ones unknown.
 async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], silent: &[&str]) -> Result<HostAccess> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.observe_hosts(names));
+    }
     let profile = ctx.require_cluster()?.profile();
     let mut observations = Vec::new();
     for name in names {
@@ -164,8 +167,12 @@ pub(crate) async fn check_hosts_ready(
     }
     // A compaction changes how much a defragmentation copies, so the steps after it check for themselves.
     let actions = plan.actions().take_while(|action| !action.traits().frees_space);
+    let check = async |action: &ChangeAction| match ctx.replay() {
+        Some(replay) => replay.check_host(view, action, allow),
+        None => action.check_host(ctx, view, allow).await,
+    };
     // Each check runs to its end, and so removes its scratch files.
-    for checked in join_all(actions.map(|action| action.check_host(ctx, view, allow))).await {
+    for checked in join_all(actions.map(|action| check(action))).await {
         let Err(error) = checked else { continue };
         let refusal =
             to_refusal(&error).filter(|found| [RefusalCode::DiskFull, RefusalCode::UnitChanged].contains(&found.code));

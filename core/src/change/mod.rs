@@ -13,6 +13,7 @@ pub mod judge;
 pub(crate) mod keys;
 pub mod observe;
 pub(crate) mod observe_keys;
+pub(crate) mod replay;
 pub mod report;
 pub(crate) mod revision_samples;
 #[cfg(test)]
@@ -63,7 +64,7 @@ use crate::wait::{MAX_PAUSE, WaitStatus, WaitTimedOut, await_response, poll_unti
 pub use actions::ChangeAction;
 pub use actions::access::PasswordRequest;
 pub use hosts::{HostClosures, observe_hosts};
-pub use observe::{ObserveDepth, observe_cluster, observe_servers};
+pub use observe::{ObserveDepth, observe_cluster, observe_members, observe_servers};
 pub use report::ChangeReport;
 pub use view::{ClusterView, HostAccess};
 
@@ -272,7 +273,7 @@ async fn run_change<C: ClusterChange>(
     ctx: &CallContext<'_>,
     ChangeArgs { args, given, options }: ChangeArgs<C::Args>,
 ) -> Result<ChangeReport> {
-    let view = ctx.run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads)).await;
+    let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
     let mut view = match view.and_then(ClusterView::require_access).map_err(Error::mark_not_sent) {
         Ok(view) => view,
         Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
@@ -287,7 +288,7 @@ async fn run_change<C: ClusterChange>(
     }
     wait_until_members_serve(ctx, &mut view, requirements.as_ref()).await?;
     add_resume_inputs(&mut view, ctx.resume_state());
-    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx.require_cluster()?, &view).await) }).await;
+    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, &view).await) }).await;
     // Without a majority, no member is known to be worse than another.
     view.inputs.comparison =
         comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
@@ -315,6 +316,7 @@ async fn run_change<C: ClusterChange>(
         }
         result => result?,
     };
+    let password = password.filter(|_| ctx.replay().is_none());
     if let Some(request) =
         password.filter(|_| approved.plan().actions().any(|action| view.find_reason_to_skip(action).is_none()))
     {
@@ -357,13 +359,10 @@ async fn wait_until_members_serve(
 ) -> Result<()> {
     let waited = poll_until(ctx, "the running members serve", STARTUP_TIMEOUT, async || {
         let starting = view.list_starting();
-        if starting.is_empty() {
+        if starting.is_empty() || ctx.replay().is_some() {
             return Ok(WaitStatus::Ready(()));
         }
-        let mut observed = ctx
-            .run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads))
-            .await?
-            .require_access()?;
+        let mut observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
         if let Some(HostRequirements { closures, extra_members: names }) = requirements {
             observed.hosting = observe_member_hosts(ctx, &observed, *closures, names).await?;
         }

@@ -50,15 +50,27 @@ pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Res
     Ok(view)
 }
 
+/// Observes the cluster of a call, or its recording.
+///
+/// # Errors
+/// As for [`observe_cluster`].
+pub async fn observe_members(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
+    match ctx.replay() {
+        Some(replay) => replay.observe_members(),
+        None => observe_cluster(ctx.require_cluster()?, depth).await,
+    }
+}
+
 /// Observes a cluster. If the endpoints lead only to learners or gRPC proxies, the members behind them are observed, without their names.
 ///
 /// # Errors
 /// As for [`observe_cluster`].
-pub async fn observe_servers(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<ClusterView> {
-    let unlisted = match observe_cluster(cluster, depth).await {
+pub async fn observe_servers(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
+    let unlisted = match observe_members(ctx, depth).await {
         Err(error) if matches!(error.code(), "not_for_learners" | "grpc_proxy") => error,
         observed => return observed,
     };
+    let cluster = ctx.require_cluster()?;
     let deadline = cluster.call_deadline();
     let asked =
         cluster.seed_endpoints().iter().map(|endpoint| ask_endpoint(cluster, endpoint.clone(), depth, false, deadline));
@@ -346,10 +358,14 @@ pub(crate) fn parse_alarm(text: &str) -> Option<Alarm> {
 const SECOND_LOOK_DELAY: Duration = Duration::from_millis(200);
 
 /// Compares the members' data, as far as their status shows it. A second look follows only if the first one shows a difference.
-pub(crate) async fn compare_statuses(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<DataComparison> {
+pub(crate) async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Option<DataComparison> {
     find_different_data(view)?;
-    sleep(SECOND_LOOK_DELAY).await;
-    let later = observe_cluster(cluster, ObserveDepth::Status).await.ok()?;
+    let later = if let Some(replay) = ctx.replay() {
+        replay.lock().facts.newest_view().clone()
+    } else {
+        sleep(SECOND_LOOK_DELAY).await;
+        observe_members(ctx, ObserveDepth::Status).await.ok()?
+    };
     let differing = find_lasting_difference(view, &later);
     let reason = "its data differs from the other members'; `hash` compares them, and `doctor` tells more".to_owned();
     (!differing.is_empty()).then_some(DataComparison { differing, reason })

@@ -293,6 +293,8 @@ pub(crate) fn resolve_time(
     argument: &'static str,
     at: UtcTimestamp,
 ) -> Result<RecordedRevision> {
+    // A recording has no revisions of earlier times.
+    ctx.replay().map(|_| ctx.require_cluster()).transpose()?;
     if at > UtcTimestamp::now() {
         return Err(BadArgument::invalid(argument, "is in the future", "use a time in the past").into());
     }

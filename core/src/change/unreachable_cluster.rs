@@ -66,7 +66,7 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
 /// # Errors
 /// No member responds, and the hosts have no member list.
 pub(crate) async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
-    match observe_cluster(ctx.require_cluster()?, depth).await {
+    match observe_members(ctx, depth).await {
         Err(error) if is_no_answer(&error) => view_of_hosts(ctx).await?.ok_or(error),
         observed => observed,
     }
@@ -74,10 +74,11 @@ pub(crate) async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDept
 
 /// Adds a row for each member of the last visit to the error that nobody answers.
 pub(crate) fn add_known_rows<R: serde::Serialize>(
-    cluster: &Cluster,
+    ctx: &CallContext<'_>,
     error: Error,
     build_row: impl Fn(&ClusterView, &MemberView) -> R,
 ) -> Error {
+    let Some(cluster) = &ctx.cluster else { return error };
     let Some(list) = cluster.remembered_members().filter(|_| is_no_answer(&error)) else { return error };
     let failure =
         MemberFailure::without_request(error.code(), "no member answers; this one is known from the last visit");
@@ -94,6 +95,9 @@ pub(crate) fn add_known_rows<R: serde::Serialize>(
 /// # Errors
 /// The host settings in the profile are invalid.
 pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<ClusterView>> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.view_of_hosts());
+    }
     let profile = ctx.require_cluster()?.profile();
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
     let names: Vec<String> = drivers.iter().map(|host| host.member_name().to_owned()).collect();

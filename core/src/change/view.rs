@@ -11,7 +11,7 @@ use crate::member::{ClusterMembership, NoSuchMember};
 use crate::rpc::{Alarm, StatusResponse};
 
 /// A member and its responses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct MemberView {
     /// The member, as in the member list.
     pub member: Member,
@@ -89,7 +89,8 @@ impl MemberView {
 }
 
 /// The evidence that a silent member runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum PeerEvidence {
     /// Nothing shows that it runs.
     None,
@@ -100,18 +101,27 @@ pub enum PeerEvidence {
 }
 
 /// The failure of a request to a member.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo, serde::Serialize, serde::Deserialize)]
 #[error("{message}")]
 #[info(code = *code, sent = *sent)]
 #[help(help.clone())]
 pub struct MemberFailure {
-    pub code: &'static str,
+    #[serde(deserialize_with = "read_code")]
+    pub code: ErrorCode,
     /// The error with its causes, in one line.
     pub message: String,
     /// The advice for the user.
     pub help: Option<String>,
     /// The stage that the request reached: not sent, sent without a response, or answered.
     pub sent: SendState,
+}
+
+/// With a plain reference, serde would borrow from the file.
+type ErrorCode = &'static str;
+
+/// Codes are static. A recording has a few, which stay in memory.
+fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ErrorCode, D::Error> {
+    <String as serde::Deserialize>::deserialize(deserializer).map(|code| &*code.leak())
 }
 
 /// The response of a member to one request.
@@ -174,7 +184,7 @@ crate::choice! {
 }
 
 /// The observed state of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClusterView {
     pub cluster_id: ClusterId,
     /// Set if a quorum confirmed the member list. Otherwise it is the list of one member, which may be old.
@@ -186,6 +196,7 @@ pub struct ClusterView {
     /// The access to the members' hosts, and their observed state.
     pub hosting: HostAccess,
     /// Further inputs for the plan of one change.
+    #[serde(skip)]
     pub inputs: PlanInputs,
 }
 
@@ -219,7 +230,7 @@ pub struct PlanInputs {
 }
 
 /// The result of comparing the members' data.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DataComparison {
     /// The members with different data than the majority.
     pub differing: Vec<MemberId>,
@@ -559,7 +570,8 @@ impl ClusterView {
 }
 
 /// The access to the members' hosts.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum HostAccess {
     #[default]
     None,
@@ -570,7 +582,7 @@ pub enum HostAccess {
 }
 
 /// The observed state of a member's host.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct HostObservation {
     /// The process and its data.
     pub view: HostView,

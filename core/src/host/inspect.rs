@@ -24,7 +24,8 @@ const MOST_SEGMENTS: usize = 4;
 const MAX_QUOTE: usize = 400;
 
 /// Free space and memory of a machine.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub(crate) struct MachineFacts {
     /// The disks of the data dir and the WAL dir.
     pub(crate) disks: Vec<DiskFacts>,
@@ -40,7 +41,7 @@ pub(crate) struct MachineFacts {
 }
 
 /// The disk of a folder.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct DiskFacts {
     pub(crate) mount: String,
     pub(crate) size: i64,

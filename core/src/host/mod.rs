@@ -214,7 +214,8 @@ pub trait HostDriver: Debug + Send + Sync {
 }
 
 /// The state of a member's process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum HostProcessState {
     /// It runs, or may start by itself at any time. It need not respond.
     Running,
@@ -224,7 +225,8 @@ pub enum HostProcessState {
 }
 
 /// The owner of the data in a member's data dir.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum DataOwner {
     /// The data dir is empty: the member would start as a new one.
     None,
@@ -235,7 +237,7 @@ pub enum DataOwner {
 }
 
 /// A member's process and data, as its host reports them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct HostView {
     /// The member's name in the profile.
     pub name: String,

@@ -26,7 +26,7 @@ const MARK: &str = "# Written by etcdsh; etcd reads it only while it has no data
 const ESCAPED: [char; 4] = ['"', '\\', '`', '$'];
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct StartSetting {
     /// The name of its flag.
     pub(crate) name: String,

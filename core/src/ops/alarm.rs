@@ -39,13 +39,13 @@ impl Operation for AlarmList {
     type Report = Vec<AlarmRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<AlarmRow>> {
-        let (alarms, members) = match ctx.read_source()? {
-            ReadSource::File(path) => {
+        let (alarms, members) = match ctx.file.as_ref().map(|file| &file.path) {
+            Some(path) => {
                 let records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 (records.alarms, records.members)
             }
-            ReadSource::Cluster(cluster) => {
-                let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+            None => {
+                let view = observe_members(ctx, ObserveDepth::Status).await?;
                 (view.alarms, view.members.into_iter().map(|view| view.member).collect::<Vec<_>>())
             }
         };

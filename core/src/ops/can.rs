@@ -92,8 +92,8 @@ impl Operation for CanOperation {
     type Report = ChangeCheck;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ChangeCheck> {
-        let mut view = observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads).await?.require_access()?;
-        let comparison = compare_statuses(ctx.require_cluster()?, &view).await;
+        let mut view = observe_members(ctx, ObserveDepth::Reads).await?.require_access()?;
+        let comparison = compare_statuses(ctx, &view).await;
         view.inputs.comparison = comparison.filter(|found| found.differing.len() * 2 < view.voters().count());
         if matches!(args.action, CheckedChange::Replace | CheckedChange::Restart) {
             let names = [args.member.0.clone()];

@@ -52,6 +52,8 @@ impl ClusterChange for CompactOperation {
         let Some(age) = args.age.filter(|_| args.revision.is_none() && args.keep.is_none() && args.at.is_none()) else {
             return Ok(args);
         };
+        // A recording has no revisions of earlier times.
+        ctx.require_cluster()?;
         let revision = revision_samples::find_revision_older_than(ctx.caller_dirs(), view, age.to_duration());
         let revision = revision.ok_or(RevisionAgeUnknown { age, cluster: view.cluster_id })?;
         Ok(Args { revision: Some(revision.0), age: None, ..args })

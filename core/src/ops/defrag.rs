@@ -126,6 +126,9 @@ const MIN_CHECKS_WITH_WRITES: u32 = 4;
 /// Waits until the reported sizes are current and reads them again. Pages that a compaction freed count as free only after some commits,
 /// and a member commits only when there are writes. Without writes, the sizes prove nothing, but a defragmentation also disturbs no client.
 async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<bool> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.lock().facts.newest_view().newest_revision() > view.newest_revision());
+    }
     let (start, mut writes) = (Instant::now(), 0);
     let mut revision = view.newest_revision();
     while start.elapsed() < SIZES_WAIT {
@@ -173,8 +176,14 @@ pub(crate) fn describe_downtime(view: &ClusterView, member: &MemberView) -> Stri
 /// Copy speed of a slow disk in bytes per second.
 const ASSUMED_COPY_SPEED: i64 = 50_000_000;
 
+/// The name of the following result in a recording.
+pub(crate) const COPY_SPEED: &str = "copy speed";
+
 /// Finds the copy speed in bytes per second of the last defragmentation that this machine measured in the cluster.
 pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
+    if let Some(replay) = ctx.replay() {
+        return replay.recall(COPY_SPEED).ok().flatten();
+    }
     let runs = list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| {
         let read_field = |name: &str| step.result.get(name).and_then(serde_json::Value::as_i64);

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts};
 use crate::change::judge::finding::{ClusterFinding, build_rows};
 use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
+use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_answer;
 use crate::change::view::MemberView;
@@ -70,9 +71,26 @@ impl Operation for DoctorOperation {
     type Report = Vec<DoctorRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
-        let [shortest, longest] = SAMPLE_LIMITS;
-        if !(shortest..=longest).contains(&sample.0) {
-            return Err(BadArgument::invalid("sample", "is out of range", "use a time from 500ms to 1hr").into());
+        let sample = check_sample(sample)?;
+        let to_rows = |findings: Vec<ClusterFinding>, members: usize, name: Option<String>| {
+            let is_wanted = |finding: &ClusterFinding| {
+                !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CORRUPTION_CHECKS_OFF)
+            };
+            let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
+            if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
+                let name = crate::units::escape_word(name.as_deref().unwrap_or("the recording"));
+                let message = match members {
+                    1 => format!("nothing is wrong with the only member of {name}"),
+                    _ => format!("nothing is wrong with the {members} members of {name}"),
+                };
+                ctx.send_event(&OperationEvent::Summary { message });
+            }
+            rows
+        };
+        if let Some(replay) = ctx.replay() {
+            backups.map(|folder| replay.choose_backup_folder(Some(&folder))).transpose()?;
+            let facts = replay.lock().facts.clone();
+            return judge_and_record(ctx, facts).await.map(|(findings, members)| to_rows(findings, members, None));
         }
         let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
         let cluster = match Cluster::new(settings) {
@@ -83,7 +101,7 @@ impl Operation for DoctorOperation {
         crate::change::unreachable_cluster::find_other_members(ctx).await?;
         let cluster = ctx.require_cluster()?;
         let read_own_backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
-        let (findings, members) = match facts::gather_facts(ctx, sample.to_duration(), read_own_backups).await {
+        let (findings, members) = match facts::gather_facts(ctx, sample, read_own_backups).await {
             Ok(facts) => judge_and_record(ctx, facts).await?,
             Err(error) if is_no_answer(&error) => {
                 (vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))], 0)
@@ -93,24 +111,23 @@ impl Operation for DoctorOperation {
                 refused => (refused, 0),
             },
         };
-        let is_wanted = |finding: &ClusterFinding| {
-            !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CORRUPTION_CHECKS_OFF)
-        };
-        let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
-        if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
-            let Profile { name, endpoints, .. } = cluster.profile();
-            let name = name
-                .as_deref()
-                .map(crate::units::escape_word)
-                .or_else(|| Some(endpoints.first()?.to_address()))
-                .unwrap_or_default();
-            let message = format!("nothing is wrong with the {members} members of {name}");
-            let message =
-                if members == 1 { format!("nothing is wrong with the only member of {name}") } else { message };
-            ctx.send_event(&OperationEvent::Summary { message });
-        }
-        Ok(rows)
+        let Profile { name, endpoints, .. } = cluster.profile();
+        Ok(to_rows(findings, members, name.clone().or_else(|| Some(endpoints.first()?.to_address()))))
     }
+}
+
+pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration> {
+    let [shortest, longest] = SAMPLE_LIMITS;
+    if !(shortest..=longest).contains(&sample.0) {
+        return Err(BadArgument::invalid("sample", "is out of range", "use a time from 500ms to 1hr").into());
+    }
+    Ok(sample.to_duration())
+}
+
+/// Returns all findings in a recording that was just made.
+pub(super) async fn judge_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
+    let (facts, replay) = (recording.facts.clone(), Replay::new(recording));
+    judge_and_record(&ctx.with_replay(&replay), facts).await.map(|(findings, members)| build_rows(findings, members))
 }
 
 /// Completes the facts and notes the visit. Returns the findings, and the number of members.
@@ -123,14 +140,16 @@ async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Res
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
     // A lower revision would replace the note that shows the loss.
-    if !has_finding(&facts, FindingCode::REVISION_LOST) {
+    if ctx.replay().is_none() && !has_finding(&facts, FindingCode::REVISION_LOST) {
         record_revision(ctx.caller_dirs(), facts.newest_view());
     }
-    visit::record_visit(ctx.caller_dirs(), &facts);
+    if ctx.replay().is_none() {
+        visit::record_visit(ctx.caller_dirs(), &facts);
+    }
     Ok((checks::run_checks(&facts), facts.members.len()))
 }
 
-fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
+pub(super) fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
     let Some(folder) = folder else { return BackupFacts::NoFolder };
     match list_sound_backups(folder, view.cluster_id) {
         Ok(sound) => BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound },

@@ -33,7 +33,7 @@ impl Operation for DowngradeStatus {
     type Report = DowngradeProgress;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<DowngradeProgress> {
-        Ok(derive_progress(&observe_cluster(ctx.require_cluster()?, ObserveDepth::Status).await?))
+        Ok(derive_progress(&observe_members(ctx, ObserveDepth::Status).await?))
     }
 }
 
@@ -106,7 +106,7 @@ impl Operation for DowngradeValidate {
             Err(error) => return Ok(build_refusal(to, error.to_string(), error.help())),
         };
         let mut findings = check_older_settings(ctx, &view, to).await?;
-        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        view.inputs.comparison = compare_statuses(ctx, &view).await;
         findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
         findings.sort_by_key(|finding| finding.severity);
         Ok(DowngradeValidation {

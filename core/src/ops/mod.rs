@@ -20,6 +20,7 @@ pub(crate) mod member;
 mod prelude;
 pub(crate) mod profile;
 pub(crate) mod put;
+pub(crate) mod record;
 pub mod role;
 pub(crate) mod rolling_restart;
 pub mod sandbox;

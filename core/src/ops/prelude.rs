@@ -6,7 +6,9 @@
 pub(crate) use crate::args::{BadArgument, NoArgs};
 pub(crate) use crate::card::{Capability, OperationCard, OperationTarget};
 use crate::card::{ExampleValue, OperationEffect};
-pub(crate) use crate::change::{ChangeAction, ChangePlan, ClusterChange, ClusterView, ObserveDepth, observe_cluster};
+pub(crate) use crate::change::{
+    ChangeAction, ChangePlan, ClusterChange, ClusterView, ObserveDepth, observe_cluster, observe_members,
+};
 pub(crate) use crate::context::{CallContext, ReadSource};
 pub(crate) use crate::error::Result;
 pub(crate) use crate::operation::Operation;

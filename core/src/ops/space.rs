@@ -178,6 +178,7 @@ const MAX_READ_BYTES: usize = 256 << 20;
 const MAX_READ_TIME: Duration = Duration::from_secs(20);
 
 /// Breakdown of the space in the largest database.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct SpaceBreakdown {
     /// Description for the user.
     pub(crate) description: String,
@@ -197,12 +198,18 @@ struct KeyScan {
     failed: Option<String>,
 }
 
+/// The name of the following result in a recording.
+pub(crate) const SPACE_BREAKDOWN: &str = "breakdown of the space";
+
 /// Analyzes the space of the largest database, from the status of its member and a limited read of the current keys. Read errors do not
 /// stop the recovery.
 ///
 /// # Errors
 /// Ctrl-C was pressed.
 pub(crate) async fn analyze_space(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<SpaceBreakdown>> {
+    if let Some(replay) = ctx.replay() {
+        return replay.recall(SPACE_BREAKDOWN);
+    }
     let serving = view.members.iter().filter(|m| m.is_serving() && !m.member.is_learner);
     let Some(member) = serving.max_by_key(|m| m.known_status().map(|status| status.db_size)) else { return Ok(None) };
     let (Some(status), Some(endpoint)) = (member.known_status(), &member.endpoint) else { return Ok(None) };

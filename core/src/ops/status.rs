@@ -78,12 +78,10 @@ impl Operation for StatusOperation {
     type Report = Vec<StatusRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<StatusRow>> {
-        let cluster = ctx.require_cluster()?;
-        let observed = observe_servers(cluster, ObserveDepth::Status).await;
-        let view =
-            observed.map_err(|error| add_known_rows(cluster, error, |view, m| build_status_row(view, m, None)))?;
+        let observed = observe_servers(ctx, ObserveDepth::Status).await;
+        let view = observed.map_err(|error| add_known_rows(ctx, error, |view, m| build_status_row(view, m, None)))?;
         let mut facts = ClusterFacts::from_view(&view);
-        add_quotas(cluster, &mut facts).await;
+        add_quotas(ctx, &mut facts).await;
         let build_row = |(m, known)| build_status_row(&view, m, facts.size_and_quota(m, known).map(|(_, quota)| quota));
         let mut rows: Vec<_> = facts.each_member().map(build_row).collect();
         rows.sort_by_key(|row| row.error.is_none());
@@ -175,24 +173,23 @@ impl Operation for HealthOperation {
     type Report = Vec<HealthRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<HealthRow>> {
-        let cluster = ctx.require_cluster()?;
         let observed = observe_with_hosts(ctx, ObserveDepth::Reads).await;
         let mut view = observed.map_err(|error| {
-            add_known_rows(cluster, error, |view, member| {
+            add_known_rows(ctx, error, |view, member| {
                 build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
             })
         })?;
         ask_hosts_of_unreached(ctx, &mut view).await?;
-        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        view.inputs.comparison = compare_statuses(ctx, &view).await;
         // Causes are only looked for if something is wrong. A member that hangs would cost its time again.
         let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.judge_member(m) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
-            gather_ports(cluster, &view).await
+            gather_ports(ctx, &view).await?
         } else {
             ClusterFacts::from_view(&view)
         };
         if !view.alarms.is_empty() {
-            add_quotas(cluster, &mut facts).await;
+            add_quotas(ctx, &mut facts).await;
         }
         let hosts = view.members.iter().zip(&mut facts.members);
         join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
@@ -248,15 +245,14 @@ impl Operation for QuorumOperation {
     type Report = QuorumReport;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<QuorumReport> {
-        let cluster = ctx.require_cluster()?;
-        let mut view = match observe_cluster(cluster, ObserveDepth::Reads).await {
+        let mut view = match observe_members(ctx, ObserveDepth::Reads).await {
             Err(error) if is_no_answer(&error) => {
                 view_of_hosts(ctx).await?.filter(|view| !has_running_quorum(view)).ok_or(error)?
             }
             observed => observed?,
         };
         ask_hosts_of_unreached(ctx, &mut view).await?;
-        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        view.inputs.comparison = compare_statuses(ctx, &view).await;
         Ok(correct_verdict(QuorumReport::from_view(&view.require_access()?)))
     }
 }

@@ -82,7 +82,7 @@ impl Operation for UpgradeCheck {
     async fn run(ctx: &CallContext<'_>, Args { version }: Args) -> Result<UpgradeReport> {
         let cluster = ctx.require_cluster()?;
         let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?.require_access()?;
-        view.inputs.comparison = compare_statuses(cluster, &view).await;
+        view.inputs.comparison = compare_statuses(ctx, &view).await;
         let version = version.unwrap_or_else(|| {
             let from = view.oldest_version().unwrap_or(NEWEST_KNOWN_VERSION);
             VersionSpec { version: Version::new(from.major, from.minor.saturating_add(1), 0), exact: false }

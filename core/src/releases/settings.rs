@@ -36,7 +36,8 @@ impl ReleaseRange {
 }
 
 /// Source of a setting of a member's process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum SettingOrigin {
     /// Command line.
     Flag,

@@ -49,7 +49,7 @@ impl CommandRunner {
     pub(super) fn run_script(&self, connection: etcdsh_core::value::Record, job: ScriptJob) -> i32 {
         let mut setup = self.session_setup(connection, job.grants);
         (setup.args, setup.opts, setup.script_path) = (job.args, job.opts, job.script_path);
-        let interpreter = Interpreter::new(ScriptSession::new(setup, Arc::clone(&self.interrupt)));
+        let interpreter = Interpreter::new(self.open_session(setup));
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
             if let Some(help) = find_script_help(&interpreter.session.setup, &script, &job.text) {
                 return Ok((help.into(), Some(OutputFormat::Table)));
@@ -101,7 +101,12 @@ impl CommandRunner {
     }
 
     /// Reports a failure and returns the exit code.
-    fn report_failure(&self, interpreter: &Interpreter, failure: ScriptFailure, help: Option<String>) -> i32 {
+    pub(super) fn report_failure(
+        &self,
+        interpreter: &Interpreter,
+        failure: ScriptFailure,
+        help: Option<String>,
+    ) -> i32 {
         let code = match &failure {
             ScriptFailure::Syntax { .. } => EXIT_USAGE,
             ScriptFailure::Thrown { .. } => EXIT_FAILURE,

@@ -124,6 +124,7 @@ fn options_of_a_command_keep_its_cluster(
     let found = match subject.unwrap() {
         DataSource::Cluster(profile) => profile.endpoints.iter().map(ToString::to_string).collect(),
         DataSource::File(file) => file.path.display().to_string(),
+        DataSource::Recording(path) => path.display().to_string(),
     };
     assert_eq!(found, expected);
 }

@@ -160,8 +160,9 @@ impl ScriptSurroundings for FakeSurroundings {
         UtcTimestamp(self.0.load(Ordering::Relaxed))
     }
 
-    fn sleep(&self, span: Duration) {
+    fn skip_time(&self, span: Duration) -> bool {
         self.0.fetch_add(span.as_nanos().try_into().unwrap(), Ordering::Relaxed);
+        true
     }
 
     fn answer_call(&self, function: &'static str, _: &Record) -> Option<etcdsh_core::Result<Value>> {

@@ -68,6 +68,7 @@ mod remembered_members;
 mod repl;
 mod repl_session;
 mod repl_words;
+mod replay;
 mod restart_after_reboot;
 mod restore_data_dirs;
 mod restore_endpoints;

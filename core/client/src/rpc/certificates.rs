@@ -44,6 +44,22 @@ pub struct CertificateFacts {
     der: CertificateDer<'static>,
 }
 
+/// A recording has the certificate itself, which is public, in hex.
+impl serde::Serialize for CertificateFacts {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&crate::file::to_hex(&self.der))
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for CertificateFacts {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let hex = String::deserialize(deserializer)?;
+        let read_byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let der: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(read_byte).collect();
+        der.and_then(|der| Self::from_der(&der.into())).ok_or_else(|| serde::de::Error::custom("invalid certificate"))
+    }
+}
+
 impl CertificateFacts {
     /// Reads a certificate; none if it is invalid.
     pub fn from_der(certificate: &CertificateDer<'_>) -> Option<Self> {
@@ -305,7 +321,7 @@ pub(super) fn format_unix_time(seconds: i64) -> String {
 }
 
 /// Certificates that a server presents.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PresentedCertificates {
     /// The server's certificate, and those of its authorities that it sends.
     pub chain: Vec<CertificateFacts>,

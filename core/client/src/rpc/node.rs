@@ -49,7 +49,7 @@ pub enum ReadConsistency {
 pub const NO_QUOTA: i64 = i64::MAX;
 
 /// Status of a member.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StatusResponse {
     pub cluster_id: ClusterId,
     pub member_id: MemberId,

@@ -140,7 +140,7 @@ fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
 /// Returns the start settings of an added member. etcd compares the initial cluster with the membership list, so every member must be in it
 /// with all its peer URLs, the added one under its new name. The other names must only be unique. A member that has never started has no
 /// name, two may share one, and a name may contain separators. In these cases the ID replaces the name.
-pub(super) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -> Option<StartConfiguration> {
+pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -> Option<StartConfiguration> {
     let added = view.get(id)?;
     let is_duplicate = |m: &MemberView| {
         let mut others = view.members.iter().filter(|other| other.member.id != m.member.id);

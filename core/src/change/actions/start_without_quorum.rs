@@ -33,7 +33,7 @@ pub(in crate::change) async fn start_stopped(
         return Err(unanswered.with_help("none of these members is stopped; `health` shows the state of their hosts"));
     }
     complete_plan(&mut plan, &view, given, &options);
-    let hosts = list_drivers(ctx, &plan)?;
+    let hosts = if ctx.replay().is_some() { Vec::new() } else { list_drivers(ctx, &plan)? };
     let fit = ctx.run_cancellable(try_join_all(hosts.iter().map(|host| host.check_profile_dirs(ctx)))).await;
     fit.map_err(Error::mark_not_sent)?;
     let loaded = join_all(hosts.iter().map(|host| host.check_unit_loaded(ctx))).await;

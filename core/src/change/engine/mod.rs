@@ -74,6 +74,9 @@ pub(crate) async fn execute_plan(
     closures: HostClosures,
     restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.apply_plan(approved.plan(), before));
+    }
     let plan = approved.plan();
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());

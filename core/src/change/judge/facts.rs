@@ -31,7 +31,7 @@ use crate::wait::sleep_cancellable;
 /// A fact, or the reason why it is unknown.
 pub(crate) type Fact<T> = std::result::Result<T, String>;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ClusterFacts {
     /// The first look.
     pub(crate) view: ClusterView,
@@ -67,7 +67,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) noted_revision: Option<(UtcTimestamp, Revision)>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum BackupFacts {
     NoFolder,
     Unreadable(String),
@@ -79,7 +80,7 @@ pub(crate) enum BackupFacts {
 }
 
 /// A backup that was verified when it was saved.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct SoundBackup {
     pub(crate) path: String,
     pub(crate) time: UtcTimestamp,
@@ -87,7 +88,8 @@ pub(crate) struct SoundBackup {
 }
 
 /// The answer at a peer URL.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum PeerPort {
     /// A server with TLS, as the URL says.
     Tls(PresentedCertificates),
@@ -100,7 +102,7 @@ pub(crate) enum PeerPort {
     Failed(MemberFailure),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct MemberFacts {
     pub(crate) id: MemberId,
     /// Its metrics in both looks.
@@ -277,7 +279,11 @@ pub(crate) async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut Clu
 }
 
 /// Gathers what decides whether members find each other after a start: their flags and their peer ports.
-pub(crate) async fn gather_ports(cluster: &Arc<Cluster>, view: &ClusterView) -> ClusterFacts {
+pub(crate) async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.gather_facts(view));
+    }
+    let cluster = ctx.require_cluster()?;
     let mut facts = ClusterFacts { has_hosts: cluster.profile().hosts.is_some(), ..ClusterFacts::from_view(view) };
     let looks = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         if member.known_status().is_some() {
@@ -286,16 +292,17 @@ pub(crate) async fn gather_ports(cluster: &Arc<Cluster>, view: &ClusterView) -> 
         known.peer_port = read_peer_port(cluster, view, member, known).await;
     });
     join_all(looks).await;
-    facts
+    Ok(facts)
 }
 
 /// Gathers what [`gather_ports`] does, and what the configured hosts tell.
 pub(crate) async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     let cluster = ctx.require_cluster()?;
     let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, view, member)));
-    let (mut facts, hosts) = join(gather_ports(cluster, view), hosts).await;
+    let (facts, hosts) = join(gather_ports(ctx, view), hosts).await;
+    let mut facts = facts?;
     facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_answers(known, host));
-    add_quotas(cluster, &mut facts).await;
+    add_quotas(ctx, &mut facts).await;
     Ok(ClusterFacts { is_auth_enabled: ask_auth(cluster, view).await, ..facts })
 }
 
@@ -309,7 +316,11 @@ async fn ask_auth(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<bool> {
 }
 
 /// Adds the metrics of the members that tell their quota only there, as before 3.6.
-pub(crate) async fn add_quotas(cluster: &Arc<Cluster>, facts: &mut ClusterFacts) {
+pub(crate) async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) {
+    if let Some(replay) = ctx.replay() {
+        *facts = replay.gather_facts(&facts.view);
+    }
+    let Some(cluster) = &ctx.cluster else { return };
     let deadline = cluster.call_deadline().min(Instant::now() + PORT_TIMEOUT);
     let reads = facts.view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         let lacks_quota = member.known_status().is_some_and(|status| status.db_quota.is_none());
@@ -612,6 +623,11 @@ pub(crate) async fn add_process_facts(
     member: &MemberView,
     known: &mut MemberFacts,
 ) {
+    if let Some(replay) = ctx.replay()
+        && let Some(recorded) = replay.lock().facts.members.iter().find(|other| other.id == known.id)
+    {
+        (known.outage, known.parked_manifest) = (recorded.outage.clone(), recorded.parked_manifest.clone());
+    }
     let is_asked = member.member.has_started() && !view.is_not_reached(member) && !view.is_machine_silent(member);
     let Some(profile) = ctx.require_cluster().ok().filter(|_| is_asked).map(|cluster| cluster.profile()) else {
         return;

@@ -1,6 +1,6 @@
 //! The metrics of a member, in the text format of Prometheus. Only the families that the checks read are kept.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 /// Families that the checks read.
 const FAMILIES: &[&str] = &[
@@ -53,17 +53,44 @@ impl MetricSample {
 }
 
 /// The metrics of a member at one time.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct MemberMetrics(HashMap<String, Vec<MetricSample>>);
+#[derive(Debug, Clone, PartialEq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub(crate) struct MemberMetrics(BTreeMap<String, Vec<MetricSample>>);
+
+impl From<Vec<String>> for MemberMetrics {
+    fn from(lines: Vec<String>) -> Self {
+        MemberMetrics::parse(&lines.join("\n"))
+    }
+}
+
+/// A recording has the lines of the page.
+impl From<MemberMetrics> for Vec<String> {
+    fn from(metrics: MemberMetrics) -> Self {
+        let format_line = |name: &str, sample: &MetricSample| {
+            let labels: Vec<_> = sample.labels.iter().map(|(label, value)| format!("{label}={value:?}")).collect();
+            format!("{name}{{{}}} {}", labels.join(","), sample.value)
+        };
+        metrics.0.iter().flat_map(|(name, samples)| samples.iter().map(|sample| format_line(name, sample))).collect()
+    }
+}
 
 impl MemberMetrics {
     /// Parses a page. Lines that are not samples are ignored.
     pub(crate) fn parse(page: &str) -> Self {
-        let mut samples: HashMap<String, Vec<MetricSample>> = HashMap::new();
-        for (name, sample) in page.lines().filter_map(parse_line) {
+        let mut samples: BTreeMap<String, Vec<MetricSample>> = BTreeMap::new();
+        // etcd lists each method with each code, though few occur.
+        let is_used =
+            |(name, sample): &(&str, MetricSample)| *name != "grpc_server_handled_total" || sample.value > 0.0;
+        for (name, sample) in page.lines().filter_map(parse_line).filter(is_used) {
             samples.entry(name.to_owned()).or_default().push(sample);
         }
         MemberMetrics(samples)
+    }
+
+    /// Adds an open link to a member, for a replay in which that one has started.
+    pub(crate) fn add_link(&mut self, to: crate::id::MemberId) {
+        let link = MetricSample { labels: vec![("Remote".to_owned(), to.to_string())], value: 1.0 };
+        self.0.entry("etcd_network_active_peers".to_owned()).or_default().push(link);
     }
 
     /// Returns all samples of a family.

@@ -25,14 +25,14 @@ pub(crate) async fn add_refusals(
         |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse all that is more than a start.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
-        let facts = gather_ports(ctx.require_cluster()?, view).await;
+        let facts = gather_ports(ctx, view).await?;
         refusals.extend(refuse_by_findings(&facts, plan));
         refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
     }
     refusals.extend(refuse_blind_removal(view, plan));
     for action in list_actions(view, plan) {
         if let ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) = action
-            && let Some(member) = view.get(*id)
+            && let Some(member) = view.get(*id).filter(|_| ctx.replay().is_none())
         {
             refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
         }

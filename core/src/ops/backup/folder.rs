@@ -33,7 +33,7 @@ use crate::text_file::decode_text;
 const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// An invalid backup: it has a backup's name, but is incomplete or unreadable. It is never deleted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct InvalidBackup {
     pub(super) path: PathBuf,
     /// The cluster ID in its name.
@@ -42,7 +42,7 @@ pub(super) struct InvalidBackup {
 }
 
 /// The contents of a backup folder, newest backups first.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct FolderContents {
     pub(super) backups: Vec<BackupFile>,
     pub(super) invalid: Vec<InvalidBackup>,
@@ -426,7 +426,7 @@ pub(super) struct BackupNote {
     pub(super) verified: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct BackupFile {
     pub(super) path: PathBuf,
     pub(super) note: BackupNote,
@@ -519,6 +519,9 @@ fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
 
 /// Returns the given folder, or the one in the profile.
 pub(super) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
+    if let Some(replay) = ctx.replay() {
+        return replay.choose_backup_folder(given.as_deref());
+    }
     let missing =
         BadArgument::Missing { name: "folder", doc: "the folder of the backups; a profile can name it as backups" };
     match given {

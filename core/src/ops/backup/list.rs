@@ -8,6 +8,7 @@ use chrono::{DateTime, Utc};
 use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_folder};
 use super::run::{warn_future_times, warn_lost_revisions};
 use crate::context::CallContext;
+use crate::context::NotRecorded;
 use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::archive::ArchiveKind;
@@ -105,14 +106,20 @@ impl Operation for BackupList {
             let help = "leave out `--at`: copying may have changed the times of other snapshots";
             return Err(BadArgument::invalid("others", "cannot be combined with `--at`", help).into());
         }
-        let mut contents = read_folder(&folder)?;
+        let (mut contents, now) = match ctx.replay() {
+            Some(_) if check || others => {
+                return Err(NotRecorded("a recording has no files of backups to read".to_owned()).into());
+            }
+            Some(replay) => replay.read_backups()?,
+            None => (read_folder(&folder)?, Utc::now()),
+        };
         let others = if others {
             list_others(ctx, &folder, &contents, check).await?
         } else {
-            warn_only_others(&folder, &contents).iter().for_each(|warning| ctx.send_event(warning));
+            let warning = ctx.replay().is_none().then(|| warn_only_others(&folder, &contents));
+            warning.flatten().iter().for_each(|warning| ctx.send_event(warning));
             Vec::new()
         };
-        let now = Utc::now();
         let first_past = contents.backups.partition_point(|backup| is_in_future(backup, now));
         let mut future: Vec<BackupFile> = contents.backups.drain(..first_past).collect();
         if !future.is_empty() {

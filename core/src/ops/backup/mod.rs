@@ -5,6 +5,7 @@
 
 mod folder;
 pub mod list;
+pub(crate) mod recorded;
 pub mod run;
 
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use crate::error::Result;
 use crate::id::{ClusterId, Revision};
 use crate::line_file::LineFile;
 use crate::units::UtcTimestamp;
-use folder::{has_backup_name, note_path, read_folder};
+use folder::{BackupFile, has_backup_name, note_path, read_folder};
 
 fn folders_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.backups.txt"))
@@ -94,16 +95,23 @@ pub(crate) fn find_backup(file: &Path) -> Option<BackupLineage> {
 /// # Errors
 /// The folder cannot be read.
 pub(crate) fn list_sound_backups(folder: &Path, cluster: ClusterId) -> Result<Vec<SoundBackup>> {
-    let all = read_folder(folder)?.backups;
+    Ok(select_sound_backups(&read_folder(folder)?.backups, cluster, chrono::Utc::now()))
+}
+
+fn select_sound_backups(
+    all: &[BackupFile],
+    cluster: ClusterId,
+    now: chrono::DateTime<chrono::Utc>,
+) -> Vec<SoundBackup> {
     // A backup with a time in the future comes from a wrong clock, so its age is unknown.
-    let latest = chrono::Utc::now() + chrono::Duration::minutes(1);
+    let latest = now + chrono::Duration::minutes(1);
     let is_sound = |note: &folder::BackupNote| note.verified && note.time <= latest;
     let sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_sound(&backup.note));
     let describe = |backup: &folder::BackupFile| {
         let time = UtcTimestamp(backup.note.time.timestamp_nanos_opt()?);
         Some(SoundBackup { path: backup.path.to_string_lossy().into_owned(), time, revision: backup.note.revision })
     };
-    Ok(sound.filter_map(describe).collect())
+    sound.filter_map(describe).collect()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::folder::{
 use super::list::{BackupRow, build_invalid_row, build_row};
 use super::record_folder;
 use crate::change::actions::save_snapshot::save_from_member;
+use crate::change::replay::Replay;
 use crate::change::revision_samples::record_revision;
 use crate::context::CallContext;
 use crate::error::Result;
@@ -124,10 +125,11 @@ impl Operation for BackupRun {
         let start = Instant::now();
         let rules = parse_rules(&args)?;
         let folder = choose_folder(ctx, args.folder.clone())?;
-        let view = ctx
-            .run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Reads))
-            .await?
-            .require_access()?;
+        let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
+        if let Some(replay) = ctx.replay() {
+            args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
+            return replay_run(replay, &folder, rules, args.dry_run);
+        }
         let lock = if args.dry_run { None } else { Some(lock_folder(ctx, &folder, view.cluster_id)?) };
         record_revision(ctx.caller_dirs(), &view);
         let newest = match &lock {
@@ -166,6 +168,31 @@ impl Operation for BackupRun {
         };
         Ok(BackupReport { summary: summarize_run(&report, &newest.note), ..report })
     }
+}
+
+/// Adds a backup to a recording, and deletes the expired ones there.
+fn replay_run(replay: &Replay, folder: &Path, rules: RetentionRules, dry_run: bool) -> Result<BackupReport> {
+    let (mut contents, now) = replay.read_backups()?;
+    let newest = replay.predict_backup(folder, now);
+    contents.backups.retain(|backup| backup.path != newest.path);
+    contents.backups.insert(contents.backups.partition_point(|backup| backup.note.time > now), newest.clone());
+    let is_own = |backup: &&BackupFile| backup.note.cluster_id == newest.note.cluster_id;
+    let own: Vec<_> = contents.backups.iter().filter(is_own).filter(|it| has_backup_name(&it.path)).cloned().collect();
+    let removed: Vec<_> = rules.select_expired(&own, now).into_iter().filter(|backup| **backup != newest).collect();
+    contents.backups.retain(|backup| !removed.contains(&backup));
+    if !dry_run {
+        replay.replace_backups(folder, &contents, now);
+    }
+    let kept = contents.backups.iter().filter(is_own).filter(|backup| !dry_run || **backup != newest);
+    let report = BackupReport {
+        summary: "replay of backup run: no file was saved or deleted".to_owned(),
+        verdict: BackupVerdict::Done,
+        saved: (!dry_run).then(|| build_row(&newest)),
+        removed: removed.into_iter().map(build_row).collect(),
+        kept: kept.map(build_row).collect(),
+        took: ElapsedTime(0),
+    };
+    Ok(if dry_run { BackupReport { summary: summarize_run(&report, &newest.note), ..report } } else { report })
 }
 
 fn summarize_run(report: &BackupReport, note: &BackupNote) -> String {

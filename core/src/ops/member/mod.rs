@@ -75,14 +75,14 @@ impl Operation for MemberList {
     type Report = Vec<MemberListRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<MemberListRow>> {
-        let view = match ctx.read_source()? {
-            ReadSource::File(path) => {
+        let view = match ctx.file.as_ref().map(|file| &file.path) {
+            Some(path) => {
                 let mut records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 records.members.sort_by(Member::compare_by_name);
                 let build_row = |m: &Member| build_member_row(m, records.promoted.contains(&m.id));
                 return Ok(records.members.iter().map(build_row).collect());
             }
-            ReadSource::Cluster(cluster) => observe_cluster(cluster, ObserveDepth::Status).await?,
+            None => observe_members(ctx, ObserveDepth::Status).await?,
         };
         let build_row = |m: &MemberView| MemberListRow {
             is_leader: view.find_leader().is_some_and(|leader| leader.member.id == m.member.id),

@@ -69,7 +69,7 @@ impl Operation for SnapshotSave {
                 "the file is not compressed, despite its name; for that, run `etcdsh snapshot save - | gzip > FILE`";
             ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
         }
-        let view = observe_servers(ctx.require_cluster()?, ObserveDepth::Reads).await?.require_access()?;
+        let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
         save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await
     }
 }

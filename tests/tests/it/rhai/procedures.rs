@@ -156,6 +156,12 @@ fn example_of_the_manual_works_step_by_step() {
     let (code, shown) = run("etcdsh run --profile prod replace.rhai --max-age 1ms");
     assert!(code == 1 && shown.contains("no backup of the last 1ms"), "{shown}");
 
+    for line in commands[3].lines() {
+        let (code, shown) = run(line);
+        assert_eq!(code, 0, "{line}: {shown}");
+    }
+    assert!(!home.join("replacements.log").exists());
+
     shared_runner().block_on(cluster.sandbox.member("infra2").unwrap().kill()).unwrap();
     let (code, shown) = run("etcdsh run --profile prod replace.rhai --dry-run");
     assert!(code == 0 && shown.contains("would send a webhook") && !home.join("replacements.log").exists(), "{shown}");

@@ -24,7 +24,7 @@ crate::choice! {
 }
 
 /// Active alarm.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Alarm {
     /// Affected member; 0 if unknown.
     pub member_id: MemberId,

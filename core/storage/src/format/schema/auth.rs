@@ -49,7 +49,7 @@ pub struct RoleRecord {
 }
 
 /// Permission of a role.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PermissionRecord {
     /// Permitted access.
     pub access: KeyAccess,

@@ -1,0 +1,375 @@
+//! A recording of a cluster, and its replay. A call on a replay has neither connections nor settings, so it can reach nothing. The functions
+//! that observe ask [`CallContext::replay`] first; all others fail with `not_recorded`.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::de::DeserializeOwned;
+
+use super::actions::start_member::build_start_config;
+use super::actions::{Action, RestartMember, StopMember};
+use super::judge::facts::{ClusterFacts, MemberFacts, PeerPort};
+use super::report::StepReport;
+use super::view::{MemberAnswer, PlanInputs};
+use super::*;
+use crate::context::NotRecorded;
+use crate::rpc::{Alarm, StatusResponse};
+use crate::text_file::decode_text;
+use crate::units::{ByteSize, UtcTimestamp};
+
+pub(crate) const RECORDING_FORMAT: u32 = 1;
+/// A recording has some 100 kB for each member.
+const MAX_RECORDING_SIZE: u64 = 32 << 20;
+
+/// The content of the file. A field that is added to any of its types needs a default, so that older recordings can be read.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Recording {
+    pub(crate) form: u32,
+    /// The name of the profile, by which scripts connect.
+    pub(crate) profile: Option<String>,
+    /// Their time is the clock of the replay.
+    pub(crate) facts: ClusterFacts,
+    pub(crate) hosts: HostAccess,
+    /// The results of further reads, by name.
+    pub(crate) answers: BTreeMap<String, MemberAnswer<serde_json::Value>>,
+    /// Members as they were before they stopped or left, the newest last.
+    #[serde(skip)]
+    pub(crate) former: Vec<(MemberView, MemberFacts)>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "recording_invalid", argument = "replay")]
+enum RecordingError {
+    #[error("cannot read the recording {}", path.display())]
+    #[help("pass a file that `record FILE` has written")]
+    Unreadable { path: PathBuf, source: io::Error },
+    #[error("{} is no recording, or a damaged one: {reason}", path.display())]
+    #[help("make a new one with `record FILE`")]
+    Damaged { path: PathBuf, reason: String },
+    #[error("the recording {} has form {form}, and this etcdsh reads only form {RECORDING_FORMAT}", path.display())]
+    #[help("use a newer etcdsh, or make a new recording with `record FILE`")]
+    Newer { path: PathBuf, form: u32 },
+}
+
+impl Recording {
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        #[derive(Deserialize)]
+        struct RecordingHead {
+            form: u32,
+        }
+        let refuse =
+            |reason: &dyn ToString| RecordingError::Damaged { path: path.to_owned(), reason: reason.to_string() };
+        let text = read_limited(path).map_err(|source| RecordingError::Unreadable { path: path.to_owned(), source })?;
+        let RecordingHead { form } = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
+        if form > RECORDING_FORMAT {
+            return Err(RecordingError::Newer { path: path.to_owned(), form }.into());
+        }
+        let recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
+        let listed = recording.facts.view.members.iter().map(|m| m.member.id);
+        if recording.facts.members.is_empty() || !listed.eq(recording.facts.members.iter().map(|known| known.id)) {
+            return Err(refuse(&"its members and their facts do not match").into());
+        }
+        Ok(recording)
+    }
+
+    /// Stores the result of a read. A failure is replayed too.
+    pub(crate) fn store(&mut self, name: &str, answer: Result<impl Serialize>) {
+        let answer = answer.and_then(|found| serde_json::to_value(found).map_err(Error::internal));
+        self.answers.insert(name.to_owned(), answer.map_err(MemberFailure::from));
+    }
+
+    /// Returns the cluster with its hosts.
+    fn to_view(&self) -> ClusterView {
+        ClusterView { hosting: self.hosts.clone(), ..self.facts.view.clone() }
+    }
+
+    /// Applies a step as the planner predicts it. Predictions leave out elections.
+    fn apply_step(&mut self, action: &ChangeAction) {
+        let mut view = self.to_view();
+        view.simulate_step(action);
+        let is_target = |m: &&MemberView| action.host_name() == Some(&m.member.name);
+        let started =
+            view.members.iter().find(is_target).filter(|_| action.traits().starts_process).map(|m| m.member.id);
+        if let Some(id) = started {
+            self.start_without_leader(&mut view, id);
+        }
+        self.replace_view(view);
+    }
+
+    /// Lets a member answer while there is no leader, and elects one if enough voters run.
+    fn start_without_leader(&self, view: &mut ClusterView, id: MemberId) {
+        let former = self.former.iter().rev().filter_map(|(member, _)| member.known_status());
+        let Some(status) = view.statuses().chain(former).next().cloned().filter(|_| !view.confirmed) else { return };
+        if let Some(m) = view.get_mut(id) {
+            m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..status }));
+            m.serializable = Some(Ok(()));
+        }
+        let running: Vec<_> = view.voters().filter(|m| m.known_status().is_some()).map(|m| m.member.id).collect();
+        set_leader(view, running.first().copied().filter(|_| running.len() >= view.quorum_size()));
+    }
+
+    /// Replaces the cluster, and fits the facts of its members to it.
+    fn replace_view(&mut self, mut view: ClusterView) {
+        if view.confirmed && view.working_voters() < view.quorum_size() {
+            set_leader(&mut view, None);
+        }
+        let runs = |view: &ClusterView, id| view.get(id).is_some_and(|m| m.known_status().is_some());
+        let has_ended = |m: &MemberView| {
+            view.get(m.member.id).is_none() || (m.known_status().is_some() && !runs(&view, m.member.id))
+        };
+        let ended = self.facts.each_member().filter(|(member, _)| has_ended(member));
+        self.former.extend(ended.map(|(member, known)| (member.clone(), known.clone())));
+        view.members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+        let ids: Vec<_> = view.members.iter().map(|m| m.member.id).collect();
+        let started: Vec<_> = ids.iter().filter(|id| runs(&view, **id) && !runs(&self.facts.view, **id)).collect();
+        let mut members: Vec<_> = view.members.iter_mut().map(|member| self.derive_facts(member)).collect();
+        for known in &mut members {
+            let is_new = started.contains(&&known.id);
+            let linked = ids.iter().filter(|id| is_new || started.contains(id));
+            linked.for_each(|id| known.metrics.iter_mut().flatten().for_each(|metrics| metrics.add_link(*id)));
+        }
+        (self.hosts, self.facts.members) = (view.hosting.clone(), members);
+        (self.facts.later, self.facts.view) = (Some(view.clone()), view);
+    }
+
+    /// Returns the facts of a member after a change. One that starts has the machine and the addresses of the last one with its name.
+    fn derive_facts(&self, member: &mut MemberView) -> MemberFacts {
+        let unknown = MemberFacts::unknown(member.member.id, "it does not answer");
+        let before = self.facts.each_member().find(|(m, _)| m.member.id == member.member.id);
+        let Some((before, known)) = before else { return unknown };
+        match (before.known_status(), member.known_status()) {
+            (Some(_), None) => {
+                member.latency = None;
+                MemberFacts { metrics: unknown.metrics, lists: unknown.lists, ..known.clone() }
+            }
+            (None, Some(_)) => {
+                let is_namesake =
+                    |(m, _): &&(MemberView, _)| !before.member.has_started() && m.member.name == member.member.name;
+                let (origin, known) =
+                    self.former.iter().rfind(is_namesake).map_or((before, known), |(m, known)| (m, known));
+                member.member.client_urls.clone_from(&origin.member.client_urls);
+                (member.endpoint, member.evidence) = (origin.endpoint.clone(), PeerEvidence::None);
+                let all = self.facts.members.iter().chain(self.former.iter().map(|(_, known)| known));
+                let metrics =
+                    all.into_iter().find(|other| other.both_metrics().is_some()).map(|other| other.metrics.clone());
+                MemberFacts {
+                    metrics: metrics.unwrap_or(unknown.metrics.clone()),
+                    settings: known.settings.clone(),
+                    knows_all_settings: known.knows_all_settings,
+                    client_port: known.client_port.clone(),
+                    peer_port: known.peer_port.clone().filter(|port| !matches!(port, PeerPort::Failed(_))),
+                    machine: known.machine.clone(),
+                    ..unknown
+                }
+            }
+            _ => known.clone(),
+        }
+    }
+}
+
+fn read_limited(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(MAX_RECORDING_SIZE + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_RECORDING_SIZE {
+        return Err(io::Error::other("it is larger than 32 MiB"));
+    }
+    decode_text(&bytes)
+}
+
+/// Sets what the running members report with this leader, or without a quorum.
+fn set_leader(view: &mut ClusterView, leader: Option<MemberId>) {
+    view.confirmed = leader.is_some();
+    view.statuses_mut().for_each(|status| status.leader = leader);
+    let read = leader.map(drop).ok_or_else(|| MemberFailure::without_request("no_leader", "it has no leader"));
+    let voters = view.members.iter_mut().filter(|m| m.known_status().is_some() && !m.member.is_learner);
+    voters.for_each(|voter| voter.linearizable = Some(read.clone()));
+}
+
+/// Returns the name of the answer to the check of a step on its host, if it has a member.
+pub(crate) fn name_host_check(view: &ClusterView, action: &ChangeAction) -> Option<String> {
+    let member = action.host_name().or_else(|| Some(&view.get(action.target_member()?)?.member.name))?;
+    let defragments = matches!(action, ChangeAction::RestartMember(RestartMember { defragment: true, .. }));
+    Some(format!("{}{} {member}", action.word(), if defragments { " defragment" } else { "" }))
+}
+
+/// A recording in use. Changes apply to it and to its clones, never to the file.
+#[derive(Debug, Clone)]
+pub struct Replay(Arc<Mutex<Recording>>);
+
+impl CallContext<'_> {
+    pub(crate) fn replay(&self) -> Option<&Replay> {
+        self.replay.and_then(|replay| replay.downcast_ref())
+    }
+}
+
+impl Replay {
+    /// Reads a recording.
+    ///
+    /// # Errors
+    /// The file cannot be read, is damaged, or has a newer form.
+    pub fn load(path: &Path) -> Result<Self> {
+        Recording::read(path).map(Replay::new)
+    }
+
+    pub(crate) fn new(recording: Recording) -> Self {
+        Replay(Arc::new(Mutex::new(recording)))
+    }
+
+    /// Returns a replay with the same state, whose changes are its own.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        Replay::new(self.lock().clone())
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Recording> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn profile_name(&self) -> Option<String> {
+        self.lock().profile.clone()
+    }
+
+    pub fn now(&self) -> UtcTimestamp {
+        self.lock().facts.now
+    }
+
+    pub fn let_time_pass(&self, span: Duration) {
+        let now = &mut self.lock().facts.now.0;
+        *now = now.saturating_add(ElapsedTime::from(span).0);
+    }
+
+    /// Returns the members as an observation does, which fails if none answers.
+    pub(crate) fn observe_members(&self) -> Result<ClusterView> {
+        let view = self.lock().facts.view.clone();
+        if view.statuses().next().is_none() {
+            return Err(MemberFailure::without_request("unreachable", "no member of the recording answers").into());
+        }
+        Ok(ClusterView { hosting: HostAccess::None, inputs: PlanInputs::default(), ..view })
+    }
+
+    pub(crate) fn observe_hosts(&self, names: &[String]) -> HostAccess {
+        let recording = self.lock();
+        let hosts: Vec<_> = names.iter().filter_map(|name| recording.hosts.find_host(name)).cloned().collect();
+        if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts) }
+    }
+
+    /// Returns the cluster as its hosts show it, if they were recorded.
+    pub(crate) fn view_of_hosts(&self) -> Option<ClusterView> {
+        Some(self.lock().to_view()).filter(|view| view.hosting != HostAccess::None)
+    }
+
+    /// Returns the facts of one look at a view of this replay.
+    pub(crate) fn gather_facts(&self, view: &ClusterView) -> ClusterFacts {
+        let ClusterFacts { members, now, has_hosts, is_auth_enabled, .. } = self.lock().facts.clone();
+        let members = members.into_iter().map(|known| {
+            let [first, _] = known.metrics;
+            MemberFacts { metrics: [first, Err(String::new())], ..known }
+        });
+        ClusterFacts { members: members.collect(), now, has_hosts, is_auth_enabled, ..ClusterFacts::from_view(view) }
+    }
+
+    /// Returns the result of a further read.
+    pub(crate) fn recall<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
+        let answer = self.lock().answers.get(name).cloned();
+        let answer = answer.ok_or_else(|| NotRecorded(format!("the recording has no {name}")))??;
+        serde_json::from_value(answer)
+            .map_err(|error| NotRecorded(format!("the recording has a damaged part, {name}: {error}")).into())
+    }
+
+    /// Returns what the check of a step on its host has found, unless the user allows it.
+    pub(crate) fn check_host(&self, view: &ClusterView, action: &ChangeAction, allow: &[RefusalCode]) -> Result<()> {
+        let answer = name_host_check(view, action).and_then(|name| self.lock().answers.get(&name).cloned());
+        let Some(Err(failure)) = answer else { return Ok(()) };
+        let is_waived =
+            allow.iter().any(|code| code.word() == failure.code) || view.find_reason_to_skip(action).is_some();
+        if is_waived { Ok(()) } else { Err(failure.into()) }
+    }
+
+    /// Applies an approved plan, in place of the executor.
+    pub(super) fn apply_plan(&self, plan: &ChangePlan, before: &ClusterView) -> ChangeReport {
+        let (mut recording, mut report) = (self.lock(), ChangeReport::new(plan, before, None));
+        recording.facts.view.inputs.access.clone_from(&before.inputs.access);
+        for step in &plan.steps {
+            let (outcome, detail) = match recording.to_view().find_reason_to_skip(&step.action) {
+                Some(reason) => (StepOutcome::Already, reason),
+                None => (StepOutcome::Done, "predicted".to_owned()),
+            };
+            recording.apply_step(&step.action);
+            let view = &recording.facts.view;
+            if let (ChangeAction::AddMember(added), Some(id)) = (&step.action, step.action.find_added_member(view)) {
+                let start = build_start_config(&added.name, id, view);
+                (report.member_id, report.start) = (Some(id), start.map(|start| Value::Record(start.to_record())));
+            }
+            report.steps.push(StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) });
+        }
+        if let Some(access) = recording.facts.view.inputs.access.take() {
+            recording.store(super::access::USERS_AND_ROLES, Ok(access));
+        }
+        (report.executed, report.ok, report.after) = (true, true, QuorumReport::from_view(&recording.facts.view));
+        report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
+        let voters = report.describe_voters();
+        ChangeReport { summary: format!("replay of {}: {voters}; nothing was sent", plan.operation), ..report }
+    }
+}
+
+/// Faults that a test assumes. Each fails if no member of the recording has that name, ID or URL.
+#[expect(clippy::missing_errors_doc, reason = "it is said once for all")]
+impl Replay {
+    fn select_member(&self, member: &str) -> Result<Member> {
+        Ok(self.lock().facts.view.select_member(&MemberRef(member.to_owned()))?.member.clone())
+    }
+
+    pub fn stop_member(&self, member: &str) -> Result<()> {
+        let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
+        let mut view = recording.to_view();
+        StopMember { id, name }.predict(&mut view);
+        recording.replace_view(view);
+        Ok(())
+    }
+
+    pub fn start_member(&self, member: &str) -> Result<()> {
+        let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
+        if name.is_empty() || (recording.facts.view.statuses().next().is_none() && recording.former.is_empty()) {
+            return Err(NotRecorded(format!("the recording has never seen {} run", escape_word(member))).into());
+        }
+        if !recording.facts.view.get(id).is_some_and(MemberView::is_serving) {
+            recording.apply_step(&RestartMember { id, name, defragment: false }.into());
+        }
+        Ok(())
+    }
+
+    /// Stops the last voters, so that one too few is left.
+    pub fn break_quorum(&self) -> Result<()> {
+        let view = self.lock().facts.view.clone();
+        let working = view.voters().filter(|m| m.known_status().is_some() || view.is_not_reached(m));
+        working.skip(view.quorum_size() - 1).try_for_each(|m| self.stop_member(&m.member.id.to_string()))
+    }
+
+    pub fn raise_alarm(&self, member: &str, kind: AlarmKind) -> Result<()> {
+        let (Member { id: member_id, .. }, mut recording) = (self.select_member(member)?, self.lock());
+        let mut view = recording.to_view();
+        view.alarms.extend((!view.has_alarm(member_id, kind)).then_some(Alarm { member_id, kind }));
+        recording.replace_view(view);
+        Ok(())
+    }
+
+    /// Leaves no free space on the disks of a member. Only its host shows them.
+    pub fn fill_disk(&self, member: &str) -> Result<()> {
+        let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
+        let machine =
+            recording.facts.members.iter_mut().find(|known| known.id == id).and_then(|known| known.machine.as_mut());
+        let Some(Ok(machine)) = machine else {
+            let problem = "only a profile with `hosts` shows the disks";
+            return Err(NotRecorded(format!("the recording has no disk of {}: {problem}", escape_word(&name))).into());
+        };
+        machine.disks.iter_mut().for_each(|disk| disk.available = 0);
+        let message = format!("not enough space for the new data of {}: {} free", escape_word(&name), ByteSize(0));
+        let failure = MemberFailure::without_request(RefusalCode::DiskFull.word(), &message);
+        let failure = MemberFailure { help: Some("free some space there".to_owned()), ..failure };
+        for step in ["start_member", "defragment", "restart_member defragment"] {
+            recording.answers.insert(format!("{step} {name}"), Err(failure.clone()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! The operation `record`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::{join_all, join4};
+use tokio::time::timeout;
+
+use crate::change::access::{USERS_AND_ROLES, observe_lockout};
+use crate::change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
+use crate::change::hash::{DATA_COMPARISON, compare_for_plan};
+use crate::change::judge::DoctorRow;
+use crate::change::judge::facts::{ClusterFacts, gather_facts};
+use crate::change::replay::{RECORDING_FORMAT, Recording, name_host_check};
+use crate::change::{HostAccess, observe_hosts};
+use crate::error::Error;
+use crate::file::NewFile;
+use crate::host::MemberDriver;
+use crate::member::Member;
+use crate::ops::backup::recorded::record_backups;
+use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
+use crate::ops::doctor::{check_sample, judge_recording, read_backups};
+use crate::ops::prelude::*;
+use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
+use crate::units::{ByteSize, ElapsedTime, UtcTimestamp};
+
+args! {
+    /// Arguments of `record`.
+    pub struct Args(
+        /// File to write. An earlier recording is replaced, but no other file.
+        path: PathBuf,
+    ) {
+        /// Time between the two looks at the members, as for `doctor`.
+        sample: ElapsedTime = "4s",
+        /// Folder with the backups; by default `backups` of the profile.
+        backups: Option<PathBuf>,
+    }
+}
+
+record! {
+    /// A recording that was written.
+    pub struct RecordReport {
+        /// The result in a sentence.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        summary: String,
+        /// The file.
+        #[role(Detail)]
+        path: String,
+        /// The time at which the clock of a replay starts.
+        #[role(Detail)]
+        time: UtcTimestamp,
+        /// The size of the file.
+        #[role(Detail)]
+        size: ByteSize,
+        /// What `doctor` has found at that time.
+        #[role(Detail)]
+        findings: Vec<DoctorRow>,
+    }
+}
+
+pub struct RecordOperation;
+
+/// Time limit for each read that goes through all data. The recording works without them.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Parts of the names of settings whose values stay out of a recording.
+const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "user", "discovery"];
+
+impl Operation for RecordOperation {
+    const CARD: OperationCard = OperationCard {
+        name: "record",
+        summary: "Save the state of the cluster to a file, for `--replay` and for tests.",
+        details: "The file has what `health`, `doctor` and the plans of changes read: members, metrics, settings, public certificates, \
+                  hosts, users and roles, the list of backups, and the time. It has no passwords, private keys or values, and of the \
+                  keys only prefixes. Only its owner can read it. With `--replay FILE`, commands and scripts run on it and send \
+                  nothing. The members are asked as by `doctor` and by dry runs, and they hash their data once.",
+        search: &["replay", "test", "capture", "fixture", "simulate", "rehearse"],
+        capability: Capability::Snapshot,
+        examples: &[example!("Record the cluster", path = "prod.json")],
+        ..READS
+    };
+    type Args = Args;
+    type Report = RecordReport;
+
+    async fn run(ctx: &CallContext<'_>, Args { path, sample, backups }: Args) -> Result<RecordReport> {
+        let (profile, sample) = (ctx.require_cluster()?.profile(), check_sample(sample)?);
+        if path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0) && Recording::read(&path).is_err() {
+            let help = "pass another path, or delete the file first";
+            return Err(
+                BadArgument::invalid("path", "is a file, but not a recording that this etcdsh reads", help).into()
+            );
+        }
+        let mut file = NewFile::create(&path, true)?;
+        let folder = backups.or_else(|| profile.backups.clone());
+        let mut facts = gather_facts(ctx, sample, |view| read_backups(folder.as_deref(), view)).await?;
+        remove_secrets(&mut facts);
+        let mut recording = Recording {
+            form: RECORDING_FORMAT,
+            profile: profile.name.clone(),
+            hosts: observe_all_hosts(ctx, &facts.view).await?,
+            facts,
+            answers: Default::default(),
+            former: Vec::new(),
+        };
+        record_backups(&mut recording, folder);
+        record_plan_inputs(ctx, &mut recording).await;
+        let text = serde_json::to_string_pretty(&recording).map_err(Error::internal)? + "\n";
+        file.write(text.as_bytes())?;
+        file.finish()?;
+        let (path, members) = (path.to_string_lossy().into_owned(), recording.facts.members.len());
+        let answering = recording.facts.view.statuses().count();
+        Ok(RecordReport {
+            summary: format!("recorded to {path}; {answering} of {members} members answered"),
+            path,
+            time: recording.facts.now,
+            size: ByteSize::new(text.len() as u64),
+            findings: judge_recording(ctx, recording).await?,
+        })
+    }
+}
+
+fn remove_secrets(facts: &mut ClusterFacts) {
+    for setting in facts.members.iter_mut().flat_map(|known| known.settings.iter_mut().flatten()) {
+        // A URL may have a password before its host.
+        if SECRET_WORDS.iter().any(|word| setting.name.to_lowercase().contains(word)) || setting.value.contains('@') {
+            "***".clone_into(&mut setting.value);
+        }
+    }
+}
+
+/// Observes the hosts of the members, and those to which a member could move.
+async fn observe_all_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<HostAccess> {
+    let drivers = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    let members = view.members.iter().map(|m| m.member.name.as_str()).filter(|name| !name.is_empty());
+    let mut names: Vec<_> = members.chain(drivers.iter().map(MemberDriver::member_name)).map(str::to_owned).collect();
+    names.sort();
+    names.dedup();
+    observe_hosts(ctx, &names).await
+}
+
+/// Stores what the plans of changes read besides the members.
+async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
+    let view = &ClusterView { hosting: recording.hosts.clone(), ..recording.facts.view.clone() };
+    let steps: Vec<_> = view.members.iter().flat_map(|m| list_host_steps(&m.member)).collect();
+    let (checks, space, comparison, access) = join4(
+        join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
+        timeout(SCAN_TIMEOUT, analyze_space(ctx, view)),
+        timeout(SCAN_TIMEOUT, compare_for_plan(ctx, view)),
+        timeout(SCAN_TIMEOUT, observe_lockout(ctx)),
+    )
+    .await;
+    for (step, checked) in steps.iter().zip(checks) {
+        name_host_check(view, step).inspect(|name| recording.store(name, checked));
+    }
+    recording.store(COPY_SPEED, Ok(find_copy_speed(ctx, view)));
+    recording.store(SPACE_BREAKDOWN, space.unwrap_or(Ok(None)));
+    comparison.into_iter().for_each(|answer| recording.store(DATA_COMPARISON, answer));
+    access.into_iter().for_each(|answer| recording.store(USERS_AND_ROLES, answer));
+}
+
+/// Returns the steps that are checked on the host of a member.
+fn list_host_steps(Member { id, name, peer_urls, .. }: &Member) -> Vec<ChangeAction> {
+    let restart = |defragment| RestartMember { id: *id, name: name.clone(), defragment }.into();
+    let steps = [
+        StopMember { id: *id, name: name.clone() }.into(),
+        StartMember { name: name.clone(), peer_urls: peer_urls.clone() }.into(),
+        DefragmentMember::new(*id).into(),
+        restart(false),
+        restart(true),
+    ];
+    steps.into_iter().filter(|_| !name.is_empty()).collect()
+}

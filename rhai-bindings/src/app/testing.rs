@@ -1,0 +1,232 @@
+//! `etcdsh test`: runs the functions `test_…` of scripts, each with its own engine, state folder and cluster.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use etcdsh_core::card::Capability;
+use etcdsh_core::context::CancelToken;
+use etcdsh_core::event::OperationEvent;
+use etcdsh_core::units::escape_text;
+use etcdsh_core::value::Record;
+use nu_ansi_term::Color;
+use rhai::{AST, ASTFlags, EvalAltResult, Scope, Stmt};
+
+use super::scripts::read_script;
+use super::{CommandRunner, EXIT_FAILURE, EXIT_USAGE};
+use crate::assertions::collect_lines;
+use crate::cli::{AllowFlag, TestOptions};
+use crate::engine::{Interpreter, ScriptFailure};
+use crate::plain_syntax::translate_text;
+use crate::rehearsal::{Rehearsal, RehearsedCluster, run_on_sandbox};
+use crate::report::FailureReport;
+use crate::session::{GrantedCapabilities, ScriptSession};
+use crate::stop_reason::StopReason;
+
+/// A function to run.
+struct ScriptTest {
+    source: String,
+    text: Arc<str>,
+    name: String,
+}
+
+/// What all tests of a run start with.
+struct TestSetting<'a> {
+    options: &'a TestOptions,
+    cluster: RehearsedCluster,
+    grants: GrantedCapabilities,
+}
+
+impl CommandRunner {
+    pub(super) fn run_tests(
+        &self,
+        connection: &Record,
+        options: &TestOptions,
+        allow: &AllowFlag,
+    ) -> Result<i32, String> {
+        if let Some((name, _)) = connection.iter().find(|(name, _)| *name != "replay") {
+            let flag = name.replace('_', "-");
+            return Err(format!(
+                "tests take no --{flag}, because they never reach a real cluster; pass --replay FILE or --sandbox"
+            ));
+        }
+        let cluster = match (self.recording.clone(), options.sandbox) {
+            (Some(_), true) => return Err("pass either --replay or --sandbox".to_owned()),
+            (Some((recording, _)), false) => recording,
+            (None, true) => RehearsedCluster::Sandbox,
+            (None, false) => RehearsedCluster::None,
+        };
+        // Without a recording, these would write and delete real files.
+        let is_withheld =
+            |capability: &Capability| self.recording.is_none() && !allow.to_grants().contains(*capability);
+        let withheld: Vec<_> = [Capability::Snapshot, Capability::Restore].into_iter().filter(is_withheld).collect();
+        let setting = TestSetting { options, cluster, grants: GrantedCapabilities::all().without(&withheld) };
+        let Some(all) = self.find_tests(&options.files)? else { return Ok(EXIT_USAGE) };
+        let filter = options.filter.as_deref().unwrap_or_default();
+        let (tests, left_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
+        match (tests.len(), left_out.len()) {
+            (0, 0) => {
+                Err("found no tests; write them as functions without parameters: fn test_name() { … }".to_owned())
+            }
+            (0, all) => Err(format!("none of the {all} tests has {filter:?} in its name")),
+            (_, left_out) => Ok(self
+                .report_tests(&setting, &tests, left_out)
+                .unwrap_or_else(|error| self.report_write_error(&error))),
+        }
+    }
+
+    /// Lists the tests in the order of their files. Returns none after a syntax error, which is reported.
+    fn find_tests(&self, paths: &[PathBuf]) -> Result<Option<Vec<ScriptTest>>, String> {
+        let mut files = Vec::new();
+        for path in paths {
+            list_scripts(path, &mut files).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        }
+        let interpreter =
+            Interpreter::new(self.open_session(self.session_setup(Record::new(), GrantedCapabilities::all())));
+        let mut tests = Vec::new();
+        for file in files {
+            let (source, text) = read_script(&file.strip_prefix(".").unwrap_or(&file).to_string_lossy())?;
+            let script = match interpreter.compile(&source, &text) {
+                Ok(script) => script,
+                Err(failure) => {
+                    self.report_failure(&interpreter, failure, None);
+                    return Ok(None);
+                }
+            };
+            let mut functions: Vec<_> =
+                script.iter_fn_def().filter(|function| function.name.starts_with("test_")).collect();
+            if let Some(function) = functions.iter().find(|function| !function.params.is_empty()) {
+                let (name, line) = (&function.name, function.body.start_position().line().unwrap_or_default());
+                return Err(format!(
+                    "{source}:{line}: the test {name} has parameters; remove them, or rename the function"
+                ));
+            }
+            functions.sort_by_key(|function| function.body.start_position());
+            let text = Arc::<str>::from(text);
+            let to_test =
+                |name: &str| ScriptTest { source: source.clone(), text: Arc::clone(&text), name: name.to_owned() };
+            tests.extend(functions.iter().map(|function| to_test(&function.name)));
+        }
+        Ok(Some(tests))
+    }
+
+    /// Runs the tests, and returns the exit code.
+    fn report_tests(&self, setting: &TestSetting<'_>, tests: &[ScriptTest], left_out: usize) -> io::Result<i32> {
+        let (start, mut out, mut shown, mut failed) = (Instant::now(), io::stdout(), String::new(), 0);
+        let is_coloured = self.output.text_layout(0).colour;
+        let name_outcome = |is_ok: bool| {
+            let (word, colour) = if is_ok { ("ok", Color::Green) } else { ("FAILED", Color::Red) };
+            if is_coloured { colour.paint(word).to_string() } else { word.to_owned() }
+        };
+        writeln!(out, "running {} test{}", tests.len(), if tests.len() == 1 { "" } else { "s" })?;
+        for test in tests {
+            let (title, printed) = (escape_text(&format!("{}::{}", test.source, test.name)), Arc::default());
+            write!(out, "test {title} ... ").and_then(|()| out.flush())?;
+            let failure = self.run_test(setting, test, &printed).err();
+            if self.interrupt.is_cancelled() {
+                writeln!(out, "interrupted")?;
+                return Ok(self.received.exit_code());
+            }
+            writeln!(out, "{}", name_outcome(failure.is_none()))?;
+            failed += usize::from(failure.is_some());
+            let printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
+            if failure.is_some() || (setting.options.show_output && !printed.is_empty()) {
+                shown +=
+                    &format!("\n---- {title} ----\n{printed}{}", failure.map(|text| text + "\n").unwrap_or_default());
+            }
+        }
+        let (outcome, passed, took) = (name_outcome(failed == 0), tests.len() - failed, start.elapsed().as_secs_f64());
+        writeln!(
+            out,
+            "{shown}\ntest result: {outcome}. {passed} passed; {failed} failed; {left_out} filtered out; finished in {took:.2}s"
+        )?;
+        Ok(if failed == 0 { 0 } else { EXIT_FAILURE })
+    }
+
+    /// Runs a test. The error is the report of its failure.
+    fn run_test(
+        &self,
+        setting: &TestSetting<'_>,
+        test: &ScriptTest,
+        printed: &Arc<Mutex<String>>,
+    ) -> Result<(), String> {
+        let folder = super::create_own_folder()?;
+        let mut setup = self.session_setup(Record::new(), setting.grants.clone());
+        (setup.places.state, setup.places.config) = (folder.path().join("state"), folder.path().join("config"));
+        setup.env = Box::new(|_| None);
+        setup.script_path = Some(test.source.clone());
+        (setup.print, setup.debug) = (collect_lines(printed), collect_lines(printed));
+        let note = collect_lines(printed);
+        setup.events = Box::new(move |event: &OperationEvent| {
+            if let OperationEvent::Warning { message } = event {
+                let _ = note(&escape_text(&format!("warning: {message}")));
+            }
+        });
+        let cluster = match &setting.cluster {
+            RehearsedCluster::Recording(replay, path) => RehearsedCluster::Recording(replay.fork(), path.clone()),
+            other => other.clone(),
+        };
+        let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        session.begin_rehearsal(Rehearsal::new(cluster, true, collect_lines(printed)), true);
+        let interpreter = Interpreter::new(Arc::clone(&session));
+        let format = |report: &FailureReport| interpreter.format_report(report, false);
+        let on_sandbox = |operation: &str, args: Record, cancel: CancelToken| {
+            // Ctrl-C would otherwise end the program at once, and leave the members running.
+            let _running = self.interrupt.resume_evaluation();
+            let done = if setting.options.sandbox { run_on_sandbox(&session, operation, args, cancel) } else { Ok(()) };
+            done.map_err(|error| format(&FailureReport::from_core_error(&error, &translate_text)))
+        };
+        let etcd = setting.options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect();
+        let ended = on_sandbox("sandbox start", etcd, self.interrupt.stop_token()).and_then(|()| {
+            call_test(&interpreter, test).map_err(|failure| {
+                let exited = FailureReport::from_message("the test called exit before its end")
+                    .with_help("run a script that exits with run_script(path), and check its exit_code");
+                format(&interpreter.describe_failure(failure).unwrap_or(exited))
+            })
+        });
+        ended.and(on_sandbox("sandbox stop", Record::new(), CancelToken::new()))
+    }
+}
+
+/// Calls a test. The top level of its script is the procedure itself, so only the imports and constants there run.
+fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptFailure> {
+    if interpreter.session.interrupt.is_cancelled() {
+        return Err(ScriptFailure::Stopped(StopReason::Interrupted(None)));
+    }
+    let script = interpreter.compile(&test.source, &test.text)?;
+    let call = interpreter.compile("etcdsh test", &format!("{}()", test.name))?;
+    let is_declaration = |statement: &&Stmt| match statement {
+        Stmt::Var(_, flags, _) => flags.contains(ASTFlags::CONSTANT),
+        other => matches!(other, Stmt::Import(..)),
+    };
+    let statements = script.statements().iter().filter(is_declaration).chain(call.statements()).cloned();
+    let script = AST::new_with_source(statements, script.shared_lib().clone(), test.source.as_str());
+    interpreter.evaluate(&mut Scope::new(), &script).map(drop).map_err(|failure| match failure {
+        // The call of the test is in no file.
+        ScriptFailure::Thrown { source, error, maps } => match *error {
+            EvalAltResult::ErrorInFunctionCall(name, _, error, _) if name == test.name => {
+                ScriptFailure::Thrown { source, error, maps }
+            }
+            error => ScriptFailure::Thrown { source, error: Box::new(error), maps },
+        },
+        other => other,
+    })
+}
+
+/// Adds a file, or the scripts below a folder. Hidden folders and links to folders are left out.
+fn list_scripts(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    if !path.is_dir() {
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    let mut entries = std::fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for entry in entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+        let path = entry.path();
+        if entry.file_type()?.is_dir() || (path.is_file() && path.extension().is_some_and(|end| end == "rhai")) {
+            list_scripts(&path, files)?;
+        }
+    }
+    Ok(())
+}
