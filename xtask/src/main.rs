@@ -3,6 +3,7 @@
 mod bench;
 mod cache;
 mod error;
+mod install;
 mod interrupts;
 mod kube_schema;
 mod process;
@@ -22,6 +23,7 @@ use settings::TaskSettings;
 use setup::SetupScope;
 
 const USAGE: &str = "\
+cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
 cargo xtask setup [--for try|test]   install nu and etcd into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
@@ -51,12 +53,15 @@ fn run_task(args: &[OsString]) -> Result<()> {
     let words: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     match words.as_slice() {
-        ["help" | "--help" | "-h"] | ["setup" | "try" | "test" | "bench" | "kube-schema", "--help" | "-h"] => {
+        ["help" | "--help" | "-h"]
+        | ["install" | "setup" | "try" | "test" | "bench" | "kube-schema", "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }
         ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Test),
         ["setup", "--for", "try"] => setup::run(&TaskSettings::from_env()?, SetupScope::Try),
+        ["install"] => install::run(&TaskSettings::from_env()?, None),
+        ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
         ["try"] => tour::run(&TaskSettings::from_env()?),
         ["bench", options @ ..] => bench::run(&TaskSettings::from_env()?, options),
         ["kube-schema", release] => kube_schema::run(&TaskSettings::from_env()?, release),

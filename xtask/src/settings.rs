@@ -16,6 +16,8 @@ pub(crate) struct TaskSettings {
     pub(crate) cargo: PathBuf,
     /// The cache folder, as an absolute path.
     pub(crate) cache: PathBuf,
+    /// The folder in whose `bin` cargo installs programs.
+    pub(crate) install_root: Option<PathBuf>,
     /// The folders of `PATH`.
     pub(crate) path: Vec<PathBuf>,
     /// The folders of `ETCDSH_ETCD_DIR`, as absolute paths.
@@ -41,6 +43,8 @@ impl TaskSettings {
             root,
             cargo: set("CARGO").map_or_else(|| "cargo".into(), PathBuf::from),
             cache: absolute_path(&cache)?,
+            install_root: (set("CARGO_INSTALL_ROOT").or_else(|| set("CARGO_HOME")).map(PathBuf::from))
+                .or_else(|| set("HOME").map(|home| Path::new(&home).join(".cargo"))),
             path: split_folder_list(set("PATH")),
             etcd_dirs: split_folder_list(set("ETCDSH_ETCD_DIR"))
                 .iter()

@@ -43,7 +43,7 @@ pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Re
     // `--workspace`, because a build of single packages would build dependencies again with other features. Only these programs,
     // because each test program takes minutes to build with all optimizations.
     let programs = ["--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
-    process::run(cargo_command(settings, &["build", "--workspace", "--profile", profile]).args(programs))?;
+    process::run(cargo_command(settings, &["build", "--workspace", "--locked", "--profile", profile]).args(programs))?;
     let own = std::env::current_exe()
         .map_err(|error| Error::new(format!("cannot find the path of this program: {error}")))?;
     // Cargo built this program too, so both profiles have their folders in the same target folder.

@@ -1,0 +1,78 @@
+//! `cargo xtask install`: both programs from one build. Two runs of `cargo install` choose different features for shared
+//! dependencies, and so compile those and core twice.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::error::{Error, Result};
+use crate::process;
+use crate::settings::TaskSettings;
+use crate::workspace::{BuildProfile, build_programs, cargo_command};
+
+/// Builds the programs and puts them into `bin` below `root`, by default where `cargo install` puts them.
+pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> {
+    let root = root.or_else(|| settings.install_root.clone());
+    let root = root.ok_or_else(|| Error::new("HOME is not set; name a folder with --root"))?;
+    // Before the build, so that a folder without rights is found at once.
+    let bin = root.join("bin");
+    fs::create_dir_all(&bin).map_err(Error::io_error("create", &bin))?;
+    let programs = build_programs(settings, BuildProfile::Release)?;
+    for (name, program) in [("etcdsh", &programs.etcdsh), ("nu_plugin_etcd", &programs.plugin)] {
+        let package = process::read_output(&mut cargo_command(settings, &["pkgid", "--package", name]))?;
+        install_program(&root, name, program, package.trim())?;
+        eprintln!("installed {}", bin.join(name).display());
+    }
+    if !settings.path.contains(&bin) {
+        eprintln!("add {} to PATH", bin.display());
+    }
+    eprintln!("in Nushell, run once: plugin add '{}'; plugin use etcd", bin.join("nu_plugin_etcd").display());
+    Ok(())
+}
+
+/// Copies a program and enters it in cargo's list, so that `cargo install` replaces it and `cargo uninstall` removes it.
+fn install_program(root: &Path, name: &str, program: &Path, package: &str) -> Result<()> {
+    // A program that runs cannot be written to, but another file can take its name.
+    let (part, installed) = (root.join(format!("bin/.{name}.part")), root.join("bin").join(name));
+    fs::copy(program, &part).map_err(Error::io_error("write", &part))?;
+    fs::rename(&part, &installed).map_err(Error::io_error("replace", &installed))?;
+
+    let (source, version) = package.rsplit_once('#').ok_or_else(|| Error::new(format!("no package ID: {package}")))?;
+    let version = version.rsplit('@').next().unwrap_or(version);
+    let list = root.join(".crates.toml");
+    let entries = match fs::read_to_string(&list) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(Error::io_error("read", &list))?,
+    };
+    let own = format!("\"{name} ");
+    let others = entries.lines().filter(|line| *line != "[v1]" && !line.starts_with(&own));
+    let others: String = others.map(|line| format!("{line}\n")).collect();
+    fs::write(&list, format!("[v1]\n{others}{own}{version} ({source})\" = [\"{name}\"]\n"))
+        .map_err(Error::io_error("write", &list))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn cargo_lists_and_removes_an_installed_program() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("bin")).unwrap();
+        let install = |name: &str, folder: &str| {
+            let package = format!("path+file:///{folder}#{name}@0.1.0");
+            install_program(root.path(), name, Path::new("/bin/sh"), &package).unwrap();
+        };
+        install("etcdsh", "old");
+        install("other", "other");
+        install("etcdsh", "new%20checkout");
+        let cargo = |args: &[&str]| {
+            process::read_output(Command::new(env!("CARGO")).args(args).arg("--root").arg(root.path())).unwrap()
+        };
+        let listed = "etcdsh v0.1.0 (/new checkout):\n    etcdsh\nother v0.1.0 (/other):\n    other\n";
+        assert_eq!(cargo(&["install", "--list"]), listed);
+        cargo(&["uninstall", "etcdsh"]);
+        assert!(!root.path().join("bin/etcdsh").exists() && root.path().join("bin/other").exists());
+    }
+}
