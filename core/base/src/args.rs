@@ -1,18 +1,14 @@
 //! Parameters and arguments of operations. [`args!`](crate::args!) declares a struct once. It yields the type that the operation
 //! reads and the parameters that its card lists. Missing, unknown and default arguments are handled here for all front ends.
 
-mod argument_error;
 mod de;
-mod dry_run;
-mod kind;
 
-pub use argument_error::{BadArgument, CLOSURE_RESULT};
+use std::borrow::Cow;
+
+use crate::error::{ErrorInfo, find_similar_name};
+use crate::value::{Record, Value, parse_elapsed, parse_size};
+
 pub use de::{from_record, from_value};
-pub use dry_run::{DRY_RUN, is_dry_run_flag};
-pub use kind::{Column, ColumnRole, Kind, Typed, to_message_kind};
-
-use crate::error::find_similar_name;
-use crate::value::{Record, Value};
 
 /// One parameter of an operation.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +74,7 @@ pub fn complete_args(
     if let Some(unknown) = given.iter().find_map(|(name, _)| find_unknown(params, name)) {
         return Err(unknown);
     }
-    dry_run::check_dry_run_not_value(params, &given)?;
+    check_dry_run_not_value(params, &given)?;
     let mut complete = Record::with_capacity(all().count());
     for param in all() {
         complete.push(param.name, resolve_value(param, given.remove(param.name), absolute)?);
@@ -316,4 +312,269 @@ macro_rules! choice {
             const KIND: $crate::args::Kind = $crate::args::Kind::Choice(&[$($word),*]);
         }
     };
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Column {
+    /// Name in snake_case. Scripts rely on it: columns are added, never renamed.
+    pub name: &'static str,
+    /// Help text of one sentence.
+    pub doc: &'static str,
+    /// Type of its values.
+    pub kind: Kind,
+    /// True if it may be null.
+    pub optional: bool,
+    /// Use in a text for people.
+    pub role: ColumnRole,
+}
+
+/// Use of a column in a text for people. Programs get all columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ColumnRole {
+    /// Shown if there is room.
+    Plain,
+    /// Tells whether something is wrong. It is coloured and always shown, and the exit code of `etcdsh` comes from it.
+    Verdict,
+    /// Shown if the column before it is empty.
+    Fallback,
+    /// Not shown, because the summary or other columns say the same.
+    Detail,
+}
+
+/// Type of a parameter or a column.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Kind {
+    /// A switch or a boolean.
+    Bool,
+    /// An integer.
+    Int,
+    /// A floating-point number.
+    Float,
+    /// A share of a whole, from 0 to 1.
+    Share,
+    Text,
+    /// Sentences of etcdsh, which may name commands.
+    Message,
+    /// A key or value of the store: text if it is printable, bytes otherwise.
+    KeyBytes,
+    /// A size in bytes.
+    Size,
+    /// A duration.
+    Elapsed,
+    /// A point in time.
+    Time,
+    /// A file or folder. A relative path starts in the caller's folder.
+    Path,
+    /// A file with a secret. Without it, the front end reads the secret itself, and never takes it as an argument.
+    SecretFile,
+    /// A member: its name, its ID in hex, or one of its URLs.
+    Member,
+    /// The name of a profile.
+    Profile,
+    /// The name of a sandbox.
+    Sandbox,
+    /// The name of a member of a sandbox.
+    SandboxMember,
+    /// A run of a change: its name or a unique prefix.
+    Run {
+        /// True if the run must be resumable.
+        open: bool,
+    },
+    Closure,
+    /// One word of a fixed set.
+    Choice(&'static [&'static str]),
+    /// A list of values of one kind.
+    List(&'static Kind),
+    /// A record with these columns.
+    Record(&'static [Column]),
+    /// A record with variable fields.
+    Map,
+}
+
+impl Kind {
+    /// Parses a default or an example as a value of this kind. Text that does not fit stays text.
+    pub fn parse_literal(self, text: &str) -> Value {
+        let value = Value::from(text);
+        match self {
+            Kind::Int => text.parse().ok().map(Value::Int),
+            Kind::Bool => Some(Value::Bool(text == "true")),
+            Kind::Elapsed => parse_elapsed(&value).map(Value::Elapsed),
+            Kind::Size => parse_size(&value).map(Value::Size),
+            _ => None,
+        }
+        .unwrap_or(value)
+    }
+}
+
+/// Returns the kind of a column that holds sentences in place of other text.
+pub const fn to_message_kind(kind: Kind) -> Kind {
+    match kind {
+        Kind::List(_) => Kind::List(&Kind::Message),
+        _ => Kind::Message,
+    }
+}
+
+/// A Rust type that parameters and columns can have.
+pub trait Typed {
+    /// Kind of its values.
+    const KIND: Kind;
+    /// True if a parameter of this type may be left out.
+    const OPTIONAL: bool = false;
+    /// True if a column of this type may be null. A switch may be left out, but is never null.
+    const NULLABLE: bool = false;
+}
+
+macro_rules! typed {
+    ($($type:ty = $kind:ident),* $(,)?) => { $(impl Typed for $type { const KIND: Kind = Kind::$kind; })* };
+}
+
+typed! {
+    i64 = Int, u32 = Int, f64 = Float, String = Text, Value = Map, std::path::PathBuf = Path,
+    crate::units::ByteSize = Size, crate::units::ShareOfWhole = Share, crate::units::ElapsedTime = Elapsed, crate::units::UtcTimestamp = Time,
+    crate::units::KeyBytes = KeyBytes, crate::units::ClosureId = Closure,
+    crate::id::MemberId = Text, crate::id::ClusterId = Text, crate::id::LeaseId = Text, crate::id::Revision = Int,
+}
+
+impl Typed for bool {
+    const KIND: Kind = Kind::Bool;
+    const OPTIONAL: bool = true;
+}
+
+impl<T: Typed> Typed for Option<T> {
+    const KIND: Kind = T::KIND;
+    const OPTIONAL: bool = true;
+    const NULLABLE: bool = true;
+}
+
+impl<T: Typed> Typed for Vec<T> {
+    const KIND: Kind = Kind::List(&T::KIND);
+    const OPTIONAL: bool = true;
+}
+
+/// An error in the arguments of a call.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_argument", argument = name.as_deref())]
+pub enum BadArgument {
+    #[error("the argument {name} is missing")]
+    #[info(argument = *name)]
+    #[help("give {name}: {}", doc.trim())]
+    Missing { name: &'static str, doc: &'static str },
+    #[error("there is no argument named {name}")]
+    #[info(argument = name.as_str())]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help(if known.is_empty(), "it takes no named arguments")]
+    #[help("it takes {}", known.join(", "))]
+    Unknown { name: String, suggestion: Option<String>, known: Vec<&'static str> },
+    #[error("too many positional arguments: `{operation}` takes {takes}, not {given}")]
+    #[info(argument = None)]
+    #[help(if let Some(option) = option, "give it by name: `{operation} --{option}`")]
+    TooMany { operation: &'static str, takes: usize, given: usize, option: Option<&'static str> },
+    #[error("{} should be {expected}, not {found}", argument(name))]
+    Type { name: Option<String>, expected: String, found: String },
+    #[error("{} should be one of {}, not {found:?}", argument(name), expected.join(", "))]
+    #[help(if let Some(near) = find_similar_name(found, &Vec::from_iter(expected.iter().map(String::as_str))), "did you mean {near}?")]
+    Choice { name: Option<String>, found: String, expected: Vec<String> },
+    /// The value has the right type, but is invalid.
+    #[error("{} {problem}", argument(name))]
+    #[help(help.clone())]
+    Invalid { name: Option<String>, problem: String, help: Option<String> },
+}
+
+/// Stands for the name of an argument if the value is the result of a closure.
+pub const CLOSURE_RESULT: &str = "the closure's result";
+
+fn argument(name: &Option<String>) -> Cow<'static, str> {
+    match name {
+        Some(name) if name == CLOSURE_RESULT => Cow::Borrowed(CLOSURE_RESULT),
+        Some(name) => Cow::Owned(format!("the argument {name}")),
+        None => Cow::Borrowed("the value"),
+    }
+}
+
+impl BadArgument {
+    /// Creates an error for an invalid value; `problem` is a predicate that follows "the argument NAME".
+    pub fn invalid(name: &str, problem: impl Into<String>, help: impl Into<String>) -> Self {
+        BadArgument::Invalid { name: Some(name.to_owned()), problem: problem.into(), help: Some(help.into()) }
+    }
+
+    /// Sets the name of the argument, unless an inner value has set it already.
+    pub fn for_argument(mut self, argument: &str) -> Self {
+        if let BadArgument::Type { name, .. } | BadArgument::Choice { name, .. } | BadArgument::Invalid { name, .. } =
+            &mut self
+        {
+            name.get_or_insert_with(|| argument.to_owned());
+        }
+        self
+    }
+}
+
+// Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another argument.
+
+/// Name of the dry-run parameter, which every change has.
+pub const DRY_RUN: &str = "dry_run";
+
+/// Returns true if a word is `--dry-run` in any spelling: `--dry_run`, `-dryrun`, or with the long dash that a text processor
+/// puts in place of two hyphens.
+pub fn is_dry_run_flag(word: &str) -> bool {
+    let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');
+    let name = word.split('=').next().unwrap_or_default();
+    let letters = name.chars().filter(|c| !is_dash(*c) && *c != '_').flat_map(char::to_lowercase);
+    name.starts_with(is_dash) && letters.eq("dryrun".chars())
+}
+
+/// Refuses `--dry-run` as the value of another option: in `--token --dry-run`, the value of the token is missing.
+pub(super) fn check_dry_run_not_value(params: &[&[Param]], given: &Record) -> Result<(), BadArgument> {
+    let mut all = params.iter().flat_map(|group| group.iter());
+    if !all.clone().any(|param| param.name == DRY_RUN) {
+        return Ok(());
+    }
+    let asks = |value: &Value| value.as_text().is_some_and(is_dry_run_flag);
+    let is_swallowed = |param: &&Param| match given.get(param.name).filter(|_| !param.positional) {
+        Some(Value::List(items)) => items.iter().any(asks),
+        value => value.is_some_and(asks),
+    };
+    match all.find(is_swallowed) {
+        Some(param) => {
+            let help = "give the option a value, or leave it out";
+            Err(BadArgument::invalid(param.name, "has `--dry-run` as its value", help))
+        }
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case("remov", Some("did you mean remove?"))]
+    #[case("Remove", Some("did you mean remove?"))]
+    #[case("move-leader", Some("did you mean move_leader?"))]
+    #[case("xyz", None)]
+    fn misspelled_choice_suggests_the_nearest_word(#[case] found: &str, #[case] help: Option<&str>) {
+        let expected = ["remove", "move_leader"].map(str::to_owned).to_vec();
+        let error = BadArgument::Choice { name: Some("action".to_owned()), found: found.to_owned(), expected };
+        assert_eq!(error.help().as_deref(), help);
+        let message = error.to_string();
+        assert!(["remove", "move_leader", found].iter().all(|word| message.contains(word)), "{message}");
+    }
+
+    // Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another argument.
+
+    #[rstest]
+    #[case("--dry-run", true)]
+    #[case("--dry_run=true", true)]
+    #[case("--DryRun", true)]
+    #[case("-dry-run", true)]
+    #[case("\u{2014}dry-run", true)]
+    #[case("\u{2013}\u{2013}dry\u{2013}run", true)]
+    #[case("dry-run", false)]
+    #[case("--dry", false)]
+    #[case("-n", false)]
+    #[case("--dry-run-all", false)]
+    fn dry_run_is_recognised(#[case] word: &str, #[case] expected: bool) {
+        assert_eq!(is_dry_run_flag(word), expected);
+    }
 }

@@ -1,6 +1,4 @@
-//! Client endpoints of members. An `Endpoint` is valid once it is parsed.
-
-mod peer_urls;
+//! Addresses of members: client endpoints and peer URLs. An `Endpoint` is valid once it is parsed.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,7 +8,6 @@ use std::str::FromStr;
 use serde::Serialize;
 
 use crate::args::BadArgument;
-pub use peer_urls::parse_peer_urls;
 
 /// A client URL: a scheme, and a host with its port or the path of a Unix socket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -236,10 +233,37 @@ impl crate::args::Typed for Endpoint {
     const KIND: crate::args::Kind = crate::args::Kind::Text;
 }
 
+/// Parses peer URLs. Each must have a scheme and a port: etcd stores them unchecked, and a wrong one can cost a small cluster
+/// its quorum.
+pub fn parse_peer_urls(given: &[String]) -> Result<Vec<String>, BadArgument> {
+    let invalid = |problem: String| {
+        let help = "use URLs such as https://host:2380, with scheme and port";
+        BadArgument::invalid("peer_urls", problem, help)
+    };
+    let mut urls = Vec::new();
+    for url in given.iter().flat_map(|entry| entry.split(',')).map(|url| url.trim().trim_end_matches('/')) {
+        let (scheme, rest) =
+            url.split_once("://").ok_or_else(|| invalid(format!("contains {url:?}, which has no scheme")))?;
+        if !matches!(scheme, "http" | "https") {
+            return Err(invalid(format!("contains {url:?}, whose scheme is {scheme:?}")));
+        }
+        // The last colon of an IPv6 address in brackets is inside the brackets unless a port follows.
+        let has_port = rest.rsplit_once(':').is_some_and(|(_, port)| !port.is_empty() && !port.contains(']'));
+        if Endpoint::parse(url, false).is_err() || !has_port {
+            return Err(invalid(format!("contains {url:?}, which is not of the form scheme://host:port")));
+        }
+        if !urls.iter().any(|known| known == url) {
+            urls.push(url.to_owned());
+        }
+    }
+    if urls.is_empty() { Err(invalid("is empty".to_owned())) } else { Ok(urls) }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     #[rstest]
     #[case("127.0.0.1:2379", false, "http://127.0.0.1:2379")]
@@ -321,5 +345,28 @@ mod tests {
     fn password_in_endpoint_is_refused_and_hidden() {
         let error = Endpoint::parse("https://root:hunter2@a:1", false).unwrap_err().to_string();
         assert!(!error.contains("hunter2"), "{error}");
+    }
+
+    #[rstest]
+    #[case(&["http://a:1"], &["http://a:1"])]
+    #[case(&["https://a:1/,https://[::1]:2"], &["https://a:1", "https://[::1]:2"])]
+    #[case(&["http://a:1", "http://a:1"], &["http://a:1"])]
+    fn parses_peer_urls(#[case] given: &[&str], #[case] urls: &[&str]) {
+        let given: Vec<String> = given.iter().map(|url| (*url).to_owned()).collect();
+        assert_eq!(parse_peer_urls(&given).unwrap(), urls);
+    }
+
+    #[rstest]
+    #[case(&[])]
+    #[case(&["a:2380"])]
+    #[case(&["http://a"])]
+    #[case(&["http://[::1]"])]
+    #[case(&["ftp://a:1"])]
+    #[case(&["http://a:b"])]
+    #[case(&["http://u:p@a:1"])]
+    fn rejects_invalid_peer_urls(#[case] given: &[&str]) {
+        let given: Vec<String> = given.iter().map(|url| (*url).to_owned()).collect();
+        let error = crate::Error::from(parse_peer_urls(&given).unwrap_err());
+        assert_eq!((error.code(), error.argument_name()), ("invalid_argument", Some("peer_urls")));
     }
 }

@@ -57,7 +57,6 @@ pub enum OperationEvent {
         number: usize,
         /// Action of the step.
         step: String,
-        /// Outcome of the step.
         outcome: StepOutcome,
         /// Details of the outcome.
         detail: String,

@@ -2,24 +2,16 @@
 //! its real name when all data is checked and on disk, and is deleted if anything fails before that. A killed process leaves its part
 //! file; the next write in that folder deletes it after an hour without changes.
 
-mod staging_dir;
-mod write_error;
-
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
-pub use staging_dir::StagingDir;
-pub use write_error::FileWriteError;
-use write_error::OutputFailed;
-pub use write_error::io_error_code;
-
-use crate::error::Result;
+use crate::error::{Error, ErrorInfo, Result};
 
 /// Length of the SHA-256 that etcd sends after the data.
 const TRAILER_LEN: usize = 32;
@@ -300,8 +292,128 @@ pub fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
+// Temporary directories, in which other directories are created.
+//
+// A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one beside the same
+// target removes those that are no longer locked.
+
+/// A temporary directory. Dropping it removes it, unless it was renamed.
+pub struct StagingDir {
+    path: PathBuf,
+    _locked: File,
+}
+
+impl StagingDir {
+    /// Creates a staging dir beside its target, and removes abandoned ones.
+    pub fn create_beside(place: &Path) -> Result<Self> {
+        let begin = format!(".{}.tmp-", place.file_name().unwrap_or_default().to_string_lossy());
+        let path = place.with_file_name(format!("{begin}{}", random_suffix()));
+        let create = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+            let locked = File::open(&path)?;
+            // Some file systems do not support locks.
+            let _ = locked.try_lock();
+            Ok(locked)
+        };
+        let failed = |source: io::Error| Error::from(FileWriteError::from_io("create", place, source));
+        let locked = create().map_err(failed)?;
+        let staged = StagingDir { path, _locked: locked };
+        for left in staged.find_abandoned(&begin) {
+            let _ = std::fs::remove_dir_all(left);
+        }
+        Ok(staged)
+    }
+
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns staging dirs whose processes have ended.
+    fn find_abandoned(&self, begin: &str) -> Vec<PathBuf> {
+        let beside =
+            self.path.parent().and_then(|parent| std::fs::read_dir(parent).ok()).into_iter().flatten().flatten();
+        let is_left = |entry: &std::fs::DirEntry| {
+            let name = entry.file_name();
+            name.to_str().and_then(|name| name.strip_prefix(begin)).is_some_and(is_random_suffix)
+                && entry.path() != self.path
+                && File::open(entry.path()).is_ok_and(|folder| folder.try_lock().is_ok())
+        };
+        beside.filter(is_left).map(|entry| entry.path()).collect()
+    }
+}
+
+impl Drop for StagingDir {
+    fn drop(&mut self) {
+        // Errors cannot be reported here.
+        let _ = std::fs::remove_dir_all(&self.path);
+    }
+}
+
+/// An error of writing a file.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(argument = "path")]
+pub enum FileWriteError {
+    #[error("{} is not the path of a file", path.display())]
+    #[info(code = "invalid_argument")]
+    #[help("give the path of a file in an existing folder; for a pipe, the plain command takes - as its path")]
+    NotAFile { path: PathBuf },
+    #[error("{} already exists", path.display())]
+    #[info(code = "file_exists")]
+    #[help("choose another name, or pass `--force` to replace it")]
+    Exists { path: PathBuf },
+    #[error("not enough disk space for {}: it needs {needed} bytes, and {free} are free", path.display())]
+    #[info(code = "disk_full")]
+    #[help("no file was saved; free some disk space, or choose another disk")]
+    Full { path: PathBuf, needed: u64, free: u64 },
+    #[error("cannot {doing} {}", path.display())]
+    #[info(code = io_error_code(source))]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "no file was saved; create its folder first")]
+    #[help("no file was saved")]
+    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("{} is complete, but its folder cannot be synced to disk", path.display())]
+    #[info(code = "file_failed")]
+    #[help("the file exists, but a power failure may delete it; copy it to another disk")]
+    FolderNotSynced { path: PathBuf, source: io::Error },
+    #[error("the snapshot ended after {got} of {announced} bytes")]
+    #[info(code = "snapshot_cut", argument = None, retryable)]
+    #[help("no file was saved; try again, with another member if it fails again")]
+    Short { got: u64, announced: u64 },
+    #[error("the snapshot has no SHA-256 at its end: its size is {size} bytes")]
+    #[info(code = "snapshot_corrupt", argument = None)]
+    #[help("no file was saved; use another member, and check this member's disk")]
+    NoTrailer { size: u64 },
+    #[error("the snapshot is corrupt: its SHA-256 should be {announced}, not {found}")]
+    #[info(code = "snapshot_corrupt", argument = None)]
+    #[help("no file was saved; use another member, and check this member's disk")]
+    Checksum { announced: String, found: String },
+}
+
+impl FileWriteError {
+    pub fn from_io(doing: &'static str, path: &Path, source: io::Error) -> Self {
+        FileWriteError::Io { doing, path: path.to_owned(), source }
+    }
+}
+
+/// Returns the error code for a failed write.
+pub fn io_error_code(source: &io::Error) -> &'static str {
+    match source.kind() {
+        // The file system or a process limit may restrict the size of a single file.
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => "disk_full",
+        _ => "file_failed",
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot write the snapshot to standard output")]
+#[info(code = if _0.kind() == io::ErrorKind::BrokenPipe { "output_closed" } else { io_error_code(_0) })]
+#[help("what was written is no snapshot; check the program or the disk that takes it")]
+pub(super) struct OutputFailed(#[source] pub(super) io::Error);
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -319,7 +431,6 @@ mod tests {
             assert_eq!(stream.metadata().unwrap().len(), length);
         }
     }
-    use std::os::unix::fs::PermissionsExt;
 
     fn snapshot() -> Vec<u8> {
         let mut bytes: Vec<u8> = (0..2048_u32).map(|n| u8::try_from(n % 251).unwrap()).collect();
@@ -432,5 +543,45 @@ mod tests {
         let size = snapshot().len() as u64;
         assert_eq!(file.finish_snapshot(size).unwrap_err().code(), "file_exists");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    // Temporary directories, in which other directories are created.
+    //
+    // A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one beside the same
+    // target removes those that are no longer locked.
+
+    #[test]
+    fn abandoned_staging_dirs_are_removed() {
+        let home = tempfile::tempdir().unwrap();
+        let names = || {
+            let entries = std::fs::read_dir(home.path()).unwrap();
+            let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+            names.sort();
+            names
+        };
+        let place = home.path().join("made");
+        let others = [
+            ".made.tmp-1234",
+            ".made.tmp-000000000000000x",
+            ".other.tmp-0000000000000000",
+            "made.tmp-0000000000000000",
+        ];
+        for name in others.iter().chain(&[".made.tmp-0000000000000000"]) {
+            std::fs::create_dir(home.path().join(name)).unwrap();
+        }
+        let mut expected: Vec<_> = others.map(str::to_owned).into();
+        let in_use = StagingDir::create_beside(&place).unwrap();
+        std::fs::write(in_use.path().join("a"), "").unwrap();
+        let next = StagingDir::create_beside(&place).unwrap();
+        let name = |staged: &StagingDir| staged.path().file_name().unwrap().to_str().unwrap().to_owned();
+        expected.extend([name(&in_use), name(&next)]);
+        expected.sort();
+        assert_eq!(names(), expected);
+        std::fs::rename(next.path(), &place).unwrap();
+        drop((in_use, next));
+        expected = others.map(str::to_owned).into();
+        expected.push("made".to_owned());
+        expected.sort();
+        assert_eq!(names(), expected);
     }
 }

@@ -1,6 +1,4 @@
-//! Members of a cluster, and their selection by name, ID or URL.
-
-mod start_configuration;
+//! Members of a cluster, their selection by name, ID or URL, and the start configuration of an added one.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,12 +6,11 @@ use crate::args::{BadArgument, Kind, Typed};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, find_similar_name};
 use crate::id::{ClusterId, MemberId};
-pub use start_configuration::StartConfiguration;
+use crate::value::Record;
 
 /// A member, as in the member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// ID.
     pub id: MemberId,
     /// Name; empty until the member has started for the first time.
     pub name: String,
@@ -77,7 +74,6 @@ pub fn check_member_name(name: String) -> Result<String, BadArgument> {
 /// Member list of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterMembership {
-    /// ID of the cluster.
     pub cluster_id: ClusterId,
     /// Members, ordered by ID.
     pub members: Vec<Member>,
@@ -155,10 +151,39 @@ impl NoSuchMember {
     pub const UNKNOWN: &str = "member_not_found";
 }
 
+/// The start configuration of an added member. etcd reads it only while the data dir is empty, and compares it with the member list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StartConfiguration {
+    /// The member's name.
+    pub name: String,
+    /// All members with all their peer URLs, as `NAME=URL,NAME=URL`.
+    pub initial_cluster: String,
+    /// The peer URLs that the member was added with.
+    pub peer_urls: Vec<String>,
+}
+
+impl StartConfiguration {
+    /// Returns the configuration as environment variables of etcd.
+    pub fn to_variables(&self) -> [(&'static str, String); 4] {
+        [
+            ("ETCD_NAME", self.name.clone()),
+            ("ETCD_INITIAL_CLUSTER", self.initial_cluster.clone()),
+            ("ETCD_INITIAL_ADVERTISE_PEER_URLS", self.peer_urls.join(",")),
+            ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
+        ]
+    }
+
+    /// Returns the configuration as a record for reports.
+    pub fn to_record(&self) -> Record {
+        self.to_variables().map(|(name, value)| (name, value.into())).into_iter().collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     fn three() -> ClusterMembership {
         let member = |id: u64, name: &str| Member {

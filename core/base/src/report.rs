@@ -16,10 +16,8 @@ pub trait Row: Serialize {
     const COLUMNS: &'static [Column];
 }
 
-/// Shape of a result.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ReportShape {
-    /// One record.
     Record(&'static [Column]),
     /// One record, or nothing if it does not exist. Without columns, its fields are variable.
     Maybe(&'static [Column]),
@@ -59,7 +57,6 @@ impl OperationOutput {
 
 /// A type that an operation may return: a row, a `Vec` of rows, an `Option` of a row, or a stream of rows.
 pub trait OperationReport {
-    /// Shape of the result.
     const SHAPE: ReportShape;
 
     /// Converts the result for a front end.

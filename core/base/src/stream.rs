@@ -27,7 +27,6 @@ pub struct RowStream<T> {
     _stop: DropGuard,
 }
 
-/// Kind of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamKind {
     /// The rows exist already, and are sent as fast as they are read.

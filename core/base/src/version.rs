@@ -5,16 +5,13 @@ use std::fmt;
 /// A version such as 3.6.16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// Major version.
     pub major: u32,
     /// Minor version; rules and the storage format depend on it.
     pub minor: u32,
-    /// Patch version.
     pub patch: u32,
 }
 
 impl Version {
-    /// Creates a version.
     pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
         Version { major, minor, patch }
     }

@@ -2,8 +2,8 @@
 
 use rstest::rstest;
 
-use super::rule_error::RuleErrorKind;
-use super::variables::ExpressionType;
+use super::ExpressionType;
+use super::RuleErrorKind;
 use super::*;
 use crate::args::{from_record, from_value};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view};
@@ -162,7 +162,7 @@ fn invalid_rules_are_refused() {
     let refused = |rule| Rule::parse(rule).unwrap_err();
     for (rule, wrong, place) in cases {
         assert!(refused(rule).help().is_some(), "{rule:?}");
-        assert_eq!(rule_parser::parse_rule(rule).err(), Some(wrong.at_position(RulePosition(place))), "{rule:?}");
+        assert_eq!(parse_rule(rule).err(), Some(wrong.at_position(RulePosition(place))), "{rule:?}");
     }
     assert!(!refused("1 + \u{1b}").to_string().contains('\u{1b}'));
     // The help names the variable or operator that was meant.

@@ -114,7 +114,7 @@ impl TestWal {
     }
 
     pub(crate) fn push_record(&mut self, kind: u8, data: &[u8]) -> &mut Self {
-        self.type_offsets.push(self.bytes.len() + crate::format::wal::frame::FRAME_SIZE + 1);
+        self.type_offsets.push(self.bytes.len() + crate::format::wal::FRAME_SIZE + 1);
         self.writer.push_raw_record(u64::from(kind), (kind != 4).then_some(data));
         self.bytes.extend(self.writer.take_bytes());
         self

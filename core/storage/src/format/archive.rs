@@ -32,7 +32,6 @@ pub enum ArchiveKind {
     Gzip,
     /// A zstd file.
     Zstd,
-    /// A zip archive.
     Zip,
 }
 
@@ -64,7 +63,6 @@ impl ArchiveKind {
         MetaPage::parse(&head).is_ok()
     }
 
-    /// Reads the content of an archive.
     fn read_content(self, path: &Path, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
         let damaged = |source| ArchiveError::Damaged { path: path.to_owned(), source };
         let file = File::open(path).map_err(|source| FileWriteError::from_io("read", path, source))?;

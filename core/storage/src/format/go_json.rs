@@ -14,7 +14,6 @@
 
 use std::fmt::Write;
 
-/// Formats a string.
 pub(crate) fn format_string(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');

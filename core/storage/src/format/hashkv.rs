@@ -22,7 +22,6 @@ const ABOVE_COMPACTED: u64 = u64::MAX;
 /// Hash of a store at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileHashKv {
-    /// The hash.
     pub hash: u32,
     /// The hashed revision.
     pub revision: i64,

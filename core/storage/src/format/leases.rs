@@ -15,7 +15,6 @@ const MAX_LEASES_IN_MEMORY: usize = 1 << 20;
 /// A lease with the number of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseKeyCount {
-    /// The lease.
     pub lease: LeaseRecord,
     /// Number of existing keys that are attached to it.
     pub keys: u64,

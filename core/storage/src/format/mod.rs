@@ -3,8 +3,8 @@
 //!
 //! Modules in reading order: errors with their location ([`storage_error`]), the bbolt file ([`bolt`]), the check that it belongs to etcd
 //! ([`store`]), the rows of keys ([`mvcc`]), etcd's own records ([`schema`]), one sequential read with the SHA-256 ([`read_ahead`],
-//! [`trailer`]), the numbers of a snapshot ([`snapshot_stats`]), all checks of a file ([`check`]), keys that are missing although free
-//! pages mention them (`missing_keys`), the hash that a member reports ([`hashkv`]), the keys in order ([`view`]), the disk usage of keys
+//! [`trailer`]), the numbers of a snapshot ([`snapshot_stats`]), all checks of a file ([`check`]),
+//! the hash that a member reports ([`hashkv`]), the keys in order ([`view`]), the disk usage of keys
 //! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]), the WAL ([`wal`]),
 //! the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]). Compressed files are unpacked first
 //! ([`archive`]).
@@ -20,7 +20,6 @@ pub mod diff;
 pub(crate) mod go_json;
 pub mod hashkv;
 pub mod leases;
-mod missing_keys;
 pub mod mvcc;
 pub mod prefix;
 pub mod proto;

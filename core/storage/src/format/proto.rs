@@ -41,7 +41,6 @@ pub enum ProtobufError {
     },
 }
 
-/// Content of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FieldContent<'b> {
     Number(u64),
@@ -49,7 +48,6 @@ pub(crate) enum FieldContent<'b> {
     Fixed,
 }
 
-/// One field of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MessageField<'b> {
     pub number: u32,

@@ -51,7 +51,6 @@ pub enum SnapFileError {
     Node { path: String },
 }
 
-/// A `.snap` file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapFile {
     /// The term of the last entry that it includes.
@@ -152,7 +151,6 @@ impl SnapFile {
         MessageWriter::default().with_number(1, u64::from(crc32c::crc32c(&data))).with_bytes(2, &data).into_bytes()
     }
 
-    /// Returns the name of the file.
     pub fn file_name(&self) -> String {
         format!("{:016x}-{:016x}.snap", self.term, self.index)
     }

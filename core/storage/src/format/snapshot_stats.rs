@@ -4,10 +4,8 @@
 //! of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
 use super::bolt::{BoltFile, BoltRow, DatabaseVisitor, PageSet, RightmostPath, survey_database};
-use super::missing_keys::check_no_missing_keys;
-use super::mvcc::{
-    self, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue, existing_keys::ExistingKeyCounter,
-};
+use super::check::check_no_missing_keys;
+use super::mvcc::{self, ExistingKeyCounter, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue};
 use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
 use super::storage_error::{Result, StorageError};

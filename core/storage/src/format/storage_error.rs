@@ -18,7 +18,6 @@ pub type Result<T, E = StorageError> = std::result::Result<T, E>;
 /// A location in a file, as exact as it is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileLocation {
-    /// The file.
     pub file: Option<PathBuf>,
     /// The bucket, as printable text.
     pub bucket: Option<String>,
@@ -151,7 +150,6 @@ impl StorageError {
         StorageError(Box::new((place, flaw.into())))
     }
 
-    /// Returns the location.
     pub fn file_location(&self) -> &FileLocation {
         &self.0.0
     }

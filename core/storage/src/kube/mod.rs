@@ -1,10 +1,9 @@
 //! Kubernetes in etcd.
 //!
 //! Modules in reading order: keys ([`storage_key`]), names of kinds (`kind_names`), values and their metadata ([`stored_value`]), the
-//! schema of protobuf objects (`schema`), its use (`decode`), and whole objects ([`object`]) with what API servers convert (`crd`) and
+//! schema of protobuf objects (`schema`), its use (`decode`), and whole objects ([`object`]) with what API servers convert and
 //! what a manifest leaves out (`manifest`).
 
-mod crd;
 mod decode;
 pub mod json_value;
 pub mod kind_names;

@@ -131,7 +131,6 @@ impl KubernetesSchema {
         self.metadata
     }
 
-    /// Returns a type.
     pub(super) fn type_of(&self, id: TypeId) -> Option<&TypeSchema> {
         self.types.get(id.0)
     }

@@ -64,7 +64,6 @@ pub struct ObjectKey<'k> {
     pub resource: &'k str,
     /// Namespace; none for objects of the whole cluster.
     pub namespace: Option<&'k str>,
-    /// Name of the object.
     pub name: &'k str,
 }
 

@@ -39,7 +39,6 @@ pub enum StoredValue<'v> {
         /// The object as a message.
         message: &'v [u8],
     },
-    /// JSON.
     Json(&'v [u8]),
     /// CBOR, which is not decoded.
     Cbor,
@@ -143,16 +142,13 @@ fn open_envelope(envelope: &[u8]) -> Option<StoredValue<'_>> {
     })
 }
 
-/// Metadata of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectMetadata {
     /// API version as stored, such as `apps/v1`.
     pub api_version: String,
-    /// Kind.
     pub kind: String,
     /// Namespace; empty for objects of the whole cluster.
     pub namespace: String,
-    /// Name.
     pub name: String,
     /// Unique ID.
     pub uid: String,
@@ -164,17 +160,13 @@ pub struct ObjectMetadata {
     pub finalizers: Vec<String>,
     /// Labels, sorted by name.
     pub labels: BTreeMap<String, String>,
-    /// Owners.
     pub owners: Vec<ObjectOwner>,
 }
 
-/// Owner of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct ObjectOwner {
-    /// Kind.
     pub kind: String,
-    /// Name.
     pub name: String,
     /// Unique ID.
     pub uid: String,

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags};
 
 use super::RestoreError;
-use super::raft::{FIRST_WAL_NAME, WAL_SIZE};
+use super::{FIRST_WAL_NAME, WAL_SIZE};
 use crate::error::Result;
 use crate::file::{FileWriteError, LOST_AND_FOUND, check_free_space, is_random_suffix, random_suffix, sync_folder};
 
@@ -39,7 +39,6 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Debug)]
 pub(super) struct DataDirBuilder {
     data_dir: PathBuf,
-    /// The locked data dir.
     locked_dir: File,
     /// The folders that did not exist before, the deepest first.
     created_dirs: Vec<PathBuf>,

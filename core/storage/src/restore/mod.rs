@@ -1,8 +1,8 @@
 //! Creates the data dir of one member of a new cluster from a snapshot, like `etcdutl snapshot restore`. The snapshot is read
 //! once and never written to. The data dir is created completely or not at all.
 //!
-//! In reading order: the options ([`RestoreSpec`]), the members and their IDs ([`NewCluster`]), the changes to the database
-//! (`database`), the WAL and the `.snap` file (`raft`), and the files on disk (`data_dir_builder`).
+//! In reading order: the options ([`RestoreSpec`]), the members and their IDs ([`NewCluster`]), the changes to the database,
+//! the WAL and the `.snap` file, and the files on disk (`data_dir_builder`).
 //!
 //! Differences from etcdutl: a damaged file or a full disk leaves nothing behind. A bump counts from the revision of the store
 //! and not from its newest row (etcd issue 17780). The URLs of a member are compared as text. If the SHA-256 is not checked,
@@ -10,10 +10,6 @@
 
 mod cluster;
 mod data_dir_builder;
-mod database;
-mod error;
-mod peer_url;
-mod raft;
 #[cfg(test)]
 mod tests;
 
@@ -21,24 +17,30 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-pub use cluster::NewCluster;
-pub use database::raise_revision;
-pub use error::RestoreError;
-pub use raft::WAL_SIZE;
-
 use crate::args::BadArgument;
-use crate::error::Result;
-use crate::format::bolt::{BoltFile, BoltWriter, patch_database, rewrite_database};
+use crate::error::{ErrorInfo, Result};
+use crate::format::bolt::{
+    AppendedRow, BoltChanges, BoltFile, BoltRow, BoltWriter, BucketRows, PageSet, TreeWalk, patch_database,
+    rewrite_database,
+};
+use crate::format::mvcc::{self, MvccRevision};
 use crate::format::read_ahead::{ReadGate, hash_during};
-use crate::format::snapshot_stats::check_completeness;
-use crate::format::storage_error::Result as FileResult;
+use crate::format::schema::{AlarmKind, ClusterRecords, ConfState, MAX_RECORD_BYTES, RecordError, read_alarm};
+use crate::format::snap::SnapFile;
+use crate::format::snapshot_stats::{check_completeness, read_revision_range};
+use crate::format::storage_error::{Result as FileResult, StorageError};
 use crate::format::store::check_store;
-use crate::format::{copy, trailer};
+use crate::format::wal::{
+    ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
+    WalWriter,
+};
+use crate::format::{copy, trailer, v2};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 use crate::version::Version;
 use data_dir_builder::{DataDirBuilder, io_error};
-use database::{RestoreChanges, plan_changes};
+
+pub use cluster::NewCluster;
 
 /// The term of all entries in the new WAL, the same as in etcdutl.
 const RESTORED_TERM: u64 = 1;
@@ -94,9 +96,7 @@ pub enum KeptAlarms {
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredMember {
-    /// The ID of the member.
     pub member: MemberId,
-    /// The ID of the cluster.
     pub cluster: ClusterId,
     /// All members of the cluster, in the order of their IDs.
     pub members: Vec<Member>,
@@ -114,9 +114,7 @@ pub struct RestoredMember {
     pub alarms_dropped: usize,
     /// The snapshot has a `NOSPACE` alarm.
     pub was_full: bool,
-    /// The data dir.
     pub data_dir: PathBuf,
-    /// The WAL dir.
     pub wal_dir: PathBuf,
     /// The database.
     pub db: PathBuf,
@@ -149,9 +147,9 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
         Ok((sum, size))
     })?;
     image.check_unchanged()?;
-    let wal = builder.wal_dir().join(raft::FIRST_WAL_NAME);
+    let wal = builder.wal_dir().join(FIRST_WAL_NAME);
     builder.write_file(&wal, |file| write_wal(file, &cluster).map_err(io_error("write", &wal, "data_dir")))?;
-    let snap = raft::new_snap_file(&cluster);
+    let snap = new_snap_file(&cluster);
     let path = builder.snap_dir().join(snap.file_name());
     builder
         .write_file(&path, |mut file| file.write_all(&snap.to_bytes()).map_err(io_error("write", &path, "data_dir")))?;
@@ -275,5 +273,218 @@ fn write_wal(mut file: &File, cluster: &NewCluster) -> std::io::Result<()> {
     // A file system without this call allocates the space on use.
     let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, WAL_SIZE);
     file.set_len(WAL_SIZE)?;
-    file.write_all(&raft::encode_wal(cluster))
+    file.write_all(&encode_wal(cluster))
+}
+
+// The changes to the database of a restored member. All other buckets are unchanged: keys, leases, users and roles.
+//
+// | bucket | change |
+// | ------ | --- |
+// | `members` | the new members as JSON, with their IDs in hex as keys |
+// | `members_removed` | empty |
+// | `meta` | `consistent_index` is the number of members, `term` is 1, because the new WAL has only their entries |
+// | with a bump | a row with an empty value in `key`, and its revision as `scheduledCompactRev` in `meta` |
+// | for another version | `storageVersion` in `meta`, `clusterVersion` in `cluster`, and no `downgrade` there |
+// | without authentication | `authEnabled` in `auth` is off; users and roles are unchanged |
+// | without alarms | `alarm` has only the alarms to keep |
+//
+// Source: etcd's `etcdutl/snapshot/v3_snapshot.go` and `server/storage/schema`.
+
+/// The newest version whose databases have no `storageVersion`.
+const LAST_UNMARKED_VERSION: Version = Version::new(3, 5, 0);
+
+/// The highest revision of a restored store. etcd panics when the revision overflows.
+const MAX_REVISION: i64 = i64::MAX - 1_000_000_000_000;
+
+/// The changes to the database, and their effects.
+#[derive(Debug)]
+pub(super) struct RestoreChanges {
+    pub(super) changes: BoltChanges,
+    pub(super) revision_before: i64,
+    pub(super) revision_after: i64,
+    pub(super) alarms_kept: usize,
+    pub(super) alarms_dropped: usize,
+    pub(super) was_full: bool,
+    pub(super) members_before: usize,
+}
+
+/// Reads a database, and returns the changes for the new cluster.
+pub(super) fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> Result<RestoreChanges> {
+    let mut records = ClusterRecords::default();
+    let mut meta = read_rows(image, b"meta", &mut |row| records.add_bucket_row(image, b"meta", row))?;
+    let before = read_revision_range(image, &records.applied)?.newest_revision();
+    let mut changes = BoltChanges::default();
+    let after = match spec.bump_revision {
+        Some(bump) => raise_revision(before, bump)?,
+        None => before,
+    };
+    if after > before {
+        let key = MvccRevision { main: after, sub: 0 }.to_row_key();
+        meta.insert(b"scheduledCompactRev".to_vec(), key.clone());
+        changes.appended = Some(AppendedRow { bucket: mvcc::KEY_BUCKET.to_vec(), key, value: Vec::new() });
+    }
+    let members = cluster.members.len() as u64;
+    meta.insert(b"consistent_index".to_vec(), members.to_be_bytes().to_vec());
+    meta.insert(b"term".to_vec(), RESTORED_TERM.to_be_bytes().to_vec());
+    if let Some(version) = spec.target_version {
+        let text = version.to_string().into_bytes();
+        let mut rest = read_rows(image, b"cluster", &mut |_| Ok(()))?;
+        rest.insert(b"clusterVersion".to_vec(), text.clone());
+        rest.remove(&b"downgrade"[..]);
+        changes.buckets.insert(b"cluster".to_vec(), rest);
+        if version == LAST_UNMARKED_VERSION {
+            meta.remove(&b"storageVersion"[..]);
+        } else {
+            meta.insert(b"storageVersion".to_vec(), text);
+        }
+    }
+    if spec.without_auth {
+        let mut auth = read_rows(image, b"auth", &mut |_| Ok(()))?;
+        auth.insert(b"authEnabled".to_vec(), vec![0]);
+        changes.buckets.insert(b"auth".to_vec(), auth);
+    }
+    let alarms = read_rows(image, b"alarm", &mut |_| Ok(()))?;
+    let was_full = alarms.keys().any(|key| read_alarm(key).is_ok_and(|alarm| alarm.kind == AlarmKind::NoSpace));
+    let is_kept = |key: &[u8]| match spec.kept_alarms {
+        KeptAlarms::All => true,
+        KeptAlarms::Known => {
+            read_alarm(key).is_ok_and(|alarm| cluster.members.iter().any(|member| member.id == alarm.member_id))
+        }
+        KeptAlarms::None => false,
+    };
+    let (kept, dropped): (BucketRows, BucketRows) = alarms.into_iter().partition(|(key, _)| is_kept(key));
+    let (alarms_kept, alarms_dropped) = (kept.len(), dropped.len());
+    if alarms_dropped > 0 {
+        changes.buckets.insert(b"alarm".to_vec(), kept);
+    }
+    let member = |member: &Member| {
+        (member.id.to_string().into_bytes(), crate::format::schema::encode_member(member).into_bytes())
+    };
+    let members_before = read_rows(image, b"members", &mut |_| Ok(()))?.len();
+    changes.buckets.insert(b"members".to_vec(), cluster.members.iter().map(member).collect());
+    changes.buckets.insert(b"members_removed".to_vec(), BucketRows::new());
+    changes.buckets.insert(b"meta".to_vec(), meta);
+    Ok(RestoreChanges {
+        changes,
+        revision_before: before,
+        revision_after: after,
+        alarms_kept,
+        alarms_dropped,
+        was_full,
+        members_before,
+    })
+}
+
+/// Adds a bump to a revision. etcd counts from the newest row instead. If that row was compacted, it may be lower than the
+/// revision of the store.
+///
+/// # Errors
+/// The result exceeds the highest revision.
+pub fn raise_revision(revision: i64, bump: u64) -> Result<i64, RestoreError> {
+    let above = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
+    above.filter(|above| *above <= MAX_REVISION).ok_or(RestoreError::BumpTooHigh { revision, bump })
+}
+
+/// Reads all rows of a small bucket. A missing bucket is empty.
+fn read_rows(
+    image: &BoltFile,
+    name: &[u8],
+    take: &mut dyn FnMut(&BoltRow<'_>) -> Result<(), StorageError>,
+) -> Result<BucketRows, StorageError> {
+    let Some(bucket) = image.find_bucket(name)? else { return Ok(BucketRows::new()) };
+    let mut seen = PageSet::new(image.active_meta().pages);
+    let mut walk = TreeWalk::new(image, &bucket, &mut seen, None);
+    let (mut rows, mut bytes) = (BucketRows::new(), 0_usize);
+    while let Some(row) = walk.next_row()? {
+        bytes = bytes.saturating_add(row.key.len()).saturating_add(row.value.len());
+        if bytes > MAX_RECORD_BYTES {
+            return Err(StorageError::new(image.row_location(name, &row), RecordError::TooMany(MAX_RECORD_BYTES)));
+        }
+        take(&row)?;
+        rows.insert(row.key.to_vec(), row.value.to_vec());
+    }
+    Ok(rows)
+}
+
+// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were added
+// one after another in the order of their IDs, and nothing else happened.
+//
+// | WAL record | |
+// | ----------------- | --- |
+// | checksum | 0 |
+// | metadata | this member and the cluster |
+// | snapshot | index 0, term 0 |
+// | an entry for each member | term 1, index 1 and on: the member is added |
+// | hard state | term 1, a vote for the member with the lowest id, all entries committed |
+// | snapshot | the last index, term 1, all members as voters |
+//
+// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the v2
+// store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
+// `etcdutl/snapshot/v3_snapshot.go`.
+
+/// The name of the first WAL file.
+pub(super) const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
+/// The size that etcd allocates for a WAL file, in bytes.
+pub const WAL_SIZE: u64 = 64_000_000;
+
+/// Encodes the WAL records.
+pub(super) fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
+    let last = cluster.members.len() as u64;
+    let mut writer = WalWriter::default();
+    writer.push_record(&RecordContent::Checksum(0));
+    writer.push_record(&RecordContent::Metadata(WalMetadata { member: cluster.local, cluster: cluster.id }));
+    writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord::default()));
+    for (index, member) in (1..).zip(&cluster.members) {
+        let change = ConfChange { kind: ConfChangeKind::Add, member: member.id, attributes: Some(member.clone()) };
+        let data = change.encode_data();
+        writer.push_record(&RecordContent::Entry(WalEntry {
+            kind: EntryKind::ConfChange,
+            term: RESTORED_TERM,
+            index,
+            data: &data,
+        }));
+    }
+    let vote = cluster.members.first().map_or(0, |member: &Member| member.id.0);
+    writer.push_record(&RecordContent::HardState(HardState { term: RESTORED_TERM, vote, commit: last }));
+    writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord {
+        index: last,
+        term: RESTORED_TERM,
+        conf_state: Some(conf_state(cluster)),
+    }));
+    writer.take_bytes()
+}
+
+pub(super) fn new_snap_file(cluster: &NewCluster) -> SnapFile {
+    let index = cluster.members.len() as u64;
+    let store = v2::encode_new_store(&cluster.members).into_bytes();
+    SnapFile { term: RESTORED_TERM, index, conf_state: conf_state(cluster), store }
+}
+
+fn conf_state(cluster: &NewCluster) -> ConfState {
+    ConfState { voters: cluster.members.iter().map(|member| member.id).collect(), ..ConfState::default() }
+}
+
+/// An error that prevents the creation of a data dir.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+pub enum RestoreError {
+    #[error("{} is not empty: it contains {holds}", path.display())]
+    #[info(code = "file_exists", argument = "data_dir")]
+    #[help("pass an empty or new folder, or rename the old member's data first")]
+    NotEmpty { path: PathBuf, holds: String },
+    #[error("another restore is writing to {}", path.display())]
+    #[info(code = "restore_in_progress", argument = "data_dir")]
+    #[help("wait until it finishes, or pass another folder")]
+    Busy { path: PathBuf },
+    #[error("{} already exists", path.display())]
+    #[info(code = "file_exists", argument = "wal_dir")]
+    #[help("pass a new folder, or rename the old member's WAL first")]
+    WalExists { path: PathBuf },
+    #[error("a WAL dir inside {} must be directly below it, and not named member", path.display())]
+    #[info(code = "invalid_argument", argument = "wal_dir")]
+    #[help("omit `--wal-dir` to keep the WAL in the data dir")]
+    WalWithin { path: PathBuf },
+    #[error("revision {revision} cannot be raised by {bump}: the result exceeds the highest revision")]
+    #[info(code = "invalid_argument", argument = "bump_revision")]
+    #[help("pass `--bump-revision 1000000000`, which is enough for every cluster in use")]
+    BumpTooHigh { revision: i64, bump: u64 },
 }

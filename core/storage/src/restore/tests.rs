@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 
+use etcdsh_base::test_errors::extract_data;
+
 use super::*;
 use crate::error::ErrorInfo;
 use crate::fixtures::*;
 use crate::fixtures::{TempDatabase, write_temp_database};
-use crate::format::bolt::fixture::{self};
-use crate::format::bolt::{BoltRow, DatabaseVisitor, survey_database};
+use crate::format::bolt::{BoltRow, DatabaseVisitor, fixture, survey_database};
 use crate::format::check::{FileCheckReport, check_file as checked};
 use crate::format::mvcc::MvccRevision;
 use crate::format::snap::SnapFile;
 use crate::format::v2::V2Store;
 use crate::format::wal;
-use etcdsh_base::test_errors::extract_data;
 
 fn restore_from(source: &TempDatabase, spec: &RestoreSpec) -> Result<RestoredMember> {
     restore_data_dir(&BoltFile::open(&source.path)?, spec)
@@ -85,7 +85,7 @@ fn restore_changes_only_the_members() {
             [
                 format!("member/snap/db 600 {}", restored.size),
                 "member/wal 700 0".to_owned(),
-                format!("member/wal/{} 600 64000000", raft::FIRST_WAL_NAME)
+                format!("member/wal/{} 600 64000000", FIRST_WAL_NAME)
             ]
         );
         let (mut old, mut new) = (rows(&source.path), rows(&restored.db));
@@ -266,4 +266,34 @@ fn free_space_is_checked_for_all_members_together() {
     assert!(check_free_space(folder.path(), 3, 1).is_ok());
     let error = check_free_space(folder.path(), 3, 1 << 60).unwrap_err();
     assert_eq!(error.code(), "disk_full");
+}
+
+// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were added
+// one after another in the order of their IDs, and nothing else happened.
+//
+// | WAL record | |
+// | ----------------- | --- |
+// | checksum | 0 |
+// | metadata | this member and the cluster |
+// | snapshot | index 0, term 0 |
+// | an entry for each member | term 1, index 1 and on: the member is added |
+// | hard state | term 1, a vote for the member with the lowest id, all entries committed |
+// | snapshot | the last index, term 1, all members as voters |
+//
+// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the v2
+// store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
+// `etcdutl/snapshot/v3_snapshot.go`.
+
+#[test]
+fn wal_of_three_members_equals_that_of_etcdutl() {
+    let list = [("m1", "http://a:2380"), ("m2", "https://b:2381"), ("m2", "http://b:2380"), ("m3", "unix://c:23")];
+    let list = list.map(|(name, url)| (name.to_owned(), url.to_owned()));
+    let own = ["http://b:2380", "https://b:2381"].map(str::to_owned);
+    let cluster = NewCluster::from_settings("m2", &list, "etcd-cluster", &own).unwrap();
+    let wal = encode_wal(&cluster);
+    // etcdutl 3.5.35 wrote a WAL and a `.snap` file with these lengths and checksums.
+    assert_eq!((wal.len(), crc32c::crc32c(&wal)), (528, 0x8f9c_d935));
+    let snap = new_snap_file(&cluster);
+    assert_eq!(snap.file_name(), "0000000000000001-0000000000000003.snap");
+    assert_eq!((snap.to_bytes().len(), crc32c::crc32c(&snap.to_bytes())), (7550, 0xb612_e67a));
 }

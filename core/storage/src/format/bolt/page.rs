@@ -19,7 +19,7 @@
 
 use std::ops::Range;
 
-use super::error::BoltError;
+use super::bolt_file::BoltError;
 
 /// The length of a page header.
 pub(super) const PAGE_HEADER_SIZE: usize = 16;
@@ -34,7 +34,6 @@ pub(super) const BUCKET_FLAG: u32 = 0x01;
 /// The longest key that bbolt accepts, in bytes.
 const MAX_KEY_SIZE: u32 = 32768;
 
-/// The header of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PageHeader {
     pub(super) id: u64,
@@ -154,10 +153,55 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|chunk| u64::from_le_bytes(*chunk))
 }
 
+// A set of pages, with one bit for each page of a file. It ends a walk through pages that form a cycle.
+
+/// A set of page numbers below a fixed end.
+#[derive(Debug, Clone)]
+pub struct PageSet {
+    bit_words: Vec<u64>,
+    end: u64,
+    count: u64,
+}
+
+impl PageSet {
+    /// Creates an empty set of pages below `end`. It takes a bit for each page: 32 kB for a file of 1 GB.
+    pub fn new(end: u64) -> Self {
+        let words = usize::try_from(end.div_ceil(64)).unwrap_or(0);
+        PageSet { bit_words: vec![0; words], end, count: 0 }
+    }
+
+    /// Adds a page, and returns whether it is new. A page beyond the end is never added.
+    pub(crate) fn insert_page(&mut self, page: u64) -> bool {
+        let Some(word) = self.word_mut(page) else { return false };
+        let bit = 1 << (page % 64);
+        let fresh = *word & bit == 0;
+        *word |= bit;
+        self.count += u64::from(fresh);
+        fresh
+    }
+
+    /// Returns whether the set has a page.
+    pub fn contains_page(&self, page: u64) -> bool {
+        let word = usize::try_from(page / 64).ok().and_then(|index| self.bit_words.get(index));
+        page < self.end && word.is_some_and(|word| word >> (page % 64) & 1 == 1)
+    }
+
+    /// Returns the number of pages in the set.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    fn word_mut(&mut self, page: u64) -> Option<&mut u64> {
+        let index = usize::try_from(page / 64).ok().filter(|_| page < self.end)?;
+        self.bit_words.get_mut(index)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     /// A page of 64 bytes with one element of the four words.
     fn page(words: [u32; 4]) -> Vec<u8> {
@@ -199,5 +243,16 @@ mod tests {
         let mut room = PageSpace::after_elements(&page, 1);
         assert!(room.take_bytes(30).is_ok() && room.take_bytes(3).is_err() && room.take_bytes(2).is_ok());
         assert!(PageSpace::after_elements(&page, 9).take_bytes(1).is_err());
+    }
+
+    // A set of pages, with one bit for each page of a file. It ends a walk through pages that form a cycle.
+
+    #[test]
+    fn page_is_new_once_and_never_beyond_the_end() {
+        let mut pages = PageSet::new(65);
+        assert!(pages.insert_page(64) && !pages.insert_page(64) && pages.insert_page(0));
+        assert!(!pages.insert_page(65) && !pages.insert_page(u64::MAX));
+        let inside = [0, 1, 64, 65, u64::MAX].map(|page| pages.contains_page(page));
+        assert_eq!((pages.count(), inside), (2, [true, false, true, false, false]));
     }
 }

@@ -1,13 +1,11 @@
 //! Walks through the whole file: every bucket in the order of their names, every row in the order of their keys, every page
 //! once. Several checks can share this walk as one [`DatabaseVisitor`].
 
-use super::bolt_file::BoltFile;
-use super::bucket::BoltBucket;
-use super::error::BoltError;
-use super::page_set::PageSet;
-use super::tree_walk::{BoltRow, TreeWalk};
+use super::bolt_file::{BoltError, BoltFile};
+use super::page::{FREELIST_FLAG, LEAF_FLAG, LeafElement, PAGE_HEADER_SIZE, PageHeader, PageSet, PageSpace, u64_at};
+use super::tree_walk::{BoltBucket, BoltRow, ReadWindow, TreeWalk, check_extent};
 use crate::format::read_ahead::ReadGate;
-use crate::format::storage_error::{Result, StorageError};
+use crate::format::storage_error::{Result, StorageError, StorageFileError};
 
 /// Statistics of a tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -97,4 +95,164 @@ fn survey_bucket(
 /// Passes an error to the visitor, unless the file can no longer be read.
 fn report_error(visit: &mut impl DatabaseVisitor, problem: StorageError) -> Result<()> {
     if problem.stops_reading() { Err(problem) } else { visit.handle_error(problem) }
+}
+
+// The freelist. etcd writes none, and finds free pages by walking the tree. A file that another bbolt tool wrote to may have
+// one. An error in it loses no data.
+//
+// | offset in page | bytes | field |
+// | -------------- | ----- | --- |
+// | 8  | 2 | flags, 0x10 |
+// | 10 | 2 | number of entries, or 0xFFFF if the first entry has that number |
+// | 16 | 8 each | numbers of free pages, ascending |
+//
+// Source: bbolt's `internal/freelist/shared.go`.
+
+/// The number of entries that refers to the first entry for the real number.
+const COUNT_IN_FIRST_ENTRY: u16 = 0xFFFF;
+/// The bytes of the list read at a time, a multiple of the length of an entry.
+const READ_SIZE: usize = 64 << 10;
+const ENTRY_SIZE: usize = 8;
+
+/// Checks the freelist, if there is one, against the pages in use.
+///
+/// # Errors
+/// The file cannot be read, or `problem` returned an error. It receives each error in the freelist.
+pub fn check_freelist(
+    image: &BoltFile,
+    used: &PageSet,
+    mut problem: impl FnMut(StorageError) -> Result<()>,
+) -> Result<()> {
+    let (Some(page), end) = (image.active_meta().freelist, image.active_meta().pages) else { return Ok(()) };
+    let at = |page: u64, flaw: BoltError| StorageError::new(image.page_location(page), flaw);
+    if !(2..end).contains(&page) {
+        return problem(at(image.meta_pages().page, BoltError::Freelist("its page is outside the file")));
+    }
+    let (entries, own) = match read_freelist_head(image, page)? {
+        Ok(head) => head,
+        Err(flaw) => return problem(at(page, flaw)),
+    };
+    let mut free = PageSet::new(end);
+    read_entries(image, page, entries, |entry| {
+        if !(2..end).contains(&entry) {
+            problem(at(page, BoltError::FreeOutOfRange { page: entry, end }))
+        } else if !free.insert_page(entry) {
+            problem(at(entry, BoltError::FreeTwice))
+        } else if used.contains_page(entry) || own.contains(&entry) {
+            problem(at(entry, BoltError::FreeAndUsed))
+        } else {
+            Ok(())
+        }
+    })?;
+    for lost in (2..end).filter(|page| !free.contains_page(*page) && !used.contains_page(*page) && !own.contains(page))
+    {
+        problem(at(lost, BoltError::LeakedPage))?;
+    }
+    Ok(())
+}
+
+/// The offset and number of the entries.
+struct FreelistEntries {
+    offset: u64,
+    count: u64,
+}
+
+/// Reads the header, and returns the entries and the pages that the freelist takes.
+fn read_freelist_head(
+    image: &BoltFile,
+    page: u64,
+) -> Result<Result<(FreelistEntries, std::ops::RangeInclusive<u64>), BoltError>> {
+    let size = u64::from(image.active_meta().page_size);
+    let mut bytes = [0; PAGE_HEADER_SIZE + ENTRY_SIZE];
+    image.read_at(&mut bytes, page * size)?;
+    let Some(header) = PageHeader::read(&bytes) else { return Ok(Err(BoltError::Freelist("its header is missing"))) };
+    let last = page + u64::from(header.overflow);
+    if header.id != page || header.flags != FREELIST_FLAG || last >= image.active_meta().pages {
+        return Ok(Err(BoltError::Freelist("its page has another header")));
+    }
+    let many = header.count == COUNT_IN_FIRST_ENTRY;
+    let count = if many { u64_at(&bytes, PAGE_HEADER_SIZE).unwrap_or(0) } else { u64::from(header.count) };
+    let skipped = (PAGE_HEADER_SIZE + if many { ENTRY_SIZE } else { 0 }) as u64;
+    let room = ((last - page + 1) * size - skipped) / ENTRY_SIZE as u64;
+    if count > room {
+        return Ok(Err(BoltError::Freelist("its header has more entries than it has room for")));
+    }
+    Ok(Ok((FreelistEntries { offset: page * size + skipped, count }, page..=last)))
+}
+
+fn read_entries(
+    image: &BoltFile,
+    page: u64,
+    entries: FreelistEntries,
+    mut take: impl FnMut(u64) -> Result<()>,
+) -> Result<()> {
+    let mut buffer = vec![0; READ_SIZE];
+    let (mut offset, mut left) = (entries.offset, entries.count.saturating_mul(ENTRY_SIZE as u64));
+    while left > 0 {
+        if image.read_control().is_stopped() {
+            return Err(StorageError::new(
+                image.page_location(page),
+                crate::format::storage_error::StorageFileError::Stopped,
+            ));
+        }
+        let size = usize::try_from(left).unwrap_or(READ_SIZE).min(READ_SIZE);
+        let piece = buffer.get_mut(..size).unwrap_or_default();
+        image.read_at(piece, offset)?;
+        for at in (0..size).step_by(ENTRY_SIZE) {
+            take(u64_at(piece, at).unwrap_or(0))?;
+        }
+        (offset, left) = (offset + size as u64, left - size as u64);
+    }
+    Ok(())
+}
+
+// Rows left in free pages. bbolt never overwrites a page in use: it writes changes to free pages, and frees the old ones. So
+// free pages show older data, and newer data if the database was written to afterwards.
+
+/// Passes the rows of the leaves among the unused pages to `take`, in each leaf from the last row on, until `take` returns
+/// false for that leaf. Pages that are not leaves or were partly overwritten are skipped.
+///
+/// # Errors
+/// The file cannot be read, or the reading was stopped.
+pub fn visit_free_rows(image: &BoltFile, used: &PageSet, mut take: impl FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
+    let size = u64::from(image.active_meta().page_size);
+    let (mut window, mut next) = (ReadWindow::default(), 2);
+    while next < image.active_meta().pages {
+        let page = next;
+        next += 1;
+        if used.contains_page(page) {
+            continue;
+        }
+        if image.read_control().is_stopped() {
+            return Err(StorageError::new(image.page_location(page), StorageFileError::Stopped));
+        }
+        let range = window.load_range(image, None, page * size, size)?;
+        let header = window.loaded_bytes().get(range).and_then(PageHeader::read);
+        let leaf = header.filter(|header| header.flags == LEAF_FLAG);
+        let Some((header, pages)) = leaf.and_then(|header| Some((header, check_extent(image, page, header).ok()?)))
+        else {
+            continue;
+        };
+        // No page is read twice, even if the headers are wrong.
+        next = page + pages;
+        if (page..next).any(|page| used.contains_page(page)) {
+            continue;
+        }
+        let range = window.load_range(image, None, page * size, pages * size)?;
+        let span = window.loaded_bytes().get(range).unwrap_or_default();
+        let mut room = PageSpace::after_elements(span, header.count);
+        for index in (0..header.count).rev() {
+            let Ok(element) = LeafElement::read(span, index) else { break };
+            let row = (span.get(element.key.clone()), span.get(element.value.clone()));
+            let (Some(key), Some(value), Ok(())) =
+                (row.0, row.1, room.take_bytes(element.value.end - element.key.start))
+            else {
+                break;
+            };
+            if !take(key, value) {
+                break;
+            }
+        }
+    }
+    Ok(())
 }

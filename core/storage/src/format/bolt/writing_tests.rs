@@ -22,7 +22,7 @@ fn new_writer(page_size: usize) -> BoltWriter<Cursor<Vec<u8>>> {
 
 /// Writes a file with these buckets, as changes to an empty one.
 fn write_buckets(page_size: usize, buckets: &Buckets) -> Vec<u8> {
-    let empty = tree_writer::TreeWriter::new();
+    let empty = bolt_writer::TreeWriter::new();
     let mut first = new_writer(page_size);
     let root = empty.finish_pages(&mut first).unwrap();
     let empty = write_temp_database(&first.finish(root, 6).unwrap().into_inner());
@@ -194,7 +194,7 @@ fn each_branch_has_at_least_two_children() {
 #[test]
 fn nested_bucket_is_refused() {
     let mut first = new_writer(1024);
-    let (mut inner, mut root) = (tree_writer::TreeWriter::new(), tree_writer::TreeWriter::new());
+    let (mut inner, mut root) = (bolt_writer::TreeWriter::new(), bolt_writer::TreeWriter::new());
     inner.push_row(&mut first, b"nested", &[0; 32], true).unwrap();
     let entry = inner.finish_bucket(&mut first).unwrap().encode_entry();
     root.push_row(&mut first, b"key", &entry, true).unwrap();

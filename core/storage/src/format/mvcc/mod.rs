@@ -1,22 +1,656 @@
 //! Rows of the bucket `key`. Each change of a key is a row, in the order of revisions.
 //!
 //! In reading order: one row ([`RowKey`]), all rows ([`for_each_row`]), the range of revisions ([`StoreRevisionRange`]), facts about each key in
-//! bounded memory ([`BoundedKeyMap`]), and the number of existing keys ([`existing_keys`]).
+//! bounded memory ([`BoundedKeyMap`]), and the number of existing keys ([`ExistingKeyCounter`]).
 
 mod bounded_key_map;
-pub mod existing_keys;
-mod fingerprint_set;
-mod fingerprint_table;
-mod revision_range;
-mod row;
-mod rows;
 
-pub use bounded_key_map::BoundedKeyMap;
-pub use fingerprint_set::FingerprintSet;
-pub use revision_range::{RevisionGaps, StoreRevisionRange};
-pub use row::{MvccRevision, RowError, RowKey, StoredKeyValue};
-pub use rows::for_each_row;
-pub(in crate::format) use rows::{KeyStore, StoreRow, StoreRows};
+use super::bolt::{BoltBucket, BoltFile, BoltRow, PageSet, TreeWalk};
+use super::check::check_no_missing_keys;
+use super::proto::{ProtobufError, read_fields};
+use super::read_ahead::ReadGate;
+use super::snapshot_stats::read_compactions;
+use super::storage_error::{Result, SALVAGE_HELP, StorageError};
+use crate::error::ErrorInfo;
+
+pub use bounded_key_map::{BoundedKeyMap, FingerprintSet};
 
 /// Name of the bucket.
 pub const KEY_BUCKET: &[u8] = b"key";
+
+// One row of the store, which is one change of one key.
+//
+// | offset in key | bytes | field |
+// | ------------- | ----- | --- |
+// | 0  | 8 | main revision, big-endian: the transaction |
+// | 8  | 1 | `_` |
+// | 9  | 8 | sub-revision, big-endian: the change within it |
+// | 17 | 1 | `t` for a tombstone; other keys end before it |
+//
+// | field of value | type | |
+// | -------------- | ---- | --- |
+// | 1 | bytes | the user's key |
+// | 2 | int64 | revision that created the key |
+// | 3 | int64 | revision of this change |
+// | 4 | int64 | how often the key was put since it was created |
+// | 5 | bytes | the user's value |
+// | 6 | int64 | lease, or 0 |
+//
+// The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision` created has an
+// empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
+
+const MAIN_REVISION: std::ops::Range<usize> = 0..8;
+const SEPARATOR_AT: usize = 8;
+const SUB_REVISION: std::ops::Range<usize> = 9..17;
+const TOMBSTONE_AT: usize = 17;
+const PUT_LENGTH: usize = 17;
+const TOMBSTONE_LENGTH: usize = 18;
+
+/// Error in a row of the store, or in the requested revision.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[non_exhaustive]
+#[info(code = "row_damaged")]
+#[help("{}", SALVAGE_HELP)]
+pub enum RowError {
+    #[error("the row key is not a revision: {0}")]
+    Key(String),
+    #[error("the revision {0} is negative")]
+    Negative(MvccRevision),
+    #[error("the value of revision {rev} cannot be decoded")]
+    Value {
+        rev: MvccRevision,
+        #[source]
+        source: ProtobufError,
+    },
+    #[error("the row of revision {rev} has the value of revision {found}")]
+    OtherRevision { rev: MvccRevision, found: i64 },
+    #[error("the value of revision {rev} has the invalid create revision {created}")]
+    CreateRevision { rev: MvccRevision, created: i64 },
+    #[error("the value of revision {rev} has version {version}, which does not fit its create revision {created}")]
+    Version { rev: MvccRevision, version: i64, created: i64 },
+    #[error("the tombstone of revision {0} contains more than the key")]
+    Tombstone(MvccRevision),
+    #[error("revision {asked} has been compacted; the oldest available revision is {compacted}")]
+    #[info(code = "compacted")]
+    #[help("use a newer revision, or omit it to use the newest one")]
+    Compacted { asked: i64, compacted: i64 },
+    #[error("revision {asked} is a future revision; the newest revision is {newest}")]
+    #[info(code = "future_revision")]
+    #[help("`snapshot status` shows the newest revision; omit the revision to use that one")]
+    FutureRevision { asked: i64, newest: i64 },
+    #[error(
+        "{missing} of the revisions from {} to {last} are missing, although they were not compacted",
+        above + 1
+    )]
+    #[info(code = "revisions_missing")]
+    #[help(
+        if *has_sha256,
+        "the member that sent the snapshot lacks them too, which is normal after a migration from etcd 2 until the first \
+         compaction; otherwise, compare the members with `hash`"
+    )]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
+    MissingRevisions { missing: i64, above: i64, last: i64, has_sha256: bool },
+    #[error(
+        "at least {missing} keys are missing: free pages show that they existed at the compacted revision {compacted}"
+    )]
+    #[info(code = "keys_missing")]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
+    MissingKeys { missing: usize, compacted: i64 },
+    #[error("the file has keys but no bucket `meta`: the copy is incomplete, and most keys may be missing")]
+    #[info(code = "keys_missing")]
+    #[help(
+        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
+         `keys --db FILE --skip-hash-check` reads what is left in this one"
+    )]
+    IncompleteCopy,
+}
+
+impl RowError {
+    pub(in crate::format) fn is_harmless(&self) -> bool {
+        matches!(self, RowError::MissingRevisions { has_sha256: true, .. })
+    }
+}
+
+/// A main revision (the transaction) with a sub-revision (the change within it).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct MvccRevision {
+    pub main: i64,
+    pub sub: i64,
+}
+
+impl std::fmt::Display for MvccRevision {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.sub == 0 { self.main.fmt(f) } else { write!(f, "{}.{}", self.main, self.sub) }
+    }
+}
+
+impl MvccRevision {
+    /// Returns the row key of a put at this revision.
+    pub fn to_row_key(self) -> Vec<u8> {
+        [&self.main.to_be_bytes()[..], b"_", &self.sub.to_be_bytes()].concat()
+    }
+}
+
+/// Key of a row, which identifies the change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RowKey {
+    /// Revision of the change.
+    pub rev: MvccRevision,
+    /// True if the change deletes the key.
+    pub is_tombstone: bool,
+}
+
+impl RowKey {
+    /// Decodes the key of a row.
+    ///
+    /// # Errors
+    /// The key is not a revision.
+    pub fn parse(key: &[u8]) -> Result<Self, RowError> {
+        let number = |at: std::ops::Range<usize>| {
+            let bytes = key.get(at).and_then(<[u8]>::first_chunk::<8>);
+            bytes.map(|bytes| u64::from_be_bytes(*bytes).cast_signed())
+        };
+        let mark = key.get(TOMBSTONE_AT);
+        let is_tombstone = key.len() == TOMBSTONE_LENGTH && mark == Some(&b't');
+        let is_whole = (key.len() == PUT_LENGTH || is_tombstone) && key.get(SEPARATOR_AT) == Some(&b'_');
+        let (Some(main), Some(sub), true) = (number(MAIN_REVISION), number(SUB_REVISION), is_whole) else {
+            return Err(RowError::Key(crate::format::storage_error::escape_name(key)));
+        };
+        let rev = MvccRevision { main, sub };
+        if main < 0 || sub < 0 { Err(RowError::Negative(rev)) } else { Ok(RowKey { rev, is_tombstone }) }
+    }
+
+    /// Decodes the value of this row, and checks that it belongs to it.
+    ///
+    /// # Errors
+    /// The value is damaged, or it belongs to another row.
+    pub fn parse_value<'v>(&self, value: &'v [u8]) -> Result<StoredKeyValue<'v>, RowError> {
+        let rev = self.rev;
+        let pair = StoredKeyValue::parse(value).map_err(|source| RowError::Value { rev, source })?;
+        // `--bump-revision` creates such a row.
+        if value.is_empty() && !self.is_tombstone {
+            return Ok(pair);
+        }
+        if self.is_tombstone {
+            let alone = StoredKeyValue { key: pair.key, ..StoredKeyValue::default() };
+            return if pair == alone { Ok(pair) } else { Err(RowError::Tombstone(rev)) };
+        }
+        let StoredKeyValue { created, modified, version, .. } = pair;
+        if modified != rev.main {
+            return Err(RowError::OtherRevision { rev, found: modified });
+        }
+        if !(1..=modified).contains(&created) {
+            return Err(RowError::CreateRevision { rev, created });
+        }
+        // A transaction puts a key at most once, so a key has at most as many versions as revisions since its creation. Keys that were
+        // migrated from etcd 2 began with version 1, however often they had been changed.
+        if !(1..=modified - created + 1).contains(&version) {
+            return Err(RowError::Version { rev, version, created });
+        }
+        Ok(pair)
+    }
+}
+
+/// Value of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StoredKeyValue<'v> {
+    pub key: &'v [u8],
+    /// Create revision of the key.
+    pub created: i64,
+    /// Revision of this change.
+    pub modified: i64,
+    /// Version: the number of puts since the key was created.
+    pub version: i64,
+    pub value: &'v [u8],
+    /// ID of the attached lease, or 0.
+    pub lease: i64,
+}
+
+impl<'v> StoredKeyValue<'v> {
+    /// Decodes the value of a row. Unknown fields are ignored, as in etcd.
+    ///
+    /// # Errors
+    /// The value is not a protobuf message.
+    pub fn parse(value: &'v [u8]) -> Result<Self, ProtobufError> {
+        let mut pair = StoredKeyValue::default();
+        for field in read_fields(value) {
+            let field = field?;
+            match field.number {
+                1 => pair.key = field.as_bytes()?,
+                2 => pair.created = field.as_i64()?,
+                3 => pair.modified = field.as_i64()?,
+                4 => pair.version = field.as_i64()?,
+                5 => pair.value = field.as_bytes()?,
+                6 => pair.lease = field.as_i64()?,
+                _ => {}
+            }
+        }
+        Ok(pair)
+    }
+
+    /// Returns the length of the message that etcd writes for it.
+    pub fn encoded_length(&self) -> u64 {
+        let number = |number: i64| if number == 0 { 0 } else { 1 + varint_length(number.cast_unsigned()) };
+        let text = |text: &[u8]| match text.len() as u64 {
+            0 => 0,
+            length => 1 + varint_length(length) + length,
+        };
+        let numbers = number(self.created) + number(self.modified) + number(self.version) + number(self.lease);
+        text(self.key) + text(self.value) + numbers
+    }
+}
+
+/// Returns the length of a number as a varint, with seven bits in each byte.
+fn varint_length(number: u64) -> u64 {
+    u64::from((u64::BITS - (number | 1).leading_zeros()).div_ceil(7))
+}
+
+/// Bucket `key` with the pages that were already visited.
+pub(in crate::format) struct KeyStore<'i> {
+    image: &'i BoltFile,
+    bucket: Option<BoltBucket>,
+    visited: PageSet,
+}
+
+impl<'i> KeyStore<'i> {
+    /// Opens the store of a file.
+    pub(in crate::format) fn open(image: &'i BoltFile) -> Result<Self> {
+        Ok(KeyStore { image, bucket: image.find_bucket(KEY_BUCKET)?, visited: PageSet::new(image.active_meta().pages) })
+    }
+
+    /// Iterates over the rows in the order of revisions.
+    pub(in crate::format) fn iter_rows<'s>(&'s mut self, gate: Option<&'s ReadGate>) -> StoreRows<'s> {
+        let walk = self.bucket.as_ref().map(|bucket| TreeWalk::new(self.image, bucket, &mut self.visited, gate));
+        // A file with a SHA-256 is as its member had it. Compactions that cannot be read are an error for callers that need them.
+        let gaps = if self.image.hash_offset().is_none() { read_compactions(self.image).ok() } else { None };
+        let is_first = gate.is_some() && gaps.is_some();
+        StoreRows { image: self.image, walk, is_first, is_empty: true, gaps: gaps.map(RevisionGaps::after_compaction) }
+    }
+}
+
+/// Iterator over the rows of the store.
+pub(in crate::format) struct StoreRows<'s> {
+    image: &'s BoltFile,
+    walk: Option<TreeWalk<'s>>,
+    gaps: Option<RevisionGaps>,
+    /// True if this is the first, sequential read.
+    is_first: bool,
+    /// True if no row was read yet.
+    is_empty: bool,
+}
+
+impl StoreRows<'_> {
+    /// Returns the next row. Only its revision is decoded.
+    pub(in crate::format) fn next_row(&mut self) -> Result<Option<StoreRow<'_>>> {
+        let Some(walk) = &mut self.walk else { return self.image.check_nothing_skipped().map(|()| None) };
+        let (image, is_picky) = (self.image, self.image.read_control().skips_damage());
+        if self.is_first && walk.is_at_end() {
+            self.is_first = false;
+            let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));
+            whole.or_else(|problem| image.read_control().skip_or_fail(problem))?;
+        }
+        let row =
+            walk.next_valid_row(|row| if is_picky { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
+        let row = row.map(|row| StoreRow::parse(image, row)).transpose()?;
+        if row.is_none() && self.is_empty {
+            image.check_nothing_skipped()?;
+        }
+        self.is_empty = false;
+        if let (Some(gaps), Some(row)) = (&mut self.gaps, &row) {
+            gaps.add_row(row.change.rev);
+            match gaps.check_none_missing(image) {
+                Err(problem) if image.read_control().try_skip(&problem) => self.gaps = None,
+                found => found?,
+            }
+        }
+        Ok(row)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::format) struct StoreRow<'r> {
+    image: &'r BoltFile,
+    pub(in crate::format) row: BoltRow<'r>,
+    pub(in crate::format) change: RowKey,
+}
+
+impl<'r> StoreRow<'r> {
+    fn parse(image: &'r BoltFile, row: BoltRow<'r>) -> Result<Self> {
+        let row = StoreRow { image, row, change: RowKey::default() };
+        let change = RowKey::parse(row.row.key).map_err(|flaw| row.locate_error(flaw))?;
+        Ok(StoreRow { change, ..row })
+    }
+
+    /// Decodes its value.
+    pub(in crate::format) fn parse_value(&self) -> Result<StoredKeyValue<'r>> {
+        let rev = self.change.rev;
+        StoredKeyValue::parse(self.row.value).map_err(|source| self.locate_error(RowError::Value { rev, source }))
+    }
+
+    /// Checks that its value is what etcd writes at its revision.
+    pub(in crate::format) fn check_value(&self) -> Result<()> {
+        self.change.parse_value(self.row.value).map(|_| ()).map_err(|flaw| self.locate_error(flaw))
+    }
+
+    fn locate_error(&self, flaw: RowError) -> StorageError {
+        StorageError::new(self.image.row_location(KEY_BUCKET, &self.row), flaw)
+    }
+}
+
+/// Passes each row of the store to `take`, in the order of revisions, until `take` returns `false`.
+///
+/// # Errors
+/// The first damaged page or row.
+pub fn for_each_row(
+    image: &BoltFile,
+    gate: Option<&ReadGate>,
+    mut take: impl FnMut(&BoltRow<'_>, RowKey, StoredKeyValue<'_>) -> bool,
+) -> Result<()> {
+    let mut store = KeyStore::open(image)?;
+    let mut rows = store.iter_rows(gate);
+    while let Some(row) = rows.next_row()? {
+        if !take(&row.row, row.change, row.parse_value()?) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The revisions that a store contains. [`StoreRevisionRange::add_row`] takes the rows of the bucket `key`. The compactions come from the bucket
+/// `meta`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StoreRevisionRange {
+    /// Newest row, if there is one.
+    pub last: Option<MvccRevision>,
+    /// Revision of the last finished compaction.
+    pub finished: Option<i64>,
+    /// Revision of the last scheduled compaction.
+    pub scheduled: Option<i64>,
+}
+
+impl StoreRevisionRange {
+    /// Adds a row of the bucket `key`.
+    pub fn add_row(&mut self, rev: MvccRevision) {
+        self.last = self.last.max(Some(rev));
+    }
+
+    /// Returns the revision of the store: that of the newest row, or the compacted revision if that row was compacted. An empty store has
+    /// revision 1.
+    pub fn newest_revision(&self) -> i64 {
+        let last = self.last.map_or(1, |rev| rev.main);
+        last.max(1).max(self.compacted_revision().unwrap_or(1))
+    }
+
+    /// Returns the compacted revision, if there is one. A scheduled compaction counts even if it did not finish: a server resumes it at its
+    /// next start.
+    pub fn compacted_revision(&self) -> Option<i64> {
+        self.finished.max(self.scheduled)
+    }
+
+    /// Checks that a revision was not compacted.
+    ///
+    /// # Errors
+    /// The revision was compacted.
+    pub fn check_not_compacted(&self, asked: i64) -> std::result::Result<(), RowError> {
+        match self.compacted_revision() {
+            Some(compacted) if asked < compacted => Err(RowError::Compacted { asked, compacted }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a revision exists, after all rows were read.
+    ///
+    /// # Errors
+    /// The revision is a future revision.
+    pub fn check_not_future(&self, asked: i64) -> std::result::Result<(), RowError> {
+        let newest = self.newest_revision();
+        if asked > newest { Err(RowError::FutureRevision { asked, newest }) } else { Ok(()) }
+    }
+}
+
+/// Counts missing revisions. Each transaction that changes keys creates one revision, with a row for each change. Only a compaction removes
+/// rows, up to its revision, and a bump marks its own revision as compacted. So every revision above the compacted one has a row. A copy
+/// that was made while etcd wrote to the file can lack whole pages of rows, although the remaining rows are in order.
+#[derive(Debug, Clone, Copy)]
+pub struct RevisionGaps {
+    above: i64,
+    last: i64,
+    missing: i64,
+}
+
+impl RevisionGaps {
+    /// Starts counting above the compacted revision of a store. The first revision with a row is 2.
+    pub fn after_compaction(store: StoreRevisionRange) -> Self {
+        let above = store.compacted_revision().unwrap_or(1).max(1);
+        RevisionGaps { above, last: above, missing: 0 }
+    }
+
+    /// Adds a row of the bucket `key`. Rows come in order.
+    pub fn add_row(&mut self, rev: MvccRevision) {
+        if rev.main > self.last {
+            self.missing += rev.main - self.last - 1;
+            self.last = rev.main;
+        }
+    }
+
+    /// Returns the compacted revision and the newest revision in the file.
+    pub fn bounds(self) -> (i64, i64) {
+        (self.above, self.last)
+    }
+
+    /// Checks that no revision of a file is missing, after all rows were read.
+    ///
+    /// # Errors
+    /// Revisions are missing.
+    pub fn check_none_missing(self, image: &BoltFile) -> Result<()> {
+        let RevisionGaps { above, last, missing } = self;
+        let flaw = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
+        if missing > 0 { Err(StorageError::new(image.file_location(), flaw())) } else { Ok(()) }
+    }
+}
+
+// Number of existing keys: those whose newest row is not a tombstone. etcdutl reports it as the number of keys since 3.6.
+
+/// Counts existing keys while rows are read.
+#[derive(Debug)]
+pub struct ExistingKeyCounter {
+    keys: BoundedKeyMap<()>,
+}
+
+impl ExistingKeyCounter {
+    /// Creates a counter for the keys of a file.
+    pub fn new(image: &BoltFile) -> Self {
+        ExistingKeyCounter { keys: BoundedKeyMap::new(image.active_meta().data_length()) }
+    }
+
+    #[cfg(test)]
+    pub(in crate::format) fn with_map(keys: BoundedKeyMap<()>) -> Self {
+        ExistingKeyCounter { keys }
+    }
+
+    /// Adds a row: the key, and whether the row is a tombstone.
+    pub fn add_row(&mut self, key: &[u8], is_tombstone: bool) {
+        if is_tombstone {
+            self.keys.remove(key);
+        } else {
+            self.keys.insert(key, ());
+        }
+    }
+
+    /// Returns the number of existing keys after all rows were read. The file is read again for each further two million keys, which bounds
+    /// the memory.
+    ///
+    /// # Errors
+    /// A page or a row is damaged. A caller that has read all rows before has already met that error.
+    pub fn finish(mut self, image: &BoltFile) -> Result<u64> {
+        let mut count = self.keys.count_keys();
+        while self.keys.select_next_share() {
+            for_each_row(image, None, |_, change, pair| {
+                self.add_row(pair.key, change.is_tombstone);
+                true
+            })?;
+            count += self.keys.count_keys();
+        }
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rstest::rstest;
+
+    use super::*;
+
+    use crate::fixtures::{row_key, row_value, write_temp_database};
+    use crate::format::bolt::fixture::{self, PAGE};
+    use crate::format::read_ahead::ReadControl;
+    use crate::format::schema::ClusterRecords;
+
+    // One row of the store, which is one change of one key.
+    //
+    // | offset in key | bytes | field |
+    // | ------------- | ----- | --- |
+    // | 0  | 8 | main revision, big-endian: the transaction |
+    // | 8  | 1 | `_` |
+    // | 9  | 8 | sub-revision, big-endian: the change within it |
+    // | 17 | 1 | `t` for a tombstone; other keys end before it |
+    //
+    // | field of value | type | |
+    // | -------------- | ---- | --- |
+    // | 1 | bytes | the user's key |
+    // | 2 | int64 | revision that created the key |
+    // | 3 | int64 | revision of this change |
+    // | 4 | int64 | how often the key was put since it was created |
+    // | 5 | bytes | the user's value |
+    // | 6 | int64 | lease, or 0 |
+    //
+    // The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision` created has an
+    // empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
+
+    #[test]
+    fn revision_is_parsed() {
+        let key = b"\0\0\0\0\0\0\0\x4d_\0\0\0\0\0\0\0\0";
+        let rev = MvccRevision { main: 77, sub: 0 };
+        assert_eq!(RowKey::parse(key), Ok(RowKey { rev, is_tombstone: false }));
+        assert_eq!(rev.to_row_key(), key);
+        assert_eq!(RowKey::parse(&row_key(77, 0, true)), Ok(RowKey { rev, is_tombstone: true }));
+        assert_eq!([rev, MvccRevision { main: 7, sub: 2 }].map(|rev| rev.to_string()), ["77", "7.2"]);
+    }
+
+    #[rstest]
+    #[case(b"")]
+    #[case(b"\0\0\0\0\0\0\0\x4d_\0\0\0\0\0\0\0")]
+    #[case(b"\0\0\0\0\0\0\0\x4d-\0\0\0\0\0\0\0\0")]
+    #[case(b"\0\0\0\0\0\0\0\x4d_\0\0\0\0\0\0\0\0u")]
+    #[case(b"\0\0\0\0\0\0\0\x4d_\0\0\0\0\0\0\0\0tt")]
+    #[case(b"\xff\0\0\0\0\0\0\x4d_\0\0\0\0\0\0\0\0")]
+    #[case(b"\0\0\0\0\0\0\0\x4d_\xff\0\0\0\0\0\0\0")]
+    fn invalid_row_keys_are_refused(#[case] key: &[u8]) {
+        assert!(RowKey::parse(key).is_err());
+    }
+
+    #[test]
+    fn encoded_length_is_that_of_the_message() {
+        for pair in [GOOD, StoredKeyValue::default(), StoredKeyValue { lease: 0, value: b"", ..GOOD }] {
+            let written = if pair.key.is_empty() { Vec::new() } else { row_value(&pair) };
+            assert_eq!(pair.encoded_length(), written.len() as u64, "{pair:?}");
+        }
+        assert_eq!([0, 127, 128, 1 << 14, u64::MAX].map(varint_length), [1, 1, 2, 3, 10]);
+    }
+
+    const GOOD: StoredKeyValue<'_> =
+        StoredKeyValue { key: b"a", created: 5, modified: 7, version: 2, value: b"v", lease: 9 };
+
+    #[test]
+    fn value_is_parsed_and_belongs_to_its_row() {
+        let change = RowKey { rev: MvccRevision { main: 7, sub: 0 }, is_tombstone: false };
+        assert_eq!(change.parse_value(&row_value(&GOOD)), Ok(GOOD));
+        assert_eq!(change.parse_value(b""), Ok(StoredKeyValue::default()));
+        let deleted = RowKey { is_tombstone: true, ..change };
+        assert_eq!(deleted.parse_value(b"\x0a\x01a"), Ok(StoredKeyValue { key: b"a", ..StoredKeyValue::default() }));
+        let (rev, created, found) = (change.rev, 8, 8);
+        let wrong = [
+            (StoredKeyValue { modified: 8, ..GOOD }, RowError::OtherRevision { rev, found }),
+            (StoredKeyValue { created, ..GOOD }, RowError::CreateRevision { rev, created }),
+            (StoredKeyValue { created: 0, ..GOOD }, RowError::CreateRevision { rev, created: 0 }),
+            (StoredKeyValue { version: 0, ..GOOD }, RowError::Version { rev, version: 0, created: 5 }),
+            (StoredKeyValue { version: 4, ..GOOD }, RowError::Version { rev, version: 4, created: 5 }),
+        ];
+        for (pair, flaw) in wrong {
+            assert_eq!(change.parse_value(&row_value(&pair)), Err(flaw));
+        }
+        let from_etcd_2 = StoredKeyValue { version: 1, ..GOOD };
+        assert_eq!(change.parse_value(&row_value(&from_etcd_2)), Ok(from_etcd_2));
+        assert_eq!(deleted.parse_value(&row_value(&GOOD)), Err(RowError::Tombstone(rev)));
+        assert_eq!(change.parse_value(b"\x0a\x05a"), Err(RowError::Value { rev, source: ProtobufError::Truncated }));
+    }
+
+    #[test]
+    fn store_without_readable_pages_is_not_reported_empty() {
+        let pair = StoredKeyValue { key: b"k", created: 2, modified: 2, version: 1, value: &[b'v'; PAGE], lease: 0 };
+        let whole =
+            fixture::database_file(&[("key", vec![(row_key(2, 0, false), row_value(&pair))]), ("meta", vec![])]);
+        let file = write_temp_database(&whole);
+        let image = BoltFile::open(&file.path).unwrap();
+        let (root, store) = (image.active_meta().root, image.find_bucket(KEY_BUCKET).unwrap().unwrap().root);
+        let crate::format::bolt::BucketRoot::Page(store) = store else { panic!("it is inline") };
+        let read = |lost: Option<u64>| {
+            let mut bytes = whole.clone();
+            if let Some(page) = lost {
+                bytes[usize::try_from(page).unwrap() * PAGE..][..PAGE].fill(0);
+            }
+            let file = write_temp_database(&bytes);
+            let image = BoltFile::open_with_control(&file.path, Arc::new(ReadControl::new(true, true))).unwrap();
+            let code =
+                |read: Result<()>| read.map_or_else(|problem| crate::error::ErrorInfo::code(&problem), |()| "read");
+            [code(for_each_row(&image, None, |_, _, _| true)), code(ClusterRecords::read_all(&image).map(drop))]
+        };
+        assert_eq!(
+            [None, Some(store), Some(root)].map(read),
+            [["read", "read"], ["nothing_left", "read"], ["nothing_left", "nothing_left"]]
+        );
+    }
+
+    #[test]
+    fn every_revision_above_the_compacted_one_has_a_row() {
+        let count_missing = |compacted, mains: &[i64]| {
+            let mut gaps = RevisionGaps::after_compaction(StoreRevisionRange {
+                finished: compacted,
+                ..StoreRevisionRange::default()
+            });
+            mains.iter().for_each(|main| gaps.add_row(MvccRevision { main: *main, sub: 0 }));
+            gaps.missing
+        };
+        // An empty store; changes in one transaction; a compacted store, also without a row of the compacted revision; a bump.
+        let sound: [(_, &[i64]); 6] = [
+            (None, &[]),
+            (None, &[2, 3, 3, 3, 4]),
+            (Some(9), &[2, 5, 9, 10, 11]),
+            (Some(9), &[2, 5, 10]),
+            (Some(9), &[2, 5]),
+            (Some(1_000_000), &[2, 3, 1_000_000, 1_000_001]),
+        ];
+        assert!(sound.iter().all(|(compacted, mains)| count_missing(*compacted, mains) == 0));
+        assert_eq!((count_missing(None, &[3, 7]), count_missing(Some(9), &[2, 11])), (4, 1));
+    }
+
+    #[test]
+    fn newest_revision_can_be_compacted() {
+        let mut span = StoreRevisionRange::default();
+        assert_eq!((span.newest_revision(), span.compacted_revision()), (1, None));
+        span.add_row(MvccRevision { main: 7, sub: 1 });
+        assert_eq!(span.newest_revision(), 7);
+        span.finished = Some(9);
+        assert_eq!((span.newest_revision(), span.compacted_revision()), (9, Some(9)));
+        span.scheduled = Some(12);
+        assert_eq!((span.newest_revision(), span.compacted_revision()), (12, Some(12)));
+    }
+}

@@ -226,3 +226,27 @@ fn lists_count_with_their_memory() {
         assert!(matches!(refused, RecordError::TooMany(_)), "{refused}");
     }
 }
+
+// The bucket `members`. The key is the member ID in hex. The value is JSON:
+//
+// `{"id":14819969595620948624,"peerURLs":["http://…"],"isLearner":true,"name":"s1","clientURLs":["http://…"]}`
+//
+// `isLearner`, `name` and `clientURLs` are omitted if they are empty. The ID is a plain 64-bit number.
+
+#[test]
+fn member_json_equals_that_of_etcd() {
+    let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
+    let bare = Member {
+        id: MemberId(14_819_969_595_620_948_624),
+        name: String::new(),
+        peer_urls: urls(&["http://a:1", "http://b:2"]),
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
+    let full = Member { name: "a<b".to_owned(), client_urls: urls(&["http://c:3"]), is_learner: true, ..bare.clone() };
+    insta::assert_snapshot!([encode_member(&bare), encode_member(&full)].join("\n"), @r#"
+    {"id":14819969595620948624,"peerURLs":["http://a:1","http://b:2"]}
+    {"id":14819969595620948624,"peerURLs":["http://a:1","http://b:2"],"isLearner":true,"name":"a\u003cb","clientURLs":["http://c:3"]}
+    "#);
+    assert_eq!([&bare, &full].map(|member| decode_member(encode_member(member).as_bytes()).unwrap()), [bare, full]);
+}

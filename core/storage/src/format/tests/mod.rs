@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::bolt::fixture::{self, FixtureRows, PAGE};
 use super::bolt::{BoltBucket, BoltError, BoltFile, BucketRoot, MetaPageError, PageSet, TreeWalk};
 use super::check::{DamageSeverity, FileCheckReport, check_file};
-use super::mvcc::existing_keys::ExistingKeyCounter;
+use super::mvcc::ExistingKeyCounter;
 use super::mvcc::{BoundedKeyMap, RowError, StoredKeyValue, for_each_row};
 use super::read_ahead::ReadControl;
 use super::schema::RecordError;

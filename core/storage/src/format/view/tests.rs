@@ -130,7 +130,7 @@ fn bump_row_is_ignored_and_inline_bucket_is_read() {
 /// Returns the rows of a key as the file contains them.
 fn history(image: &BoltFile, key: &[u8], budget: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
-    history::read_key_history_with(image, key, budget, |change, pair| {
+    read_key_history_with(image, key, budget, |change, pair| {
         let row = row_key(change.rev.main, change.rev.sub, change.is_tombstone);
         rows.push((row, crate::fixtures::row_value(&pair)));
         true
@@ -153,7 +153,7 @@ fn history_has_all_rows_with_any_budget() {
     }
     for (budget, most) in [(1, 1), (1, 2), (300, 3), (1 << 20, 2)] {
         let mut count = 0;
-        history::read_key_history_with(&image, &model.changes[0].item.key, budget, |_, _| {
+        read_key_history_with(&image, &model.changes[0].item.key, budget, |_, _| {
             count += 1;
             count < most
         })

@@ -19,10 +19,10 @@ fn hex(text: &str) -> Vec<u8> {
 /// the first of a file.
 pub(crate) fn fix_checksums(file: &[u8]) -> (Vec<u8>, usize) {
     let (mut writer, mut rest, mut written, mut head) = (WalWriter::default(), file, Vec::new(), 0);
-    while let Some((frame, after)) = rest.split_first_chunk::<{ super::frame::FRAME_SIZE }>() {
-        let Some(frame) = super::frame::RecordFrame::read(*frame) else { break };
+    while let Some((frame, after)) = rest.split_first_chunk::<{ super::FRAME_SIZE }>() {
+        let Some(frame) = super::RecordFrame::read(*frame) else { break };
         let record = usize::try_from(frame.length).ok().and_then(|length| after.get(..length));
-        let Some(raw) = record.and_then(|record| super::frame::RawRecord::read(record).ok()) else { break };
+        let Some(raw) = record.and_then(|record| super::RawRecord::read(record).ok()) else { break };
         if raw.kind == 4 {
             head = written.len();
         }

@@ -6,20 +6,15 @@
 //! One read of the file covers up to 1,280,000 keys, including deleted ones. The file is read again for each further 1,280,000. Memory:
 //! that of [`BoundedKeyMap`], and for each of at most 100,000 prefixes its name and about 200 bytes.
 
-mod cluster_usage;
-mod largest_keys;
 #[cfg(test)]
 mod tests;
 
-use self::largest_keys::{KeyNameReader, ValueLocation};
-use super::bolt::{BoltFile, BoltRow};
-use super::mvcc::{BoundedKeyMap, KeyStore};
+use super::bolt::{BoltFile, BoltRow, ReadWindow};
+use super::mvcc::{BoundedKeyMap, KeyStore, StoredKeyValue};
 use super::prefix::{KeyGrouping, MAX_PREFIXES, PrefixGroups, SHARED_ENTRY};
+use super::proto::read_fields;
 use super::read_ahead::{ReadGate, run_with_read_ahead};
-use super::storage_error::Result;
-
-pub use cluster_usage::ClusterUsageCounter;
-pub use largest_keys::LargeKey;
+use super::storage_error::{Result, StorageError, StorageFileError};
 
 /// Disk usage of a store or a part of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +40,6 @@ pub struct KeyUsage {
 /// Disk usage of the keys below a prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PrefixUsage {
-    /// Prefix.
     pub prefix: Vec<u8>,
     /// Disk usage of its keys.
     pub usage: KeyUsage,
@@ -196,4 +190,102 @@ fn finish_prefix(prefix: Vec<u8>, sum: PrefixTotals, names: &mut KeyNameReader<'
     usage.old_bytes = sum.bytes;
     let largest = sum.largest.map(|spot| names.read_key(spot)).transpose()?;
     Ok(PrefixUsage { prefix, usage, largest })
+}
+
+// Names of the largest keys. While rows are read, only their locations are kept. The few requested names are read at the end.
+
+/// Size limit of the names of the largest keys in bytes.
+const MAX_NAME_BYTES: usize = 16 << 20;
+/// Length of a row's key, unless the row is a tombstone.
+const PUT_KEY_LENGTH: u32 = 17;
+/// Number of bytes of a value that are read to find the key, which etcd writes first.
+const FIRST_READ_LENGTH: u32 = 4 << 10;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LargeKey {
+    /// Name of the key. `None` if the names before it already take 16 MB.
+    pub key: Option<Vec<u8>>,
+    /// Size of its newest row in bytes.
+    pub size: u64,
+}
+
+/// Location and size of a row's value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ValueLocation {
+    pub(super) size: u32,
+    pub(super) offset: u64,
+}
+
+/// Reads the names of keys.
+pub(super) struct KeyNameReader<'i> {
+    image: &'i BoltFile,
+    window: ReadWindow,
+    left: usize,
+}
+
+impl<'i> KeyNameReader<'i> {
+    pub(super) fn new(image: &'i BoltFile) -> Self {
+        KeyNameReader { image, window: ReadWindow::default(), left: MAX_NAME_BYTES }
+    }
+
+    pub(super) fn read_key(&mut self, spot: ValueLocation) -> Result<LargeKey> {
+        let place = || self.image.file_location().at_offset(spot.offset);
+        if self.image.read_control().is_stopped() {
+            return Err(StorageError::new(place(), StorageFileError::Stopped));
+        }
+        let length = spot.size.saturating_sub(PUT_KEY_LENGTH);
+        let mut load = |length: u32| -> Result<Option<Vec<u8>>> {
+            let range = self.window.load_range(self.image, None, spot.offset, u64::from(length))?;
+            let bytes = self.window.loaded_bytes().get(range).unwrap_or_default();
+            Ok(parse_leading_key(bytes)
+                .or_else(|| StoredKeyValue::parse(bytes).ok().map(|pair| pair.key))
+                .map(<[u8]>::to_vec))
+        };
+        let found = match load(length.min(FIRST_READ_LENGTH))? {
+            None if length > FIRST_READ_LENGTH => load(length)?,
+            found => found,
+        };
+        // The first read has already decoded this value.
+        let key = found.ok_or_else(|| StorageError::new(place(), StorageFileError::Changed))?;
+        let is_kept = key.len() <= self.left;
+        self.left = self.left.saturating_sub(key.len());
+        Ok(LargeKey { key: Some(key).filter(|_| is_kept), size: u64::from(spot.size) })
+    }
+}
+
+/// Returns the key if it is the first field of a value. The end of the value may be missing.
+fn parse_leading_key(value: &[u8]) -> Option<&[u8]> {
+    let first = read_fields(value).next()?.ok()?;
+    (first.number == 1).then(|| first.as_bytes().ok()).flatten()
+}
+
+/// Adds up the keys of a live cluster. Older revisions are unknown.
+pub struct ClusterUsageCounter(PrefixGroups<(KeyUsage, Option<LargeKey>)>);
+
+impl ClusterUsageCounter {
+    /// Starts without keys.
+    pub fn new(grouping: KeyGrouping) -> Self {
+        ClusterUsageCounter(PrefixGroups::new(grouping))
+    }
+
+    pub fn add_key(&mut self, pair: &StoredKeyValue<'_>) {
+        let size = u64::from(PUT_KEY_LENGTH) + pair.encoded_length();
+        let number = self.0.entry_number(pair.key);
+        let Some((usage, largest)) = self.0.entry_mut(number) else { return };
+        usage.live_keys += 1;
+        usage.live_bytes += size;
+        usage.leased_keys += u64::from(pair.lease != 0);
+        if largest.as_ref().is_none_or(|largest| largest.size < size) {
+            *largest = Some(LargeKey { key: Some(pair.key.to_vec()), size });
+        }
+    }
+
+    /// Returns the totals.
+    pub fn finish(self) -> StoreUsage {
+        let folder = |prefix, (usage, largest)| PrefixUsage { prefix, usage, largest };
+        let (folders, rest) = self.0.into_entries();
+        let folders: Vec<PrefixUsage> = folders.into_iter().map(|(prefix, sum)| folder(prefix, sum)).collect();
+        let rest = Some(folder(Vec::new(), rest)).filter(|rest| rest.usage.live_keys > 0);
+        StoreUsage { folders, rest }
+    }
 }

@@ -1,0 +1,460 @@
+//! Differences between two stores: two files, two revisions of one file, or a file and a cluster.
+//!
+//! For two files, the rows are compared first, by revision, in one read of both. This shows where the histories diverge,
+//! and which keys have a row that the other store lacks. Usually these are few. Only they are then read from both stores in the order of
+//! keys ([`KeyView`]), and compared ([`KeyComparer`]). If there are too many, as with unrelated stores, all keys are compared. The keys of
+//! a cluster already arrive in order, so only the second part is needed.
+//!
+//! Memory: 8 bytes for each key that may differ, up to 8 MB; 20 MB for the keys of each store, a page of 4 MB and a value; and for each of
+//! at most 100,000 prefixes its name and about 200 bytes.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
+use std::iter::Peekable;
+
+use super::bolt::BoltFile;
+use super::mvcc::{FingerprintSet, KeyStore, MvccRevision, StoreRevisionRange, StoreRow, StoreRows};
+use super::prefix::{KeyGrouping, PrefixGroups};
+use super::read_ahead::{ReadGate, run_with_read_ahead};
+use super::snapshot_stats::read_compactions;
+use super::storage_error::{Result, StorageError};
+use super::view::{KeyQuery, KeyView, StoredKey};
+
+/// Memory for the keys that may differ.
+const CANDIDATE_BYTES: usize = 8 << 20;
+/// Memory for the keys of one store.
+const KEY_BYTES: usize = 16 << 20;
+
+/// Options of a comparison.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiffOptions {
+    /// Revision of the first store. `None` is the newest one.
+    pub revision_a: Option<i64>,
+    /// Revision of the second store. `None` is the newest one.
+    pub revision_b: Option<i64>,
+    /// Prefix of the compared keys.
+    pub prefix: Vec<u8>,
+    /// Grouping of the summary.
+    pub grouping: KeyGrouping,
+}
+
+/// Result of a comparison, without the differences themselves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiffResult {
+    /// Revisions of the first file. If it has rows above the requested revision, the newest row is the first of them.
+    pub a: StoreRevisionRange,
+    /// Revisions of the second file.
+    pub b: StoreRevisionRange,
+    /// Comparison of the histories, for all prefixes.
+    pub history: HistoryComparison,
+    /// Number of differences.
+    pub summary: DifferenceSummary,
+}
+
+/// Compares the keys of two files, or of one file at two revisions. Passes the differences to `take` in the order of keys, until `take`
+/// returns `false`. The summary covers the differences that were passed on.
+///
+/// # Errors
+/// A revision was compacted or is a future revision, a file is damaged, or it changed while it was read.
+pub fn compare_stores(
+    a: &BoltFile,
+    b: &BoltFile,
+    options: &DiffOptions,
+    take: impl FnMut(KeyDifference) -> bool,
+) -> Result<DiffResult> {
+    compare_stores_with(a, b, options, (CANDIDATE_BYTES, KEY_BYTES), take)
+}
+
+fn compare_stores_with(
+    a: &BoltFile,
+    b: &BoltFile,
+    options: &DiffOptions,
+    (room, budget): (usize, usize),
+    mut take: impl FnMut(KeyDifference) -> bool,
+) -> Result<DiffResult> {
+    let mut sides = [
+        ComparedStore::open_at_revision(a, options.revision_a)?,
+        ComparedStore::open_at_revision(b, options.revision_b)?,
+    ];
+    let candidates = FingerprintSet::new(room);
+    let joined = run_with_read_ahead(a, |first| {
+        run_with_read_ahead(b, |second| compare_rows(&mut sides, [first, second], &options.prefix, candidates))
+    });
+    let (history, candidates) = joined?;
+    for side in &sides {
+        side.image.check_unchanged_content()?;
+        if let Some(asked) = side.revision {
+            side.span.check_not_future(asked).map_err(|flaw| StorageError::new(side.image.file_location(), flaw))?;
+        }
+    }
+    let mut summary = DifferenceCounter::new(options.grouping.clone());
+    if candidates.as_ref().is_none_or(|candidates| !candidates.is_empty()) {
+        let [first, second] = sides.each_ref().map(|side| {
+            let wanted = KeyQuery { revision: side.revision, ..KeyQuery::with_prefix(&options.prefix) };
+            KeyView::with_filter(side.image, wanted, candidates.as_ref(), budget)
+        });
+        let mut merge = KeyComparer::new(first?.into_keys());
+        let mut tell = |difference: KeyDifference| {
+            summary.add_difference(&difference);
+            take(difference)
+        };
+        let mut goes_on = true;
+        for item in second?.into_keys() {
+            goes_on = goes_on && merge.add_key(item?, &mut tell)?;
+            if !goes_on {
+                break;
+            }
+        }
+        if goes_on {
+            merge.finish(&mut tell)?;
+        }
+    }
+    let [a, b] = sides.map(|side| side.span);
+    Ok(DiffResult { a, b, history, summary: summary.finish() })
+}
+
+/// A file at a revision.
+struct ComparedStore<'i> {
+    image: &'i BoltFile,
+    revision: Option<i64>,
+    span: StoreRevisionRange,
+}
+
+impl<'i> ComparedStore<'i> {
+    fn open_at_revision(image: &'i BoltFile, revision: Option<i64>) -> Result<Self> {
+        let span = read_compactions(image)?;
+        if let Some(asked) = revision {
+            span.check_not_compacted(asked).map_err(|flaw| StorageError::new(image.file_location(), flaw))?;
+        }
+        Ok(ComparedStore { image, revision, span })
+    }
+}
+
+/// Type of a difference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DifferenceKind {
+    /// Only the second store has the key.
+    Added,
+    /// Only the first store has the key.
+    Removed,
+    /// The value differs.
+    Changed,
+    /// The value is the same, but revisions or the lease differ.
+    Touched,
+}
+
+/// A key that differs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyDifference {
+    /// Type of the difference.
+    pub kind: DifferenceKind,
+    /// The key in the first store.
+    pub a: Option<StoredKey>,
+    /// The key in the second store.
+    pub b: Option<StoredKey>,
+}
+
+impl KeyDifference {
+    fn compare(a: Option<StoredKey>, b: Option<StoredKey>) -> Option<Self> {
+        let kind = match (&a, &b) {
+            (Some(a), Some(b)) if a == b => return None,
+            (Some(a), Some(b)) if a.value == b.value => DifferenceKind::Touched,
+            (Some(_), Some(_)) => DifferenceKind::Changed,
+            (None, _) => DifferenceKind::Added,
+            (_, None) => DifferenceKind::Removed,
+        };
+        Some(KeyDifference { kind, a, b })
+    }
+
+    pub fn key_name(&self) -> &[u8] {
+        self.a.as_ref().or(self.b.as_ref()).map_or(&[], |item| &item.key)
+    }
+}
+
+/// Compares the keys of a first store with those of a second one, which the caller adds one by one from any source. Both are in the order
+/// of keys, and have values.
+pub struct KeyComparer<A: Iterator> {
+    first: Peekable<A>,
+}
+
+impl<A: Iterator<Item = Result<StoredKey>>> KeyComparer<A> {
+    /// Starts with the keys of the first store.
+    pub fn new(first: A) -> Self {
+        KeyComparer { first: first.peekable() }
+    }
+
+    /// Adds the next key of the second store, and passes the differences up to it to `tell`. Returns `false` as soon as `tell` does.
+    ///
+    /// # Errors
+    /// The first store cannot be read.
+    pub fn add_key(&mut self, item: StoredKey, mut tell: impl FnMut(KeyDifference) -> bool) -> Result<bool> {
+        loop {
+            let order = match self.first.peek() {
+                Some(Ok(first)) => first.key.cmp(&item.key),
+                Some(Err(_)) => Ordering::Less,
+                None => Ordering::Greater,
+            };
+            let first = if order.is_le() { self.first.next().transpose()? } else { None };
+            if order.is_lt() {
+                if !KeyDifference::compare(first, None).is_none_or(&mut tell) {
+                    return Ok(false);
+                }
+            } else {
+                return Ok(KeyDifference::compare(first, Some(item)).is_none_or(&mut tell));
+            }
+        }
+    }
+
+    /// Passes the remaining keys of the first store to `tell`, after the last key of the second one.
+    ///
+    /// # Errors
+    /// The first store cannot be read.
+    pub fn finish(self, mut tell: impl FnMut(KeyDifference) -> bool) -> Result<()> {
+        for first in self.first {
+            if !KeyDifference::compare(Some(first?), None).is_none_or(&mut tell) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Comparison of two histories, up to the requested revisions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HistoryComparison {
+    /// Number of rows that both stores have.
+    pub common: u64,
+    /// Rows that only the first store has.
+    pub a: UnmatchedRows,
+    /// Rows that only the second store has.
+    pub b: UnmatchedRows,
+    /// First revision at which the histories differ. If that revision was compacted, it is the last revision that it can be. The stores
+    /// then no longer belong to the same cluster, or one of them applied a wrong change.
+    pub diverged: Option<MvccRevision>,
+}
+
+/// Rows that only one store has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnmatchedRows {
+    /// Number of rows.
+    pub rows: u64,
+    /// Number of those rows that the other store has compacted.
+    pub compacted: u64,
+}
+
+/// Compares all rows of two stores. Returns the keys that may differ, or `None` if there are too many to keep.
+fn compare_rows(
+    sides: &mut [ComparedStore<'_>; 2],
+    gates: [&ReadGate; 2],
+    prefix: &[u8],
+    candidates: FingerprintSet,
+) -> Result<(HistoryComparison, Option<FingerprintSet>)> {
+    let [a, b] = sides;
+    let compacted = [a.span.compacted_revision(), b.span.compacted_revision()];
+    let finished = [a.span.finished, b.span.finished];
+    let mut joint = RowComparer {
+        history: HistoryComparison::default(),
+        compacted,
+        finished,
+        prefix,
+        candidates: Some(candidates),
+    };
+    let (mut store_a, mut store_b) = (KeyStore::open(a.image)?, KeyStore::open(b.image)?);
+    let (mut rows_a, mut rows_b) = (store_a.iter_rows(Some(gates[0])), store_b.iter_rows(Some(gates[1])));
+    let (upto_a, upto_b) = (a.revision.unwrap_or(i64::MAX), b.revision.unwrap_or(i64::MAX));
+    let mut one = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
+    let mut other = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
+    loop {
+        let order = match (&one, &other) {
+            (None, None) => return Ok((joint.history, joint.candidates)),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(one), Some(other)) => one.change.rev.cmp(&other.change.rev),
+        };
+        if order.is_eq() {
+            joint.compare_pair(one.as_ref(), other.as_ref())?;
+        } else if order.is_lt() {
+            joint.history.a = joint.count_unmatched(
+                joint.history.a,
+                one.as_ref(),
+                1,
+                known_revision(other.as_ref(), &b.span, upto_b),
+            )?;
+        } else {
+            joint.history.b = joint.count_unmatched(
+                joint.history.b,
+                other.as_ref(),
+                0,
+                known_revision(one.as_ref(), &a.span, upto_a),
+            )?;
+        }
+        if order.is_le() {
+            one = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
+        }
+        if order.is_ge() {
+            other = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
+        }
+    }
+}
+
+fn next_row_until<'r>(
+    rows: &'r mut StoreRows<'_>,
+    upto: i64,
+    span: &mut StoreRevisionRange,
+) -> Result<Option<StoreRow<'r>>> {
+    let row = rows.next_row()?;
+    if let Some(row) = &row {
+        span.add_row(row.change.rev);
+    }
+    Ok(row.filter(|row| row.change.rev.main <= upto))
+}
+
+/// Returns the last revision up to which the history of a store is known: that of its current row, or of its last row.
+fn known_revision(row: Option<&StoreRow<'_>>, span: &StoreRevisionRange, upto: i64) -> i64 {
+    row.map(|row| row.change.rev).or(span.last).map_or(0, |rev| rev.main.min(upto))
+}
+
+struct RowComparer<'p> {
+    history: HistoryComparison,
+    compacted: [Option<i64>; 2],
+    finished: [Option<i64>; 2],
+    prefix: &'p [u8],
+    candidates: Option<FingerprintSet>,
+}
+
+impl RowComparer<'_> {
+    /// Compares two rows of the same revision.
+    fn compare_pair(&mut self, one: Option<&StoreRow<'_>>, other: Option<&StoreRow<'_>>) -> Result<()> {
+        let (Some(one), Some(other)) = (one, other) else { return Ok(()) };
+        if one.row.key == other.row.key && one.row.value == other.row.value {
+            self.history.common += 1;
+            return Ok(());
+        }
+        self.set_diverged(one.change.rev);
+        self.history.a.rows += 1;
+        self.history.b.rows += 1;
+        self.add_candidate(one)?;
+        self.add_candidate(other)
+    }
+
+    /// Counts a row that the other store lacks. `reach` is the last known revision of the other store.
+    fn count_unmatched(
+        &mut self,
+        mut alone: UnmatchedRows,
+        row: Option<&StoreRow<'_>>,
+        other: usize,
+        reach: i64,
+    ) -> Result<UnmatchedRows> {
+        let Some(row) = row else { return Ok(alone) };
+        let main = row.change.rev.main;
+        alone.rows += 1;
+        let compacted = self.compacted.get(other).copied().flatten();
+        let is_before = compacted.is_some_and(|compacted| main <= compacted);
+        // If this store is compacted as far, the row is the newest one of a key that existed then, and the other store would have it too.
+        // Tombstones are an exception, because some servers keep them.
+        let own = self.finished.get(1 - other).copied().flatten();
+        if is_before && (row.change.is_tombstone || own < compacted) {
+            alone.compacted += 1;
+        } else if is_before {
+            // The other store had the row, and changed the key later, up to its compacted revision.
+            self.set_diverged(MvccRevision { main: compacted.unwrap_or(main), sub: 0 });
+        } else if main <= reach {
+            self.set_diverged(row.change.rev);
+        }
+        self.add_candidate(row)?;
+        Ok(alone)
+    }
+
+    fn set_diverged(&mut self, rev: MvccRevision) {
+        self.history.diverged = Some(self.history.diverged.map_or(rev, |known| known.min(rev)));
+    }
+
+    fn add_candidate(&mut self, row: &StoreRow<'_>) -> Result<()> {
+        let key = row.parse_value()?.key;
+        let belongs = !key.is_empty() && key.starts_with(self.prefix);
+        let has_room = !belongs || self.candidates.as_mut().is_none_or(|candidates| candidates.insert(key));
+        if !has_room {
+            self.candidates = None;
+        }
+        Ok(())
+    }
+}
+
+/// Number and size of the differing keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DifferenceCounts {
+    /// Keys that only the second store has.
+    pub added: u64,
+    /// Keys that only the first store has.
+    pub removed: u64,
+    /// Keys with different values.
+    pub changed: u64,
+    /// Keys with the same value, but different revisions or leases.
+    pub touched: u64,
+    /// Size of their names and values in the first store, in bytes.
+    pub bytes_a: u64,
+    /// Size of their names and values in the second store, in bytes.
+    pub bytes_b: u64,
+}
+
+impl DifferenceCounts {
+    fn add_difference(&mut self, difference: &KeyDifference) {
+        match difference.kind {
+            DifferenceKind::Added => self.added += 1,
+            DifferenceKind::Removed => self.removed += 1,
+            DifferenceKind::Changed => self.changed += 1,
+            DifferenceKind::Touched => self.touched += 1,
+        }
+        self.bytes_a += size_in_bytes(difference.a.as_ref());
+        self.bytes_b += size_in_bytes(difference.b.as_ref());
+    }
+}
+
+fn size_in_bytes(item: Option<&StoredKey>) -> u64 {
+    item.map_or(0, |item| (item.key.len() + item.value.as_ref().map_or(0, Vec::len)) as u64)
+}
+
+/// Counts differences.
+#[derive(Debug)]
+pub struct DifferenceCounter {
+    total: DifferenceCounts,
+    groups: PrefixGroups<DifferenceCounts>,
+}
+
+/// Numbers of differences.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DifferenceSummary {
+    /// All differences.
+    pub total: DifferenceCounts,
+    /// Differences by prefix, in order. Prefixes without differences are left out.
+    pub folders: Vec<(Vec<u8>, DifferenceCounts)>,
+    /// Differences of all other prefixes, if there are more than can be counted separately.
+    pub rest: Option<DifferenceCounts>,
+}
+
+impl DifferenceCounter {
+    /// Starts without differences.
+    pub fn new(grouping: KeyGrouping) -> Self {
+        DifferenceCounter { total: DifferenceCounts::default(), groups: PrefixGroups::new(grouping) }
+    }
+
+    pub fn add_difference(&mut self, difference: &KeyDifference) {
+        self.total.add_difference(difference);
+        let number = self.groups.entry_number(difference.key_name());
+        if let Some(counts) = self.groups.entry_mut(number) {
+            counts.add_difference(difference);
+        }
+    }
+
+    /// Returns the numbers.
+    pub fn finish(self) -> DifferenceSummary {
+        let (folders, rest) = self.groups.into_entries();
+        DifferenceSummary {
+            total: self.total,
+            folders,
+            rest: Some(rest).filter(|rest| *rest != DifferenceCounts::default()),
+        }
+    }
+}
