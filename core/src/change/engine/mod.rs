@@ -105,9 +105,7 @@ pub(crate) async fn execute_plan(
         }
         run.run_steps(before, &journal, &mut report).await
     };
-    let start = Instant::now();
     let done = done.await;
-    let took = start.elapsed();
     drop(machine_lock);
     if let Some(lock) = lock {
         lock.release().await;
@@ -125,6 +123,9 @@ pub(crate) async fn execute_plan(
     }
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
     let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
+    let times = report.steps.iter().map(|step| step.took.to_duration());
+    let took: Duration =
+        if plan.has_step(|it| it.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
     Ok(report.with_result(took, result))
 }
 
