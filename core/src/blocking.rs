@@ -84,7 +84,6 @@ pub struct OperationRunner {
     replay: Option<Replay>,
 }
 
-/// A call of an operation.
 pub struct OperationCall<'a> {
     /// Operation to run.
     pub entry: &'a CatalogueEntry,

@@ -79,7 +79,6 @@ pub fn refuse_secret(_: &str) -> Result<SecretText> {
     Err(SecretUnavailable.into())
 }
 
-/// Context of one call.
 pub struct CallContext<'a> {
     pub(crate) cluster: Option<Arc<Cluster>>,
     /// Settings of a cluster, if the operation does not connect to it.

@@ -14,7 +14,7 @@ use crate::value::{Record, Value};
 
 crate::args! {
     /// Arguments that select a file instead of a cluster.
-    pub struct OfflineArgs() {
+    pub struct FileSourceArgs() {
         /// Snapshot, compressed snapshot, or data dir of a stopped member to read instead of a cluster.
         db: Option<PathBuf>,
         /// Read the file even if its SHA-256 does not match, and skip its unreadable parts.
@@ -69,10 +69,12 @@ impl DataSource {
             return Ok(DataSource::Recording(ReplayArgs::read(given)?.replay.unwrap_or_default()));
         }
         let of_file =
-            OfflineArgs::PARAMS.iter().filter_map(|param| Some((param.name, layers.flags.remove(param.name)?)));
+            FileSourceArgs::PARAMS.iter().filter_map(|param| Some((param.name, layers.flags.remove(param.name)?)));
         let of_file: Record = of_file.collect();
-        let OfflineArgs { db, skip_hash_check } =
-            OfflineArgs::read(complete_args(&[OfflineArgs::PARAMS], of_file, &|path| places.absolute_path(path))?)?;
+        let FileSourceArgs { db, skip_hash_check } =
+            FileSourceArgs::read(complete_args(&[FileSourceArgs::PARAMS], of_file, &|path| {
+                places.absolute_path(path)
+            })?)?;
         let Some(path) = db else {
             if skip_hash_check {
                 let help = "pass the file as `--db`; data from a cluster has no SHA-256";
@@ -127,7 +129,7 @@ impl OperationTarget {
             OperationTarget::Cluster | OperationTarget::ClusterIf(_) | OperationTarget::Settings(_) => {
                 (ConnectionSettings::PARAMS, [].as_slice())
             }
-            OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, OfflineArgs::PARAMS),
+            OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, FileSourceArgs::PARAMS),
             OperationTarget::Nothing => ([].as_slice(), [].as_slice()),
         };
         // Without its switch, such an operation would ignore the recording and work for real.

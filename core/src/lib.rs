@@ -1,13 +1,10 @@
 //! The core of etcdsh: everything that knows etcd, and nothing that knows Nushell or Rhai.
 //!
-//! Modules in reading order:
-//! - description of operations: [`card`], [`operation`], [`args`], [`report`], the list of all: [`catalogue`], and the commands in
-//!   texts: [`text_commands`]
-//! - values: [`value`], [`units`], [`id`]; etcd's nouns: [`member`], [`endpoint`], [`profile`]
-//! - context of a call: [`context`], [`event`], [`progress`], [`error`], [`wait`], [`blocking`]
-//! - requests to etcd: [`rpc`]; etcd's files: [`mod@format`]; data dirs from snapshots: [`mod@restore`];
-//!   what Kubernetes stores: [`kube`]
-//! - changes of a cluster: [`change`]; the members' hosts: [`host`]; the operations: [`ops`]; local test clusters: [`sandbox`]
+//! A front end takes an entry of the [`catalogue`], which has a [`card`], parameters and columns, and runs it in [`blocking`]. The
+//! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
+//! steps send requests or act on a [`host`].
+//!
+//! The modules of the crates below this one are offered here too, so that a front end needs only this crate.
 
 #![warn(
     clippy::print_stdout,
@@ -21,11 +18,11 @@ pub mod catalogue;
 pub mod change;
 pub mod context;
 pub mod data_source;
+pub mod file_source;
 pub mod foreign_words;
 pub mod host;
 pub mod judgement;
 mod line_file;
-pub mod offline;
 pub mod operation;
 pub mod ops;
 pub mod releases;

@@ -8,7 +8,7 @@ use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationCard, OperationEffect};
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::offline;
+use crate::file_source;
 use crate::report::{OperationOutput, OperationReport, ReportShape};
 use crate::value::{Record, Value};
 
@@ -20,7 +20,6 @@ pub trait Operation: 'static {
     const CONDENSE: fn(Value) -> Value = std::convert::identity;
     /// Arguments.
     type Args: Args;
-    /// Result.
     type Report: OperationReport;
 
     /// Returns the capability of a call, if it is another one than on the card.
@@ -28,7 +27,6 @@ pub trait Operation: 'static {
         None
     }
 
-    /// Runs the operation.
     fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
 }
 
@@ -121,7 +119,7 @@ impl CatalogueEntry {
     pub(crate) async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
         let record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
         if let Some(file) = &ctx.file {
-            offline::warn_of_unapplied(ctx, &file.path).await;
+            file_source::warn_of_unapplied(ctx, &file.path).await;
         }
         (self.run)(ctx, record).await
     }

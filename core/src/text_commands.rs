@@ -29,7 +29,6 @@ pub struct CommandArgument {
 type KnownParam = (&'static Param, bool);
 
 impl<'e> TextCommand<'e> {
-    /// Returns the command of an example.
     pub fn from_example(entry: &'e CatalogueEntry, example: &OperationExample) -> Self {
         // An operation and the connection may have parameters of the same name, so each value is used once.
         let mut samples = example.args.to_vec();

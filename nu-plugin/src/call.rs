@@ -34,7 +34,6 @@ impl ArgumentSpans {
         self.places.push((name.into(), span));
     }
 
-    /// Adds the span of a flag.
     pub fn add_flag(&mut self, name: impl Into<String>, span: Span) {
         self.named.push((name.into(), span));
     }

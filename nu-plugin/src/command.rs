@@ -32,7 +32,6 @@ pub struct OperationCommand {
 }
 
 impl OperationCommand {
-    /// Creates the command of an operation.
     pub fn new(entry: &'static CatalogueEntry) -> Self {
         let format_example = |example| syntax::format_command(&TextCommand::from_example(entry, example));
         let examples = entry.card.examples.iter().map(|example| (format_example(example), example.about));

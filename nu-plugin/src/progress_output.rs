@@ -23,7 +23,6 @@ impl ProgressOutput {
         ProgressOutput(std::io::stderr().is_terminal().then(|| Mutex::new(ProgressDisplay::new(erasable))))
     }
 
-    /// Shows an event.
     pub fn show_event(&self, event: &OperationEvent) {
         let event = event.map_messages(translate_text);
         match self.lock_progress() {

@@ -17,7 +17,6 @@ use crate::value::NuValueReader;
 const CONFIG_NOT_SET: &str = "`$env.config.plugins.etcd` is not set; for scripts and `-c`, Nushell reads `config.nu` \
                               only with `--config FILE`, but `config.toml` is always read";
 
-/// The caller's shell.
 pub struct CallerShell<'a> {
     engine: &'a EngineInterface,
     /// Folders of the caller.

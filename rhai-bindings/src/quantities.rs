@@ -305,8 +305,12 @@ pub fn register_quantities(engine: &mut Engine, session: &Arc<ScriptSession>) {
     engine.set_fast_operators(false);
     let (int, float, text) = (TypeId::of::<INT>(), TypeId::of::<FLOAT>(), TypeId::of::<ImmutableString>());
     let mut operators = OperatorModule { module: Module::new(), session };
-    let comparisons: [(&str, fn(Ordering) -> bool); 4] =
-        [("<", Ordering::is_lt), ("<=", Ordering::is_le), (">", Ordering::is_gt), (">=", Ordering::is_ge)];
+    let comparisons = [
+        ("<", Ordering::is_lt as fn(Ordering) -> bool),
+        ("<=", Ordering::is_le),
+        (">", Ordering::is_gt),
+        (">=", Ordering::is_ge),
+    ];
     for (name, holds) in comparisons {
         for types in [int, float, text]
             .into_iter()

@@ -34,7 +34,6 @@ impl CertValidity {
 pub struct CertFiles {
     /// The certificate.
     pub cert: PathBuf,
-    /// The key.
     pub key: PathBuf,
 }
 

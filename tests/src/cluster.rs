@@ -24,7 +24,6 @@ use crate::wait::wait_until;
 
 /// A running cluster with separate folders, so that tests do not affect each other. It is stopped on drop.
 pub struct TestCluster {
-    /// The cluster.
     pub sandbox: SandboxGuard,
     /// The folders of its user.
     pub dirs: CallerDirs,

@@ -15,7 +15,6 @@ pub enum CrashOutcome {
     Crashed,
     /// It succeeded before the chosen event.
     Completed {
-        /// Its report.
         report: Json,
         /// The kinds of the counted events, in their order.
         event_kinds: Vec<String>,

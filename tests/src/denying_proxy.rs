@@ -26,7 +26,6 @@ pub struct DenialRules {
 
 /// The proxy. It stops when it is dropped.
 pub struct DenyingProxy {
-    /// Its URL.
     pub url: String,
     /// Its rules, which apply to the next call.
     pub rules: Arc<Mutex<DenialRules>>,

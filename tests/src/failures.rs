@@ -142,7 +142,6 @@ pub struct CaseTable {
 }
 
 impl CaseTable {
-    /// Adds a case with a text.
     pub fn add_text(&mut self, case: &str, seen: &str) {
         self.add_row(&format!("{case}\n  {seen}"));
     }

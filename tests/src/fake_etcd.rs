@@ -19,7 +19,6 @@ use wire::{
     SnapshotMessage, StatusMessage,
 };
 
-/// The cluster ID.
 pub const CLUSTER_ID: u64 = 0xc;
 /// The ID of the only member.
 pub const MEMBER_ID: u64 = 0xa;
@@ -109,7 +108,6 @@ impl FakeEtcd {
         members_message(self.port)
     }
 
-    /// Returns the correct status.
     pub fn correct_status(&self) -> StatusMessage {
         status_message()
     }
@@ -290,7 +288,6 @@ fn status_trailers(code: u16, message: &str) -> HeaderMap {
     trailers
 }
 
-/// Returns the URL of a server.
 pub fn server_url(server: &FakeEtcd) -> String {
     format!("http://127.0.0.1:{}", server.port)
 }

@@ -114,7 +114,6 @@ impl TestHome {
 /// An error that a Nushell script caught.
 #[derive(Debug)]
 pub struct NuError {
-    /// The error's code.
     pub code: String,
     /// The part of the script that its label marks.
     pub marked_text: String,
@@ -139,7 +138,6 @@ impl NuError {
 /// The exit status and output of a program.
 #[derive(Debug)]
 pub struct ProgramOutput {
-    /// Its exit status.
     pub status: ExitStatus,
     /// Its standard output.
     pub stdout: String,

@@ -12,7 +12,6 @@ use crate::background::{BackgroundTask, listen_on_free_port};
 
 /// A server that accepts connections, but is not etcd.
 pub struct StubServer {
-    /// Its port.
     pub port: u16,
     accepted: Arc<AtomicUsize>,
     _work: BackgroundTask,
@@ -64,7 +63,6 @@ impl StubServer {
 
 /// A port that drops connection attempts, like a firewall: its accept queue is full.
 pub struct BlackHole {
-    /// The port.
     pub port: u16,
     _listener: TcpListener,
     _queued: Vec<TcpStream>,

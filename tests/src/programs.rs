@@ -10,7 +10,6 @@ pub const ETCD_VERSIONS: &[&str] = &["3.4", "3.5", "3.6", "3.7"];
 /// The programs of one etcd version.
 #[derive(Debug, Clone)]
 pub struct EtcdPrograms {
-    /// Their folder.
     pub folder: PathBuf,
     /// Their version, for example 3.6.16.
     pub version: String,

@@ -30,7 +30,6 @@ pub enum FaultTrigger {
     OnPattern(Vec<u8>),
 }
 
-/// The effect of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultEffect {
     /// Closes the connection in both directions.

@@ -14,13 +14,10 @@ use crate::wait::wait_until;
 /// The start configuration of a member.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
-    /// Its name.
     pub name: String,
-    /// Its peer URL.
     pub peer_url: String,
     /// Its client URLs, separated by commas. It advertises the first one.
     pub client_url: String,
-    /// Its data dir.
     pub data_dir: PathBuf,
     /// Its WAL dir, if the WAL is not in the data dir.
     pub wal_dir: Option<PathBuf>,

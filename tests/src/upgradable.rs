@@ -14,7 +14,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster whose members start etcd through separate symbolic links.
 pub struct UpgradableCluster {
-    /// The cluster.
     pub cluster: TestCluster,
     links: tempfile::TempDir,
 }

@@ -63,7 +63,6 @@ impl ProgramRunner {
         command
     }
 
-    /// Returns the command for etcdsh.
     pub(crate) fn etcdsh_command(&self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = self.program_command(&self.programs.etcdsh);
         command.args(args);

@@ -19,7 +19,6 @@ pub(crate) enum BuildProfile {
 /// The built programs of the workspace.
 #[derive(Debug)]
 pub(crate) struct BuiltPrograms {
-    /// Their folder.
     pub(crate) folder: PathBuf,
     /// The Rhai shell.
     pub(crate) etcdsh: PathBuf,

@@ -69,7 +69,7 @@ pub async fn poll_until<T>(
         };
         let elapsed = start.elapsed();
         if elapsed >= timeout {
-            return Err(WaitTimedOut { what: what.to_owned(), bound: timeout.into(), last: status }.into());
+            return Err(WaitTimedOut { what: what.to_owned(), timeout: timeout.into(), last: status }.into());
         }
         if elapsed - last_event >= EVENT_INTERVAL {
             last_event = elapsed;
@@ -120,11 +120,11 @@ pub async fn sleep(span: Duration) {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("timed out after {bound}, waiting until {what}; last status: {last}")]
+#[error("timed out after {timeout}, waiting until {what}; last status: {last}")]
 #[info(code = "wait_timeout", retryable)]
 pub struct WaitTimedOut {
     what: String,
-    bound: ElapsedTime,
+    timeout: ElapsedTime,
     last: String,
 }
 
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn timeout_names_the_condition_and_its_last_status() {
         let (what, last) = ("infra4 has caught up".to_owned(), "it is 500 log entries behind".to_owned());
-        let error = WaitTimedOut { what, bound: Duration::from_secs(60).into(), last };
+        let error = WaitTimedOut { what, timeout: Duration::from_secs(60).into(), last };
         insta::assert_snapshot!(crate::test_errors::summarize_errors([error.into()]), @"wait_timeout: 500 60s infra4");
     }
 }

@@ -55,7 +55,6 @@ macro_rules! list_samples {
 }
 pub(super) use list_samples;
 
-/// The state of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TestMemberState {
     Healthy,

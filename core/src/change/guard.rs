@@ -151,7 +151,6 @@ impl RefusalCode {
     }
 }
 
-/// A refusal of a step.
 #[derive(Debug, Clone, serde::Serialize)]
 #[serde(into = "RefusalRow")]
 pub struct StepRefusal {

@@ -226,7 +226,7 @@ pub(crate) async fn read_stored_keys(
                     query.end = [query.key.as_slice(), &[0]].concat();
                 }
                 let query = query.to_file_query(None);
-                crate::offline::read_file(ctx, "snapshot", path, move |image| {
+                crate::file_source::read_file(ctx, "snapshot", path, move |image| {
                     let send = |page: Vec<crate::format::view::StoredKey>| {
                         sender.blocking_send(page.into_iter().map(KeyValue::from).collect()).is_ok()
                     };

@@ -275,7 +275,6 @@ impl ChangeReport {
     }
 }
 
-/// Builds the table of a plan.
 pub fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedStep> {
     let build_row = |(number, step): (usize, &PlanStep)| PlannedStep {
         number: to_i64(number) + 1,

@@ -99,13 +99,13 @@ fn find_current_samples<'w>(written: &'w [RevisionSample], now: &RevisionSample)
 /// Returns the samples with plausible times, in the order in which they were written.
 fn filter_plausible(current_samples: &[RevisionSample], now: &RevisionSample) -> Vec<RevisionSample> {
     // The last sample of a boot has the best clock: it may have been set since boot.
-    let set = |boot: &String| {
+    let find_boot_time = |boot: &String| {
         let mut of_boot =
             current_samples.iter().chain([now]).filter_map(|sample| Some((sample.time, sample.uptime.as_ref()?)));
         of_boot.rfind(|(_, (known, _))| known == boot).map(|(time, (_, ran))| time - ran)
     };
     let time = |sample: &RevisionSample| match &sample.uptime {
-        Some((boot, ran)) => set(boot).map_or(sample.time, |start| start + ran),
+        Some((boot, ran)) => find_boot_time(boot).map_or(sample.time, |start| start + ran),
         None => sample.time,
     };
     let mut latest = i64::MIN;
@@ -193,12 +193,12 @@ pub(crate) fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revi
 /// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this machine. A source
 /// is named as in [`record_restore`].
 pub(crate) fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option<(UtcTimestamp, Revision)> {
-    let known = |of: String| {
+    let find_newest = |of: String| {
         let own = of.parse().map(|cluster| read_samples(dirs, cluster)).unwrap_or_default();
         let own = own.into_iter().map(|sample| (sample.revision, sample.time));
         own.chain(restored_clusters(dirs, &of).into_iter().map(|(_, revision, time)| (revision, time))).max()
     };
-    let newest = descendants(dirs, of).into_iter().filter_map(known).max();
+    let newest = descendants(dirs, of).into_iter().filter_map(find_newest).max();
     newest.map(|(revision, time)| (UtcTimestamp(time), Revision(revision)))
 }
 

@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn cluster_is_the_one_of_most_data_dirs() {
-        let of = |clusters: &[u64]| {
+        let choose_cluster = |clusters: &[u64]| {
             let hosts =
                 clusters.iter().zip(1..).map(|(cluster, id)| host("a", HostProcessState::Stopped, data(id, *cluster)));
             most_common_cluster(
@@ -210,7 +210,7 @@ mod tests {
             )
         };
         assert_eq!(
-            [of(&[7, 8, 7]), of(&[7]), of(&[7, 8]), of(&[])],
+            [choose_cluster(&[7, 8, 7]), choose_cluster(&[7]), choose_cluster(&[7, 8]), choose_cluster(&[])],
             [Some(ClusterId(7)), Some(ClusterId(7)), None, None]
         );
     }

@@ -364,7 +364,6 @@ impl ClusterView {
         self.get(leader)
     }
 
-    /// Returns the role of a member.
     pub fn member_role(&self, view: &MemberView) -> MemberRole {
         if !view.member.has_started() && view.known_status().is_none() {
             MemberRole::Unstarted

@@ -25,7 +25,7 @@ use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::event::OperationEvent;
 use crate::profile::{CommandLine, MemberCommands};
-use crate::releases::settings::SettingOrigin;
+use crate::releases::SettingOrigin;
 use crate::sandbox::end_of_log;
 use crate::wait::{WaitStatus, poll_until};
 

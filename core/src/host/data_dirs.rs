@@ -9,8 +9,8 @@ use super::{DataOwner, HostError, HostWork};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::file_source::PROGRESS_INTERVAL;
 use crate::format::wal::{WalMetadata, find_metadata, parse_name};
-use crate::offline::PROGRESS_INTERVAL;
 use crate::restore::WAL_SIZE;
 use crate::units::ByteSize;
 

@@ -10,7 +10,7 @@ use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
 use crate::format::wal::parse_name;
-use crate::releases::settings::SettingOrigin;
+use crate::releases::SettingOrigin;
 use crate::sandbox::{end_of_log, find_last_error};
 use crate::units::{ByteSize, escape_text, quote_argument};
 

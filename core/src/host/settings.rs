@@ -8,7 +8,7 @@ use std::str::CharIndices;
 use super::machine::HostMachine;
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::releases::settings::SettingOrigin;
+use crate::releases::SettingOrigin;
 use crate::version::Version;
 
 /// The flags of a start configuration.

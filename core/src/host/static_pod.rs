@@ -725,7 +725,6 @@ struct HostPath {
 /// A volume mount of a container.
 #[derive(Debug)]
 struct ContainerMount {
-    /// The path in the container.
     at: PathBuf,
     /// The path on the host, or none for a volume without a host folder.
     from: Option<PathBuf>,

@@ -3,12 +3,7 @@
 use super::prelude::*;
 use crate::change::actions::check_space::refuse_full_database;
 use crate::change::actions::{CompareHashes, DisarmAlarm};
-use crate::format::schema::ClusterRecords;
-use crate::id::MemberId;
-use crate::member::{Member, MemberRef};
-use crate::offline;
 use crate::rpc::{Alarm, AlarmKind};
-use crate::units::ByteSize;
 
 record! {
     /// An active alarm.
@@ -41,7 +36,7 @@ impl Operation for AlarmList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<AlarmRow>> {
         let (alarms, members) = match ctx.file.as_ref().map(|file| &file.path) {
             Some(path) => {
-                let records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
+                let records = file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 (records.alarms, records.members)
             }
             None => {

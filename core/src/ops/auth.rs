@@ -1,13 +1,10 @@
 //! Operations on authentication.
 
-use std::sync::Arc;
-
 use super::prelude::*;
 use crate::change::access::{
     add_access_inputs, add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
 };
-use crate::rpc::{AccessChange, Node};
-use crate::units::escape_word;
+use crate::rpc::AccessChange;
 
 record! {
     /// Authentication of a cluster.

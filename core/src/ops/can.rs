@@ -7,7 +7,6 @@ use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
 use crate::change::judge::refusals::add_refusals;
 use crate::change::observe::compare_statuses;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
-use crate::member::MemberRef;
 use crate::ops::defrag;
 use crate::ops::leader::{Args as MoveArgs, LeaderMove};
 use crate::ops::member::{self, replace};

@@ -3,11 +3,7 @@
 use crate::change::actions::CompactHistory;
 use crate::change::revision_samples;
 use crate::change::revision_samples::resolve_time;
-use crate::error::ErrorInfo;
-use crate::id::{ClusterId, Revision};
 use crate::ops::prelude::*;
-use crate::units::{ElapsedTime, UtcTimestamp};
-use crate::value::Value;
 
 args! {
     pub struct Args() {

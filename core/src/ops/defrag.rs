@@ -1,20 +1,15 @@
 //! The operation `defrag`.
 
-use std::time::{Duration, Instant};
-
 use crate::change::actions::defragment::find_skip_reason;
 use crate::change::actions::{DefragmentMember, RestartMember};
 use crate::change::engine::journal::list_runs;
 use crate::change::hosts::NoHostDriver;
-use crate::change::view::MemberView;
 use crate::change::{HostClosures, HostRequirements};
 use crate::host::defragment_flag;
-use crate::member::MemberRef;
 use crate::ops::alarm::check_quota;
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 use crate::rule::{MemberVariables, Rule};
-use crate::units::{ByteSize, ElapsedTime};
 use crate::wait::sleep_cancellable;
 
 args! {

@@ -1,24 +1,13 @@
 //! The operation `delete`.
 
-use std::path::PathBuf;
-
 use serde::Deserialize;
 
-use crate::change::actions::{DeleteKeys, SaveSnapshot};
-use crate::change::keys::{KeySelection, ObservedKeys, label_key};
-use crate::change::observe_keys::{
-    observe_keys, observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys,
-};
-use crate::change::view::MemberView;
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::event::OperationEvent;
-use crate::id::Revision;
+use crate::change::actions::DeleteKeys;
+use crate::change::keys::{ObservedKeys, label_key};
+use crate::change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
-use crate::rpc::{KeySink, KeyValue, read_keys};
 use crate::text_file::decode_text;
-use crate::units::{ByteSize, KeyBytes};
-use crate::value::Value;
 
 /// The largest size of keys and values that are deleted at once. The members load them into memory to compare their revisions.
 const MAX_DELETED_BYTES: i64 = 1 << 30;

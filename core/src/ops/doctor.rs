@@ -1,9 +1,5 @@
 //! The operation `doctor`. It gathers facts about all members at once, and judges them with pure functions.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
-
 use tokio::time::timeout;
 
 use crate::change::judge::facts::{BackupFacts, ClusterFacts};
@@ -12,19 +8,13 @@ use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
 use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_answer;
-use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
-use crate::error::Error;
-use crate::event::OperationEvent;
 use crate::ops::backup::list_sound_backups;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
 use crate::profile::{Profile, discover_endpoints};
 use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
-use crate::rpc::Cluster;
-use crate::units::ElapsedTime;
-use crate::version::{Version, VersionSpec};
 
 args! {
     pub struct Args() {

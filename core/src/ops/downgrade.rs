@@ -1,7 +1,5 @@
 //! The operations on a downgrade by one minor version: `downgrade status`, `validate`, `enable` and `cancel`.
 
-use std::sync::Arc;
-
 use super::prelude::*;
 use super::upgrade_check::{VersionFinding, check_members, check_settings, format_minor_version, inspect_cluster};
 use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
@@ -9,13 +7,8 @@ use crate::change::actions::{CancelDowngrade, EnableDowngrade};
 use crate::change::guard::StepRefusal;
 use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::observe::compare_statuses;
-use crate::error::Error;
-use crate::event::OperationEvent;
+use crate::releases::FIRST_WITH_DOWNGRADE;
 use crate::releases::ReleaseSeverity;
-use crate::releases::upgrade_steps::FIRST_WITH_DOWNGRADE;
-use crate::rpc::Node;
-use crate::units::escape_word;
-use crate::version::{Version, VersionSpec};
 
 pub(crate) struct DowngradeStatus;
 

@@ -1,16 +1,9 @@
 //! The operation `hash`.
 
-use std::path::Path;
-
 use crate::change::hash::{DataConsistency, HashReport, HashRow, compare_members};
-use crate::change::revision_samples::resolve_revision;
-use crate::format::bolt::BoltFile;
 use crate::format::hashkv::compute_hashkv;
-use crate::id::Revision;
-use crate::offline;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
-use crate::units::{ElapsedTime, UtcTimestamp};
 
 args! {
     pub struct Args() {
@@ -68,7 +61,7 @@ async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision
         let hash = compute_hashkv(image, revision.map(|revision| revision.0), None)?;
         Ok((hash, image.read_control().has_skipped_damage()))
     };
-    let (hash, is_part) = offline::read_file(ctx, "db", path, hash).await?;
+    let (hash, is_part) = file_source::read_file(ctx, "db", path, hash).await?;
     let row = HashRow {
         member_id: None,
         name: Some(path.file_name().unwrap_or_default().to_string_lossy().into_owned()),

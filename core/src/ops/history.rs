@@ -2,32 +2,22 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::path::Path;
-use std::sync::Arc;
 
 use super::backup::suggest_backup_before;
 use super::keys::check_limit;
 use super::prelude::*;
 use crate::args::{Kind, Typed};
 use crate::caller_dirs::CallerDirs;
-use crate::change::keys::{ChangeSink, KeyScan, KeySelection};
+use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
-use crate::error::{Error, ErrorInfo};
-use crate::event::OperationEvent;
-use crate::format::bolt::BoltFile;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
-use crate::id::{LeaseId, Revision};
 use crate::kube::object::read_object;
-use crate::offline;
-use crate::rpc::{
-    Cluster, KeyChange, KeyValue, Node, RangeQuery, ReadConsistency, WatchEvent, WatchScope, find_reader,
-};
-use crate::stream::{PageSender, RowStream};
-use crate::units::{ByteSize, KeyBytes, UtcTimestamp, format_minutes, quote_argument};
-use crate::value::Record;
+use crate::rpc::{KeyChange, WatchEvent, WatchScope};
+use crate::stream::PageSender;
+use crate::units::{format_minutes, quote_argument};
 use crate::wait::MAX_PAUSE;
 
 /// Approximate size in bytes of a page of rows from a file.
@@ -235,7 +225,7 @@ impl Operation for HistoryOperation {
         match ctx.read_source()? {
             _ if limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
             ReadSource::File(path) => {
-                offline::stream_rows(ctx, "db", path, move |image, send_page| {
+                file_source::stream_rows(ctx, "db", path, move |image, send_page| {
                     let (mut wanted, mut live) = (true, None);
                     let mut send_page = |mut page: Vec<HistoryRow>| {
                         for row in &mut page {

@@ -1,18 +1,9 @@
 //! The operations `get` and `keys`, and the checks of arguments that all reads of keys share.
 
-use std::sync::Arc;
-
 use super::prelude::*;
-use crate::change::revision_samples::resolve_revision;
 use crate::format::view::{self, KeyQuery, KeyView, StoredKey};
-use crate::id::{LeaseId, Revision};
-use crate::offline;
-use crate::rpc::{
-    KeySink, KeyValue, NO_RANGE_END, RangeQuery, ReadConsistency, find_reader, name_revision_argument, prefix_end,
-    read_keys,
-};
-use crate::stream::{PageSender, RowStream};
-use crate::units::{ByteSize, KeyBytes, UtcTimestamp};
+use crate::rpc::{NO_RANGE_END, name_revision_argument, prefix_end};
+use crate::stream::PageSender;
 
 args! {
     pub struct GetArgs(
@@ -67,7 +58,7 @@ impl Operation for GetOperation {
                 let file_query =
                     KeyQuery { end: Some([query.key.as_slice(), &[0]].concat()), ..query.to_file_query(Some(1)) };
                 let page =
-                    offline::read_file(ctx, "db", path, move |image| KeyView::new(image, file_query)?.next_page())
+                    file_source::read_file(ctx, "db", path, move |image| KeyView::new(image, file_query)?.next_page())
                         .await?;
                 return Ok(page.unwrap_or_default().into_iter().next().map(|item| KeyRow::new(item.into(), false)));
             }
@@ -164,7 +155,7 @@ impl Operation for KeysOperation {
             (_, None) => ctx.stream_rows(async move |_| Ok(())).await,
             (ReadSource::File(path), Some(query)) => {
                 let file_query = query.to_file_query(limit);
-                offline::stream_rows(ctx, "db", path, move |image, send_page| {
+                file_source::stream_rows(ctx, "db", path, move |image, send_page| {
                     let keys_only = file_query.keys_only;
                     let build_row = |item: StoredKey| KeyRow::new(item.into(), keys_only);
                     view::read_keys(image, file_query, |page| send_page(page.into_iter().map(build_row).collect()))?;

@@ -2,7 +2,6 @@
 
 use super::prelude::*;
 use crate::change::actions::MoveLeader;
-use crate::member::MemberRef;
 
 // The operation `leader move`. `move` is a Rust keyword, so the file has another name.
 

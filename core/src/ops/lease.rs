@@ -1,24 +1,16 @@
 //! The operations `lease list` and `lease revoke`.
 
-use std::sync::Arc;
-
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 
 use super::prelude::*;
 use crate::change::actions::RevokeLease;
 use crate::change::actions::revoke_lease::{LeaseNotFound, observe_lease};
-use crate::error::Error;
 use crate::format::leases::{LeaseKeyCount, read_leases};
-use crate::id::LeaseId;
-use crate::offline;
 use crate::rpc::LiveLease;
-use crate::stream::RowStream;
-use crate::units::ElapsedTime;
 
 /// Limit for parallel queries, because the leader answers all of them.
 const MAX_PARALLEL_QUERIES: usize = 32;
-/// Rows per page.
 const ROWS_PER_PAGE: usize = 256;
 
 record! {
@@ -79,11 +71,11 @@ impl Operation for LeaseList {
         let cluster = match ctx.read_source()? {
             ReadSource::Cluster(cluster) => Arc::clone(cluster),
             ReadSource::File(path) => {
-                let read = |image: &_, send_page: offline::RowHandler<'_, LeaseRow>| {
+                let read = |image: &_, send_page: file_source::RowHandler<'_, LeaseRow>| {
                     read_leases(image, |part| send_page(part.into_iter().map(LeaseRow::from).collect()))?;
                     Ok(())
                 };
-                return offline::stream_rows(ctx, "db", path, read).await;
+                return file_source::stream_rows(ctx, "db", path, read).await;
             }
         };
         ctx.stream_rows(move |pages| async move {

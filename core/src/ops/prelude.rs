@@ -3,16 +3,36 @@
 //! A card ends with `..READS`, `..changes(capability)` or `..destroys(capability)`. There is no default for the effect or the
 //! capability, so neither can be forgotten.
 
+pub(crate) use std::collections::BTreeMap;
+pub(crate) use std::path::{Path, PathBuf};
+pub(crate) use std::sync::Arc;
+pub(crate) use std::time::{Duration, Instant};
+
 pub(crate) use crate::args::{BadArgument, NoArgs};
 pub(crate) use crate::card::{Capability, OperationCard, OperationTarget};
 use crate::card::{ExampleValue, OperationEffect};
+pub(crate) use crate::change::actions::SaveSnapshot;
+pub(crate) use crate::change::keys::KeySelection;
+pub(crate) use crate::change::observe_keys::observe_keys;
+pub(crate) use crate::change::revision_samples::resolve_revision;
+pub(crate) use crate::change::view::MemberView;
 pub(crate) use crate::change::{
     ChangeAction, ChangePlan, ClusterChange, ClusterView, ObserveDepth, observe_cluster, observe_members,
 };
 pub(crate) use crate::context::{CallContext, ReadSource};
-pub(crate) use crate::error::Result;
+pub(crate) use crate::error::{Error, ErrorInfo, Result, SendState};
+pub(crate) use crate::event::OperationEvent;
+pub(crate) use crate::format::bolt::BoltFile;
+pub(crate) use crate::format::schema::ClusterRecords;
+pub(crate) use crate::id::{ClusterId, LeaseId, MemberId, Revision};
+pub(crate) use crate::member::{Member, MemberRef};
 pub(crate) use crate::operation::Operation;
-pub(crate) use crate::{args, choice, record};
+pub(crate) use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
+pub(crate) use crate::stream::RowStream;
+pub(crate) use crate::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
+pub(crate) use crate::value::{Record, Value};
+pub(crate) use crate::version::{Version, VersionSpec};
+pub(crate) use crate::{args, choice, file_source, record};
 
 /// The rest of the card of an operation that only reads a running cluster.
 pub(crate) const READS: OperationCard = OperationCard {
@@ -49,7 +69,6 @@ macro_rules! example {
 }
 pub(crate) use example;
 
-/// A closure in an example.
 pub(crate) const CLOSURE: ExampleValue = ExampleValue::Closure;
 pub(crate) const HOST_CLOSURE: ExampleValue = ExampleValue::HostClosure;
 

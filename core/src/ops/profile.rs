@@ -1,10 +1,7 @@
 //! The operations `profile list`, `profile show` and `profile env`.
 
 use super::prelude::*;
-use crate::event::OperationEvent;
 use crate::profile::{Profile, describe_profiles};
-use crate::units::{ElapsedTime, escape_word};
-use crate::value::{Record, Value};
 
 record! {
     /// A profile.

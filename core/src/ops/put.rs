@@ -2,21 +2,14 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
 
+use crate::change::actions::PutKey;
 use crate::change::actions::write_keys::refuse_large_value;
-use crate::change::actions::{PutKey, SaveSnapshot};
-use crate::change::keys::{KeySelection, NewValue};
-use crate::change::observe_keys::{KubernetesUse, is_kubernetes_value, observe_keys, refuse_kubernetes_key};
+use crate::change::keys::NewValue;
+use crate::change::observe_keys::{KubernetesUse, is_kubernetes_value, refuse_kubernetes_key};
 use crate::context::ResumeState;
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::event::OperationEvent;
-use crate::id::{LeaseId, Revision};
 use crate::ops::keys::check_key;
 use crate::ops::prelude::*;
-use crate::rpc::{KeyValue, ReadConsistency, find_reader};
-use crate::units::{ByteSize, KeyBytes};
-use crate::value::Value;
 
 /// The default of etcd's `--max-request-bytes`.
 const USUAL_REQUEST: usize = 1_572_864;

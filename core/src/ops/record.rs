@@ -1,8 +1,5 @@
 //! The operation `record`.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
 use futures_util::future::{join_all, join4};
 use tokio::time::timeout;
 
@@ -13,16 +10,13 @@ use crate::change::judge::DoctorRow;
 use crate::change::judge::facts::{ClusterFacts, gather_facts};
 use crate::change::replay::{RECORDING_FORMAT, Recording, name_host_check};
 use crate::change::{HostAccess, observe_hosts};
-use crate::error::Error;
 use crate::file::NewFile;
 use crate::host::MemberDriver;
-use crate::member::Member;
 use crate::ops::backup::recorded::record_backups;
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{check_sample, judge_recording, read_backups};
 use crate::ops::prelude::*;
 use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
-use crate::units::{ByteSize, ElapsedTime, UtcTimestamp};
 
 args! {
     /// Arguments of `record`.

@@ -5,11 +5,9 @@ use futures_util::future::try_join_all;
 use super::prelude::*;
 use super::user::check_new_name;
 use crate::change::access::{add_access_inputs, add_lockout_inputs};
-use crate::error::{ErrorInfo, SendState};
-use crate::format::schema::{self, ClusterRecords, KeyAccess, PermissionRecord};
-use crate::offline;
+use crate::format::schema;
+use crate::format::schema::{KeyAccess, PermissionRecord};
 use crate::rpc::{AccessChange, prefix_end};
-use crate::units::{KeyBytes, escape_word};
 
 choice! {
     /// Keys that a permission covers.
@@ -92,7 +90,7 @@ impl Operation for RoleList {
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<RoleRow>> {
         let roles = match ctx.read_source()? {
-            ReadSource::File(path) => offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?.roles,
+            ReadSource::File(path) => file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?.roles,
             ReadSource::Cluster(cluster) => {
                 let deadline = cluster.call_deadline();
                 let read = |node: std::sync::Arc<crate::rpc::Node>| async move {
@@ -368,7 +366,6 @@ fn describe_range(key: &[u8], range_end: &[u8]) -> String {
     }
 }
 
-/// Describes a permission.
 fn describe_permission(permission: &PermissionRecord) -> String {
     format!("{} access to {}", permission.access, describe_range(&permission.key, &permission.range_end))
 }

@@ -2,13 +2,9 @@
 
 use crate::change::actions::{MoveLeader, RestartMember};
 use crate::change::hosts::NoHostDriver;
-use crate::change::view::MemberView;
 use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
-use crate::error::Error;
-use crate::member::MemberRef;
 use crate::ops::prelude::*;
-use crate::units::{ClosureId, ElapsedTime};
-use crate::version::VersionSpec;
+use crate::units::ClosureId;
 
 args! {
     pub struct Args(

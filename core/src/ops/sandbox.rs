@@ -1,11 +1,9 @@
 //! Operations on local test clusters, which consist of real etcd processes.
 
-use std::path::PathBuf;
 use std::pin::pin;
 
 use crate::ops::prelude::*;
 use crate::sandbox::{Breakage, MemberRow, Sandbox, SandboxMemberName, SandboxName, SandboxOptions};
-use crate::units::ElapsedTime;
 
 const ON_SANDBOX: OperationCard = OperationCard { target: OperationTarget::Nothing, ..changes(Capability::Sandbox) };
 

@@ -1,24 +1,17 @@
 //! The operation `space recover`, and the breakdown of what takes the space.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
-
 use super::alarm::check_quota;
 use super::defrag::{describe_downtime, find_copy_speed};
 use super::prelude::*;
 use super::rolling_restart::{order_members, plan_member_steps};
 use crate::change::actions::check_space::{is_nearly_full, refuse_unknown_space, suggest_remedy};
-use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite, SaveSnapshot};
+use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::revision_samples::resolve_time;
-use crate::change::view::MemberView;
 use crate::error::CallInterrupted;
 use crate::format::prefix::KeyGrouping;
-use crate::id::Revision;
-use crate::rpc::{AlarmKind, KeyValue, Node, RangeQuery, ReadConsistency};
-use crate::units::{ByteSize, UtcTimestamp, printable_text};
-use crate::value::Value;
+use crate::rpc::AlarmKind;
+use crate::units::printable_text;
 
 args! {
     pub struct Args() {

@@ -13,11 +13,10 @@ use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::unreachable_cluster::{
     add_known_rows, has_running_quorum, is_no_answer, observe_with_hosts, view_of_hosts,
 };
-use crate::change::view::{MemberRole, MemberVerdict, MemberView, shorten_failure};
+use crate::change::view::{MemberRole, MemberVerdict, shorten_failure};
 use crate::endpoint::Endpoint;
-use crate::id::MemberId;
 use crate::rpc::AlarmKind;
-use crate::units::{ByteSize, ElapsedTime, ShareOfWhole};
+use crate::units::ShareOfWhole;
 
 record! {
     /// The status that a member reports.

@@ -1,25 +1,13 @@
 //! The operation `undelete`.
 
-use std::path::{Path, PathBuf};
-
 use crate::change::actions::RestoreKeys;
-use crate::change::keys::{
-    DeletionSummary, KeyScan, KeySelection, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys,
-};
-use crate::change::observe_keys::{
-    add_older_use, find_kubernetes_use, observe_keys, refuse_kubernetes_key, select_keys,
-};
+use crate::change::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
+use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
 use crate::change::revision_samples::resolve_time;
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::event::OperationEvent;
-use crate::id::Revision;
 use crate::ops::backup::find_backup;
 use crate::ops::backup::suggest_backup;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
-use crate::rpc::{ReadConsistency, find_reader};
-use crate::units::{KeyBytes, UtcTimestamp};
-use crate::value::Value;
 
 args! {
     pub struct Args(

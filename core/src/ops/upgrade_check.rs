@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
-
 use ReleaseSeverity::{Error, Warning};
 use futures_util::future::{join, join_all};
 
@@ -14,20 +12,16 @@ use crate::change::judge::checks::run_checks;
 use crate::change::judge::facts::{ClusterFacts, gather_ports_and_hosts};
 use crate::change::judge::finding::ClusterFinding;
 use crate::change::observe::compare_statuses;
-use crate::change::view::MemberView;
 use crate::file::StagingDir;
 use crate::format::snap::SnapFile;
 use crate::format::storage_error::{FileLocation, StorageError};
 use crate::format::v2::V2Store;
 use crate::format::wal::{EntryKind, collect_entries, is_v2_user_request, request_name};
 use crate::host::{MemberDriver, StartSetting};
-use crate::id::MemberId;
 use crate::releases::NEWEST_KNOWN_VERSION;
-use crate::releases::release_bugs::RELEASE_BUGS;
-use crate::releases::settings::{SettingEffect, SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings};
-use crate::releases::upgrade_steps::{self, CHANGED_AUTH_ENTRIES, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES};
-use crate::rpc::Node;
-use crate::version::{Version, VersionSpec};
+use crate::releases::RELEASE_BUGS;
+use crate::releases::{self, CHANGED_AUTH_ENTRIES, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES};
+use crate::releases::{SettingEffect, SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings};
 
 use crate::releases::ReleaseSeverity;
 
@@ -188,7 +182,7 @@ fn check_minor_upgrade(
     findings: &mut Vec<VersionFinding>,
 ) {
     use ReleaseSeverity::{Error, Info};
-    for required in upgrade_steps::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
+    for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
             let message =
@@ -201,18 +195,15 @@ fn check_minor_upgrade(
             );
         }
     }
-    for advice in upgrade_steps::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
+    for advice in releases::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
         let finding = VersionFinding::new(advice.severity, advice.code, advice.message, advice.remedy);
         findings.push(finding.with_source(advice.source));
     }
     findings.extend(inspection.auth.as_ref().and_then(check_auth));
     check_leftovers(view, to, inspection, findings);
     check_settings(view, to, inspection, findings);
-    let back = if to >= upgrade_steps::FIRST_WITH_DOWNGRADE {
-        "a downgrade leads back"
-    } else {
-        "a restored snapshot leads back"
-    };
+    let back =
+        if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade leads back" } else { "a restored snapshot leads back" };
     let message =
         format!("until the last member is upgraded, the others can return to the old version; afterwards only {back}");
     findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));

@@ -1,7 +1,6 @@
 //! The operation `usage`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,12 +9,8 @@ use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
-use crate::id::ClusterId;
 use crate::line_file::LineFile;
-use crate::offline;
-use crate::rpc::{KeySink, KeyValue, read_keys};
-use crate::units::{ByteSize, KeyBytes, ShareOfWhole, UtcTimestamp};
-use crate::value::{Record, Value};
+use crate::units::ShareOfWhole;
 
 args! {
     pub struct Args() {
@@ -85,20 +80,20 @@ impl Operation for UsageOperation {
         let below = prefix.map_or_else(Vec::new, |prefix| prefix.0);
         let scope = LookScope::new(&below, depth, &separator);
         let grouping = build_grouping(depth, separator)?.for_keys_below(below.clone());
-        let (folders, rest, is_file) = match ctx.read_source()? {
+        let (prefixes, rest, is_file) = match ctx.read_source()? {
             ReadSource::File(path) => {
-                let all = offline::read_file(ctx, "db", path, move |image| measure_usage(image, grouping)).await?;
-                (all.folders, all.rest, true)
+                let all = file_source::read_file(ctx, "db", path, move |image| measure_usage(image, grouping)).await?;
+                (all.prefixes, all.rest, true)
             }
             ReadSource::Cluster(cluster) => {
                 let mut sum = UsageSum(ClusterUsageCounter::new(grouping));
                 read_keys(cluster, build_prefix_query(&below, 0), None, &mut sum).await?;
                 let all = sum.0.finish();
-                (all.folders, all.rest, false)
+                (all.prefixes, all.rest, false)
             }
         };
         let mut rows: Vec<UsageRow> =
-            folders.into_iter().map(|folder| build_usage_row(folder, is_file, false)).collect();
+            prefixes.into_iter().map(|usage| build_usage_row(usage, is_file, false)).collect();
         rows.extend(rest.map(|rest| build_usage_row(rest, is_file, true)));
         rows.sort_by_key(|row| Reverse(row.size.0.saturating_add(row.old_size.map_or(0, |size| size.0))));
         if let Some(cluster_id) = ctx.cluster.as_ref().and_then(|cluster| cluster.cluster_id()) {

@@ -8,10 +8,8 @@ use crate::change::access::{
     ROOT, UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password,
 };
 use crate::change::actions::access::SecretFile;
-use crate::format::schema::ClusterRecords;
-use crate::offline;
 use crate::rpc::AccessChange;
-use crate::units::{escape_word, quote_argument};
+use crate::units::quote_argument;
 
 /// Checks the name of a new user or role.
 pub(crate) fn check_new_name(argument: &str, name: &str) -> Result<(), BadArgument> {
@@ -62,7 +60,7 @@ impl Operation for UserList {
         let cluster = match ctx.read_source()? {
             ReadSource::Cluster(cluster) => cluster,
             ReadSource::File(path) => {
-                let records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
+                let records = file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 let users = records.users.iter();
                 return Ok(users.map(|user| UserRow::new(&user.name, &user.roles, Some(user.has_password))).collect());
             }
@@ -383,15 +381,15 @@ pub(crate) mod tests {
     #[test]
     fn user_must_exist_and_own_password_is_noted() {
         let view = view_with_users(true, "root");
-        let set = |name: &str| {
+        let change_password = |name: &str| {
             approve(
                 &view,
                 UserPassword::plan(&view, UserPasswordArgs { name: name.to_owned(), new_password_file: None }),
             )
         };
-        assert!(set("root").unwrap().contains("profile"));
-        assert!(!set("ann").unwrap().contains("profile"));
-        let error = set("bob").unwrap_err();
+        assert!(change_password("root").unwrap().contains("profile"));
+        assert!(!change_password("ann").unwrap().contains("profile"));
+        let error = change_password("bob").unwrap_err();
         assert!(error.code() == "user_not_found" && error.help().unwrap().contains("`user list`"), "{error:?}");
     }
 

@@ -1,13 +1,8 @@
 //! The operation `wal list`.
 
-use std::path::{Path, PathBuf};
-
 use super::prelude::*;
 use super::usage::to_signed;
-use crate::error::{Error, ErrorInfo};
 use crate::format::wal::{RecordUsage, WalSummary, summarize_wal};
-use crate::id::{ClusterId, MemberId};
-use crate::units::ByteSize;
 
 args! {
     pub struct Args(

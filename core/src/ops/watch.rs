@@ -1,22 +1,13 @@
 //! The operation `watch`.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
 use tokio::time::timeout_at;
 
 use super::history::KeyChangeKind;
 use super::keys::{check_key, check_limit};
 use super::prelude::*;
-use crate::change::revision_samples::resolve_revision;
-use crate::error::{Error, ErrorInfo};
 use crate::format::schema::KeyAccess;
-use crate::id::{ClusterId, LeaseId, Revision};
-use crate::rpc::{
-    Cluster, KeyChange, KeyChangeStream, Node, RangeQuery, ReadConsistency, WatchEvent, WatchQuery, prefix_end,
-};
-use crate::stream::{PageSender, RowStream};
-use crate::units::{ElapsedTime, KeyBytes, UtcTimestamp};
+use crate::rpc::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, prefix_end};
+use crate::stream::PageSender;
 use crate::wait::{MAX_PAUSE, sleep};
 
 args! {
@@ -157,7 +148,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a watch counts as established.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Limits of a watch.
 struct WatchLimits {
     /// Number of changes.
     changes: Option<usize>,

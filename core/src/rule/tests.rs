@@ -81,9 +81,9 @@ fn rules_about_other_members(#[case] rule: &str, #[case] member: usize) {
 fn given_quota_replaces_an_unreported_one() {
     let view = cluster();
     let rule = Rule::parse("db_quota == 500MB && quota_usage == 0.8").unwrap();
-    let of = |member: &MemberView, quota| rule.is_fulfilled(&MemberVariables::new(&view, member, quota));
-    assert_eq!(of(&view.members[1], Some(ByteSize(500_000_000))), Ok(true));
-    assert_eq!(of(&view.members[0], Some(ByteSize(500_000_000))), Ok(false));
+    let evaluate = |member: &MemberView, quota| rule.is_fulfilled(&MemberVariables::new(&view, member, quota));
+    assert_eq!(evaluate(&view.members[1], Some(ByteSize(500_000_000))), Ok(true));
+    assert_eq!(evaluate(&view.members[0], Some(ByteSize(500_000_000))), Ok(false));
 }
 
 #[test]

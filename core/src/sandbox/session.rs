@@ -20,7 +20,6 @@ const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The time that the system may take to kill, suspend or resume a process.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A locked sandbox.
 pub(super) struct LockedSandbox<'a> {
     pub(super) sandbox: &'a Sandbox,
     pub(super) state: SandboxState,

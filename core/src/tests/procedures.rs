@@ -133,9 +133,9 @@ fn new_member_without_data_is_removed_and_added_again() {
     let all = format!("save_snapshot stop_member remove_member add_member start_member promote_member {FINISH}");
     assert_eq!(plan_words(&lost, args("infra2")), all);
     // The data of a current member is never archived.
-    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(7)) });
+    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(7)) });
     let codes =
-        |view: &ClusterView| check_action(&aside, view).into_iter().map(|refusal| refusal.code).collect::<Vec<_>>();
+        |view: &ClusterView| check_action(&archive, view).into_iter().map(|refusal| refusal.code).collect::<Vec<_>>();
     let started = with_second_member(
         Some(readded_member(7, TestMemberState::Unstarted, true)),
         host(2, HostProcessState::Stopped, data_of(7)),
@@ -271,7 +271,7 @@ fn guards_refuse_to_take_members_down() {
     let hosts = |data: DataOwner, process: HostProcessState| vec![host(2, process, data)];
     let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
     let defragment = ChangeAction::from(DefragmentMember::new(MemberId(2)));
-    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
+    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
     let start = ChangeAction::from(StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] });
     let stale = |lag: i64| {
         let mut members = healthy();
@@ -296,12 +296,12 @@ fn guards_refuse_to_take_members_down() {
         (view(version(1, "3.5.4", healthy()), vec![]), defragment.clone()),
         (view(version(1, "3.6.4", stale(1001)), vec![]), defragment.clone()),
         (view(learner, vec![]), defragment),
-        (view(healthy(), hosts(data_of(9), HostProcessState::Running)), aside.clone()),
-        (view(healthy(), hosts(foreign.clone(), HostProcessState::Stopped)), aside.clone()),
-        (view(healthy(), hosts(data_of(2), HostProcessState::Stopped)), aside.clone()),
+        (view(healthy(), hosts(data_of(9), HostProcessState::Running)), archive.clone()),
+        (view(healthy(), hosts(foreign.clone(), HostProcessState::Stopped)), archive.clone()),
+        (view(healthy(), hosts(data_of(2), HostProcessState::Stopped)), archive.clone()),
         (
             view(healthy(), hosts(DataOwner::Unknown("no WAL file can be read".to_owned()), HostProcessState::Stopped)),
-            aside,
+            archive,
         ),
         (
             with_second_member(

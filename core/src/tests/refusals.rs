@@ -44,7 +44,7 @@ fn process_and_data_must_belong_to_the_member() {
     let swapped = view(healthy(), vec![host(2, HostProcessState::Running, data_of(3))]);
     let stop = ChangeAction::from(StopMember { id: MemberId(2), name: "infra2".to_owned() });
     let stray = ChangeAction::from(StopMember { id: MemberId(0), name: "infra2".to_owned() });
-    let aside = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
+    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
     let unknown = || DataOwner::Unknown("there are files, and none of them is a WAL file".to_owned());
     let calling = |called: Option<&str>, data| {
         let mut seen = host(2, HostProcessState::Running, data);
@@ -70,7 +70,7 @@ fn process_and_data_must_belong_to_the_member() {
         // The expected member was unknown, and the process belongs to a current member.
         (calling(None, data_of(3)), &stray),
         // The data of a current member is not archived.
-        (with_second_member(None, host(2, HostProcessState::Stopped, data_of(3))), &aside),
+        (with_second_member(None, host(2, HostProcessState::Stopped, data_of(3))), &archive),
         // The member has started before, but its data dir is empty.
         (stopped(DataOwner::None), &restart),
         (stopped(DataOwner::None), &start),

@@ -206,7 +206,8 @@ impl InteractiveShell<'_> {
 /// Reports whether `value > path` is rather a comparison with a misspelled variable.
 fn is_comparison(value: &Dynamic, path: &str) -> bool {
     let is_document = value.is_array() || value.is_map() || value.is::<Rows>() || value.is::<Blob>();
-    !is_document && !path.starts_with(['/', '.', '~', '$']) && !(value.is_string() && path.contains(['.', '/']))
+    let is_path = path.starts_with(['/', '.', '~', '$']) || (value.is_string() && path.contains(['.', '/']));
+    !is_document && !is_path
 }
 
 /// Reports whether a line contains only an import.

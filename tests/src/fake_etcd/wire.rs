@@ -3,7 +3,6 @@
 /// The header of every response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HeaderMessage {
-    /// The cluster ID.
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     /// The ID of the member that responds.
@@ -12,27 +11,20 @@ pub struct HeaderMessage {
     /// The revision of the store.
     #[prost(int64, tag = "3")]
     pub revision: i64,
-    /// The raft term.
     #[prost(uint64, tag = "4")]
     pub raft_term: u64,
 }
 
-/// A member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberMessage {
-    /// Its ID.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// The peer URLs.
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: Vec<String>,
-    /// The client URLs.
     #[prost(string, repeated, tag = "4")]
     pub client_urls: Vec<String>,
-    /// True for a learner.
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
 }
@@ -40,10 +32,8 @@ pub struct MemberMessage {
 /// The response with all members.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberListMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
-    /// The members.
     #[prost(message, repeated, tag = "2")]
     pub members: Vec<MemberMessage>,
 }
@@ -51,10 +41,8 @@ pub struct MemberListMessage {
 /// The status of a member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
-    /// Its version.
     #[prost(string, tag = "2")]
     pub version: String,
     /// The size of the database file.
@@ -66,7 +54,6 @@ pub struct StatusMessage {
     /// The last index of the raft log.
     #[prost(uint64, tag = "5")]
     pub raft_index: u64,
-    /// Its raft term.
     #[prost(uint64, tag = "6")]
     pub raft_term: u64,
     /// The last applied index.
@@ -78,10 +65,8 @@ pub struct StatusMessage {
     /// The size of the database in use.
     #[prost(int64, tag = "9")]
     pub db_size_in_use: i64,
-    /// True for a learner.
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
-    /// The storage version.
     #[prost(string, tag = "11")]
     pub storage_version: String,
     /// The space quota.
@@ -89,10 +74,8 @@ pub struct StatusMessage {
     pub db_size_quota: i64,
 }
 
-/// A key with its value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeyValueMessage {
-    /// The key.
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     /// The revision of its creation.
@@ -104,7 +87,6 @@ pub struct KeyValueMessage {
     /// The number of changes since its creation.
     #[prost(int64, tag = "4")]
     pub version: i64,
-    /// The value.
     #[prost(bytes = "vec", tag = "5")]
     pub value: Vec<u8>,
     /// The ID of its lease.
@@ -115,7 +97,6 @@ pub struct KeyValueMessage {
 /// The response with a page of keys.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
     /// The keys.
@@ -143,7 +124,6 @@ pub struct EventMessage {
     /// The kind: 0 for a put, 1 for a deletion.
     #[prost(int32, tag = "1")]
     pub kind: i32,
-    /// The key with its value.
     #[prost(message, optional, tag = "2")]
     pub pair: Option<KeyValueMessage>,
 }
@@ -151,10 +131,8 @@ pub struct EventMessage {
 /// A response of a watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
-    /// The ID of the watch.
     #[prost(int64, tag = "2")]
     pub watch_id: i64,
     /// True if the watch was created.
@@ -172,7 +150,6 @@ pub struct WatchMessage {
     /// True if more events of the same revision follow.
     #[prost(bool, tag = "7")]
     pub fragment: bool,
-    /// The events.
     #[prost(message, repeated, tag = "11")]
     pub events: Vec<EventMessage>,
 }
@@ -180,7 +157,6 @@ pub struct WatchMessage {
 /// A response with a part of a snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
     /// The number of remaining bytes.
@@ -197,7 +173,6 @@ pub struct SnapshotMessage {
 /// The response to a login.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthenticateMessage {
-    /// The header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<HeaderMessage>,
     /// The auth token.

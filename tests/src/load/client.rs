@@ -160,7 +160,6 @@ pub(super) struct CallFailure {
     pub(super) not_applied: bool,
     /// True if the time limit passed.
     pub(super) timed_out: bool,
-    /// The error message.
     pub(super) message: String,
 }
 

@@ -41,7 +41,6 @@ pub(super) struct WriteHistory {
 }
 
 impl WriteHistory {
-    /// Creates an empty history.
     pub(super) fn empty() -> Self {
         WriteHistory { from: 0, written: HashMap::new() }
     }

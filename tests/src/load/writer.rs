@@ -26,14 +26,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for the last answers when the writer stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The server acknowledged the write.
-    Ok {
-        /// The revision of the write.
-        revision: i64,
-    },
+    Ok { revision: i64 },
     /// The write was certainly not applied, for this reason.
     Fail(String),
     /// The write may be applied now or later. The reason says why this is unknown.
@@ -53,7 +49,6 @@ pub struct WriteRecord {
     pub invoked: Duration,
     /// The time of the answer, since the start of the writer.
     pub returned: Duration,
-    /// The outcome.
     pub outcome: WriteOutcome,
 }
 
@@ -72,7 +67,6 @@ impl WriteRecord {
 pub struct WriteLog {
     /// The prefix of all keys, which is unique to the writer.
     pub prefix: String,
-    /// The writes.
     pub writes: Vec<WriteRecord>,
     /// The time from which writes were acknowledged, since the start of the writer.
     pub begun: Duration,
@@ -83,7 +77,6 @@ pub struct WriteLog {
 }
 
 impl WriteLog {
-    /// Returns the acknowledged writes.
     pub fn acknowledged_writes(&self) -> impl Iterator<Item = &WriteRecord> {
         self.writes.iter().filter(|write| write.revision().is_some())
     }

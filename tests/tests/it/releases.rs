@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use etcdsh_core::releases::settings::{SETTINGS, SettingEffect, SettingOrigin, find_unsupported};
+use etcdsh_core::releases::{SETTINGS, SettingEffect, SettingOrigin, find_unsupported};
 use etcdsh_core::version::Version;
 use etcdsh_tests::{ETCD_VERSIONS, EtcdPrograms, find_etcd};
 use rstest::rstest;

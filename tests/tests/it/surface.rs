@@ -6,7 +6,7 @@ use std::process::Command;
 
 use etcdsh_core::args::{Args, Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
-use etcdsh_core::data_source::OfflineArgs;
+use etcdsh_core::data_source::FileSourceArgs;
 use etcdsh_core::profile::{ConnectionSettings, HostSettings};
 use etcdsh_core::report::Column;
 use etcdsh_tests::pages::{read_product_sources, work_tree_root};
@@ -80,7 +80,7 @@ impl SurfaceList {
             self.add_columns(name, entry.shape.columns());
         }
         self.add_params("settings", ConnectionSettings::PARAMS.iter());
-        self.add_params("file", OfflineArgs::PARAMS.iter());
+        self.add_params("file", FileSourceArgs::PARAMS.iter());
         self.add_params("hosts", HostSettings::PARAMS.iter());
     }
 

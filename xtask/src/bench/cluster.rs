@@ -71,7 +71,6 @@ impl<'a> BenchCluster<'a> {
         etcdctl
     }
 
-    /// Writes keys to the cluster.
     pub(super) fn write_keys(&self, loader: &Path, keys: usize, size: usize, is_binary: bool) -> Result<()> {
         let url = self.urls.first().ok_or_else(|| Error::new("the cluster has no member"))?;
         let mut load = Command::new(loader);

@@ -44,7 +44,6 @@ impl BenchReport {
         });
     }
 
-    /// Adds a time without a bound.
     pub(super) fn add_time_without_bound(&mut self, what: String, ours: Duration) {
         self.add_row(BenchRow { what, ours: format_time(ours), ..BenchRow::default() });
     }

@@ -36,7 +36,6 @@ pub(crate) struct TableField {
 }
 
 impl SchemaTable {
-    /// Parses a table.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let mut table = SchemaTable::default();
         for line in text.lines() {

@@ -75,7 +75,6 @@ pub enum HostsConfig {
     Members(BTreeMap<String, MemberHost>),
 }
 
-/// Host of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHost {
     /// SSH destination of the machine; `None` for this machine.

@@ -140,7 +140,6 @@ pub(super) enum SettingLayer<'a> {
 }
 
 impl SettingLayer<'_> {
-    /// Names the source of a setting.
     fn name_source(self, setting: &str) -> String {
         self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned())
     }
@@ -424,19 +423,21 @@ impl Default for TransportSwitches {
 /// # Errors
 /// A switch is neither on nor off.
 pub(super) fn read_environment(env: &dyn Fn(&str) -> Option<String>) -> Result<(Record, TransportSwitches)> {
-    let set = |variable: &str| env(variable).filter(|value| !value.is_empty());
+    let read_variable = |variable: &str| env(variable).filter(|value| !value.is_empty());
     // Endpoints are often exported for etcdctl. If a profile is set too, only the profile counts.
-    if let Some(profile) = set("ETCDSH_PROFILE") {
+    if let Some(profile) = read_variable("ETCDSH_PROFILE") {
         return Ok(([("profile", Value::Text(profile))].into_iter().collect(), TransportSwitches::default()));
     }
-    let is_on =
-        |variable: &'static str, default: bool| set(variable).map_or(Ok(default), |text| parse_bool(variable, &text));
+    let is_on = |variable: &'static str, default: bool| {
+        read_variable(variable).map_or(Ok(default), |text| parse_bool(variable, &text))
+    };
     let switches = TransportSwitches {
         tls_by_default: !is_on("ETCDCTL_INSECURE_TRANSPORT", true)?,
         skips_verify: is_on("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", false)?,
         insecure_discovery: is_on("ETCDCTL_INSECURE_DISCOVERY", true)?,
     };
-    let settings = VARIABLES.iter().filter_map(|(variable, setting)| Some((*setting, Value::Text(set(variable)?))));
+    let settings =
+        VARIABLES.iter().filter_map(|(variable, setting)| Some((*setting, Value::Text(read_variable(variable)?))));
     Ok((settings.collect(), switches))
 }
 

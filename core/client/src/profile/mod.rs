@@ -57,7 +57,6 @@ crate::args! {
     }
 }
 
-/// The name of a profile.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename = "$profile")]
 pub struct ProfileName(pub String);

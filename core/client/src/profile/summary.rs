@@ -99,7 +99,6 @@ impl SettingSources {
         }
     }
 
-    /// Lists the settings with their sources.
     pub(super) fn list_settings(&self, merged: &Record) -> Vec<EffectiveSetting> {
         let source = |name: &str| self.0.iter().find(|(known, _)| known == name).map(|(_, source)| source.clone());
         let setting = |(name, value): (&str, &Value)| {

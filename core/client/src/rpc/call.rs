@@ -257,7 +257,6 @@ pub(super) struct RoleGetRequest {
     pub(super) role: String,
 }
 
-/// `LeaseTimeToLiveRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct LeaseTimeToLiveRequest {
     #[prost(int64, tag = "1")]

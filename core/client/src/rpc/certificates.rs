@@ -28,7 +28,6 @@ use crate::error::{ErrorInfo, Result};
 use crate::text_file::to_utf8;
 use crate::units::UtcTimestamp;
 
-/// Facts of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFacts {
     /// Its subject, for example `CN=infra1`.

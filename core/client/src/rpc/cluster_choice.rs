@@ -97,7 +97,6 @@ pub struct StrayServer {
     /// Member expected at that address.
     pub member: MemberId,
     pub endpoint: Endpoint,
-    /// Cluster ID of the server.
     pub cluster_id: ClusterId,
 }
 

@@ -39,7 +39,6 @@ pub(super) struct Http2Connection {
     pub(super) monitor: Arc<ConnectionMonitor>,
 }
 
-/// Channel to one endpoint.
 pub(super) struct EndpointChannel {
     pub(super) endpoint: Endpoint,
     /// Scheme, host and port of requests.

@@ -30,7 +30,6 @@ pub(super) struct EndpointDialer {
 }
 
 impl EndpointDialer {
-    /// Connects to an endpoint.
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
         let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;

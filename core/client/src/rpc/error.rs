@@ -213,7 +213,6 @@ fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMon
     RpcError::new(endpoint, sent, RpcFailure::ServerError { answer, message })
 }
 
-/// Known server error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KnownServerError {
     /// Part of the message that identifies the error.

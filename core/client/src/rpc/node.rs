@@ -36,7 +36,6 @@ const MAX_ALARMS: usize = 10_000;
 /// Quota that `--quota-backend-bytes=0` selects.
 const DEFAULT_QUOTA: i64 = 2 << 30;
 
-/// Consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadConsistency {
     /// Confirmed by a quorum; it includes every write acknowledged before.
@@ -157,7 +156,6 @@ impl Node {
         calls.iter().filter_map(Weak::upgrade).any(|start| start.elapsed() >= span)
     }
 
-    /// Returns the member's status.
     pub async fn member_status(&self, deadline: Instant) -> Result<StatusResponse> {
         Ok(self.read_status(self.request_status(deadline).await?)?)
     }

@@ -67,7 +67,6 @@ impl SnapshotStream {
     }
 }
 
-/// Progress of a snapshot.
 #[derive(Default)]
 enum SnapshotProgress {
     #[default]

@@ -173,7 +173,6 @@ pub struct WatchQuery {
     pub previous: bool,
 }
 
-/// Change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyChange {
     pub revision: Revision,
@@ -184,7 +183,6 @@ pub struct KeyChange {
     pub previous: Option<KeyValue>,
 }
 
-/// Event of a watch.
 #[derive(Debug)]
 pub enum WatchEvent {
     /// Changes, in order. Those of one revision can arrive in several parts; `whole` says that the last revision is complete.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::choice;
-use crate::releases::upgrade_steps::FIRST_WITH_DOWNGRADE;
+use crate::releases::FIRST_WITH_DOWNGRADE;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnableDowngrade {

@@ -10,10 +10,10 @@ use std::fmt::Display;
 use super::*;
 use crate::change::hash::{DataConsistency, compare_members};
 use crate::file::StagingDir;
+use crate::file_source;
 use crate::format::bolt::BoltFile;
 use crate::format::storage_error::{StorageError, StorageFileError};
 use crate::host::StagedData;
-use crate::offline;
 use crate::profile::Profile;
 use crate::restore::{RestoreSpec, restore_data_dir};
 
@@ -229,7 +229,7 @@ impl ClusterRestore {
                 true => Ok(()),
                 false => Err(StorageError::new(image.file_location(), StorageFileError::Changed).into()),
             };
-            offline::create_from_file(ctx, "file", &self.file, write).await
+            file_source::create_from_file(ctx, "file", &self.file, write).await
         };
         run_on_all(self.list_pending(), create).await.map(drop)
     }

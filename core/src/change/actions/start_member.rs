@@ -4,7 +4,6 @@ use super::*;
 use crate::member::{StartConfiguration, check_member_name};
 use crate::restore::WAL_SIZE;
 
-/// The advice for a lost machine.
 const LOST_MACHINE_ADVICE: &str = "if that machine is lost, replace the member on another one: `member replace MEMBER --name NEW_NAME --peer-urls URL`";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

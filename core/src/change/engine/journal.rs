@@ -112,12 +112,10 @@ impl RunJournal {
         written.map_err(|source| JournalFailed { path: self.path.clone(), source }.into())
     }
 
-    /// Returns the ID of the run.
     pub fn run_id(&self) -> &str {
         &self.id
     }
 
-    /// Returns the path of the journal.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -179,7 +177,6 @@ impl<const OPEN: bool> Typed for RunName<OPEN> {
 /// A run, read from its journal.
 #[derive(Debug, Clone)]
 pub struct RunRecord {
-    /// The ID of the run.
     pub id: String,
     /// The start time, as RFC 3339.
     pub started: String,

@@ -11,7 +11,6 @@ use super::*;
 use crate::file::FileWriteError;
 use crate::sandbox::process::{ProcessCondition, ProcessHandle};
 
-/// The key of the lock.
 pub(crate) const LOCK_KEY: &str = "etcdsh/change";
 /// The lock file in the state folder.
 const LOCK_FILE: &str = "restore.lock";

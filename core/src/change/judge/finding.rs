@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn finding_of_all_members_is_one_row() {
-        let of = |member: &str, severity, message: &str| ClusterFinding {
+        let build_finding = |member: &str, severity, message: &str| ClusterFinding {
             member: Some(member.to_owned()),
             ..ClusterFinding::new(severity, FindingCode::TRAFFIC_UNENCRYPTED, message, "use TLS")
         };
@@ -286,9 +286,10 @@ mod tests {
             let rows = build_rows(findings, 2).into_iter().map(|row| (row.severity, row.member, row.message));
             rows.collect::<Vec<_>>()
         };
-        let same = rows(vec![of("a", warning, "it has no TLS"), of("b", warning, "it has no TLS")]);
+        let same =
+            rows(vec![build_finding("a", warning, "it has no TLS"), build_finding("b", warning, "it has no TLS")]);
         assert_eq!(same, [(warning, None, "all 2 members: it has no TLS".to_owned())]);
-        let apart = rows(vec![of("a", warning, "x"), of("b", error, "y")]);
+        let apart = rows(vec![build_finding("a", warning, "x"), build_finding("b", error, "y")]);
         assert_eq!(apart.iter().map(|row| row.1.as_deref()).collect::<Vec<_>>(), [Some("b"), Some("a")]);
     }
 }

@@ -19,7 +19,7 @@ use crate::host::{DiskFacts, MachineFacts, StartSetting};
 use crate::id::{MemberId, Revision};
 use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
-use crate::releases::settings::SettingOrigin;
+use crate::releases::SettingOrigin;
 use crate::rpc::{Alarm, AlarmKind, CertificateFacts, PresentedCertificates, StatusResponse};
 use crate::units::UtcTimestamp;
 

@@ -104,8 +104,8 @@ fn start_configuration_is_set_in_config_file() {
 #[test]
 fn other_variables_stay() {
     let set_beside = |text: &str, command: &[&str]| set_in_env_file(text, &start().to_variables(), command);
-    let set = |text: &str| set_beside(text, &["etcd"]);
-    let once = set("# ours\nETCD_DATA_DIR=/x\nETCD_NAME=old\nETCD_QUOTA_BACKEND_BYTES=8\n");
+    let list_variables = |text: &str| set_beside(text, &["etcd"]);
+    let once = list_variables("# ours\nETCD_DATA_DIR=/x\nETCD_NAME=old\nETCD_QUOTA_BACKEND_BYTES=8\n");
     insta::assert_snapshot!(once, @"
         # ours
         ETCD_DATA_DIR=/x
@@ -116,11 +116,11 @@ fn other_variables_stay() {
         ETCD_INITIAL_ADVERTISE_PEER_URLS=http://a:1
         ETCD_INITIAL_CLUSTER_STATE=existing
         ");
-    assert_eq!(set(&once), once);
+    assert_eq!(list_variables(&once), once);
     // etcd refuses to start with both a flag and its variable.
     let beside = set_beside(&once, &["etcd", "--name", "a", "--initial-advertise-peer-urls=http://a:1"]);
     assert!(!beside.contains("ETCD_NAME") && !beside.contains("ADVERTISE") && beside.contains("CLUSTER="), "{beside}");
-    insta::assert_snapshot!(set(""), @"
+    insta::assert_snapshot!(list_variables(""), @"
         # Written by etcdsh; etcd reads it only while it has no data.
         ETCD_NAME=a
         ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1

@@ -363,7 +363,6 @@ pub(super) struct PendingBackup {
 }
 
 impl PendingBackup {
-    /// Returns the path for its snapshot.
     pub(super) fn snapshot_path(&self) -> &Path {
         &self.unfinished
     }

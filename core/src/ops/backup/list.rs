@@ -1,7 +1,6 @@
 //! `backup list`: lists the backups in a folder, or finds the one for a point in time.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, Utc};
 
@@ -10,15 +9,12 @@ use super::run::{warn_future_times, warn_lost_revisions};
 use crate::context::CallContext;
 use crate::context::NotRecorded;
 use crate::error::Result;
-use crate::event::OperationEvent;
+use crate::file_source::{find_snapshots, modified_time, suggest_file};
 use crate::format::archive::ArchiveKind;
 use crate::format::check::check_file;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::offline;
-use crate::offline::snapshot_folder::{find_snapshots, modified_time, suggest_file};
 use crate::ops::prelude::*;
-use crate::units::{ByteSize, UtcTimestamp, escape_text, escape_word};
+use crate::units::escape_text;
 
 args! {
     /// Parameters of `backup list`.
@@ -199,7 +195,7 @@ fn is_in_future(backup: &BackupFile, now: DateTime<Utc>) -> bool {
 
 /// Reads a backup, and returns its problem, if any.
 async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupFile) -> Result<Option<String>> {
-    let checked = match offline::read_file(ctx, "folder", path, check_file).await {
+    let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
         Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
@@ -293,12 +289,12 @@ async fn read_quick_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow>
         return Ok(build_unread_row(path));
     }
     let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
-    let span = offline::read_file(ctx, "folder", path, read).await?;
+    let span = file_source::read_file(ctx, "folder", path, read).await?;
     Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..build_unread_row(path) })
 }
 
 async fn read_checked_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow> {
-    let checked = offline::read_file(ctx, "folder", path, check_file).await?;
+    let checked = file_source::read_file(ctx, "folder", path, check_file).await?;
     let is_sound = checked.is_sound();
     let applied = &checked.records.applied;
     Ok(BackupRow {

@@ -1,7 +1,5 @@
 //! The backups of a recording. A replay lists, adds and deletes their notes, and touches no folder.
 
-use std::path::{Path, PathBuf};
-
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::folder::{BackupFile, BackupNote, FolderContents, read_folder};
@@ -10,7 +8,6 @@ use crate::change::judge::facts::BackupFacts;
 use crate::change::replay::{Recording, Replay};
 use crate::context::NotRecorded;
 use crate::ops::prelude::*;
-use crate::units::ElapsedTime;
 
 const FOLDER: &str = "folder of backups";
 const CONTENTS: &str = "list of backups";

@@ -6,10 +6,7 @@
 //! only deleted if the new one continues its history.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Instant;
+use std::collections::BTreeSet;
 
 use chrono::{DateTime, Datelike, Timelike, Utc};
 
@@ -24,16 +21,10 @@ use crate::change::replay::Replay;
 use crate::change::revision_samples::record_revision;
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::event::OperationEvent;
-use crate::format::bolt::BoltFile;
 use crate::format::check::check_file;
 use crate::format::diff::{DiffOptions, compare_stores};
 use crate::format::store::open_store;
-use crate::id::{ClusterId, Revision};
-use crate::member::MemberRef;
-use crate::offline;
 use crate::ops::prelude::*;
-use crate::units::{ByteSize, ElapsedTime, escape_word};
 
 args! {
     /// Parameters of `backup run`.
@@ -327,7 +318,7 @@ async fn save_backup(
     let saved = saved.map_err(|error| error.with_renamed_argument("path", "folder"))?;
     // The snapshot may have writes from after the request. A restore to a point in time must not include later data.
     let time = Utc::now();
-    let checked = offline::read_file(ctx, "folder", pending.snapshot_path(), check_file).await?;
+    let checked = file_source::read_file(ctx, "folder", pending.snapshot_path(), check_file).await?;
     let etcd = view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
     let (revision, hash, total_keys) = match &checked.figures {
         // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
@@ -446,7 +437,7 @@ async fn has_diverged(ctx: &CallContext<'_>, new: &BackupFile, old: &BackupFile)
     let compare = move |old: &BoltFile| {
         compare_stores(old, &open_store(&new, Arc::clone(old.read_control()))?, &options, |_| false)
     };
-    match offline::read_file(ctx, "folder", &old.path, compare).await {
+    match file_source::read_file(ctx, "folder", &old.path, compare).await {
         // Another machine that uses this folder has already deleted it.
         Err(_) if is_gone(&old.path) => Ok(false),
         compared => Ok(compared?.history.diverged.is_some()),

@@ -15,14 +15,11 @@ use crate::change::guard::RefusalCode;
 use crate::change::report::to_i64;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::event::OperationEvent;
-use crate::id::ClusterId;
 use crate::operation::{CatalogueEntry, OperationList};
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};
-use crate::units::{ClosureId, UtcTimestamp};
-use crate::value::{Record, Value, to_value};
+use crate::units::ClosureId;
+use crate::value::to_value;
 
 record! {
     /// A run of a change.

@@ -1,24 +1,16 @@
 //! The operation `change undo`.
 
-use std::path::PathBuf;
-
 use serde::Deserialize;
 
 use crate::change::actions::write_keys::KeysChanged;
-use crate::change::actions::{DeleteKeys, PutKey, RestoreKeys, SaveSnapshot};
+use crate::change::actions::{DeleteKeys, PutKey, RestoreKeys};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
 use crate::change::keys::{
-    KeySelection, NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable,
-    read_stored_key,
+    NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_stored_key,
 };
-use crate::change::observe_keys::{add_older_use, find_kubernetes_use, observe_keys, refuse_kubernetes_key};
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::event::OperationEvent;
-use crate::id::{ClusterId, LeaseId, Revision};
+use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use crate::ops::prelude::*;
-use crate::rpc::{KeyValue, ReadConsistency, find_reader};
-use crate::units::KeyBytes;
 
 args! {
     pub struct Args(
@@ -99,7 +91,6 @@ struct RecordedWrite {
     run: String,
     cluster: ClusterId,
     action: ChangeAction,
-    /// The revision of the write.
     revision: Revision,
     /// The revision of its last transaction. A long list of keys takes several.
     last: Revision,

@@ -1,23 +1,15 @@
 //! The operation `kube get`.
 
-use std::collections::BTreeMap;
-
 use super::ScopeRequest;
-use crate::change::keys::{KeySelection, ValueSource, label_key};
+use crate::change::keys::{ValueSource, label_key};
 use crate::change::observe_keys::suggest_for_encrypted;
-use crate::change::revision_samples::resolve_revision;
-use crate::error::ErrorInfo;
-use crate::event::OperationEvent;
 use crate::format::view::select_keys;
-use crate::id::Revision;
 use crate::kube::manifest::{find_claimed_volume, remove_server_fields};
 use crate::kube::object::{OmittedFields, StoredObjectError, read_object};
 use crate::kube::stored_value::find_encryption_key;
-use crate::offline;
 use crate::ops::prelude::*;
 use crate::report::VariableRecord;
-use crate::rpc::{find_reader, ignore_denial, name_revision_argument};
-use crate::units::{KeyBytes, UtcTimestamp, escape_word};
+use crate::rpc::{ignore_denial, name_revision_argument};
 
 args! {
     pub struct Args(
@@ -127,7 +119,7 @@ async fn find_value(
     let cluster = match ctx.read_source()? {
         ReadSource::Cluster(cluster) => cluster,
         ReadSource::File(path) => {
-            return offline::create_from_file(ctx, "db", path, move |image| {
+            return file_source::create_from_file(ctx, "db", path, move |image| {
                 let keys = request.find_in_file(image)?.list_object_keys(namespace.as_deref(), &name);
                 let values: BTreeMap<_, VersionedValue> = select_keys(image, request.file_revision(), |pair| {
                     keys.iter().any(|key| key == pair.key).then(|| (pair.value.to_vec(), pair.modified))

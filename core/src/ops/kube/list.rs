@@ -1,29 +1,22 @@
 //! The operations `kube list` and `kube usage`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::{ObjectScope, ScopeRequest};
-use crate::change::revision_samples::resolve_revision;
 use crate::error::CallInterrupted;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, KeyUsage, LargeKey, PrefixUsage, StoreUsage, measure_usage};
 use crate::format::view;
-use crate::id::{LeaseId, Revision};
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{KubernetesKey, ObjectKey};
 use crate::kube::stored_value::{
     ObjectMetadata, StoredValue, convert_rare_form, find_encryption_key, name_stored_form,
 };
-use crate::offline;
 use crate::ops::keys::check_limit;
 use crate::ops::prelude::*;
 use crate::ops::usage::{UsageSum, to_signed};
-use crate::rpc::{Cluster, KeySink, KeyValue, name_revision_argument, read_keys};
-use crate::stream::{PageSender, RowStream};
-use crate::units::{ByteSize, KeyBytes, UtcTimestamp, escape_word};
-use crate::value::{Record, Value};
+use crate::rpc::name_revision_argument;
+use crate::stream::PageSender;
 
 args! {
     pub struct KubeListArgs(
@@ -176,7 +169,7 @@ impl Operation for KubeList {
         match ctx.read_source()? {
             _ if limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
             ReadSource::File(path) => {
-                offline::stream_rows(ctx, "db", path, move |image, send_page| {
+                file_source::stream_rows(ctx, "db", path, move |image, send_page| {
                     let mut filter = filter(request.find_in_file(image)?);
                     for query in filter.scope.build_queries(filter.namespace.as_deref(), &request) {
                         if filter.left > 0 {
@@ -331,7 +324,7 @@ impl Operation for KubeUsage {
                     let usage = measure_usage(image, group_by_folder(&scope))?;
                     Ok((scope, usage))
                 };
-                let (scope, usage) = offline::create_from_file(ctx, "db", path, measure).await?;
+                let (scope, usage) = file_source::create_from_file(ctx, "db", path, measure).await?;
                 (scope, usage, true)
             }
             ReadSource::Cluster(cluster) => {
@@ -344,7 +337,7 @@ impl Operation for KubeUsage {
             }
         };
         let mut groups = BTreeMap::<GroupName, GroupUsage>::new();
-        for folder in &usage.folders {
+        for folder in &usage.prefixes {
             if let Some(name) = name_group(&scope, folder, by) {
                 groups.entry(name).or_default().add(folder);
             }
@@ -402,7 +395,7 @@ fn name_group(scope: &ObjectScope, folder: &PrefixUsage, by: Option<ObjectGroupi
     })
 }
 
-/// Adds the keys beyond the number of folders that are counted separately.
+/// Adds the keys beyond the number of prefixes that are counted separately.
 fn add_remaining(groups: &mut BTreeMap<GroupName, GroupUsage>, usage: &StoreUsage) {
     if let Some(rest) = &usage.rest {
         groups.entry((None, None)).or_default().add(rest);

@@ -66,7 +66,6 @@ impl ScopeRequest {
         Ok(ScopeRequest { kind, prefix, revision: check_revision(revision)?, consistency })
     }
 
-    /// Returns the revision for a file.
     pub(super) fn file_revision(&self) -> Option<i64> {
         Some(self.revision).filter(|revision| *revision > 0)
     }
@@ -231,7 +230,6 @@ impl ScopeRequest {
         Ok(ObjectScope { prefixes, resource })
     }
 
-    /// Returns the query for one key.
     pub(super) fn build_key_query(&self, key: Vec<u8>) -> RangeQuery {
         let (revision, consistency) = (self.revision, self.consistency);
         RangeQuery { key, end: Vec::new(), revision, limit: 1, keys_only: false, count_only: false, consistency }

@@ -1,17 +1,13 @@
 //! The operation `kube repair`.
 
 use super::ScopeRequest;
-use crate::change::actions::{CheckObject, DeleteKeys, PutKey, SaveSnapshot};
-use crate::change::keys::{KeySelection, NewValue, ObservedKeys, ValueSource, read_stored_key};
-use crate::change::observe_keys::{observe_keys, select_keys, suggest_for_encrypted};
-use crate::error::{Error, ErrorInfo, SendState};
-use crate::id::Revision;
+use crate::change::actions::{CheckObject, DeleteKeys, PutKey};
+use crate::change::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
+use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
 use crate::kube::stored_value::{is_damaged, name_stored_form};
 use crate::ops::prelude::*;
-use crate::rpc::{KeyValue, ReadConsistency, find_reader};
-use crate::units::{ByteSize, KeyBytes};
 
 args! {
     pub struct Args(

@@ -5,13 +5,9 @@ pub(crate) mod replace;
 use super::prelude::*;
 use crate::change::actions::disarm_alarm::plan_disarming;
 use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
-use crate::change::view::{MemberRole, MemberView};
+use crate::change::view::MemberRole;
 use crate::endpoint::parse_peer_urls;
-use crate::format::schema::ClusterRecords;
-use crate::id::MemberId;
-use crate::member::{Member, MemberRef, check_member_name};
-use crate::offline;
-use crate::units::escape_word;
+use crate::member::check_member_name;
 
 choice! {
     /// Start state of a member.
@@ -77,7 +73,7 @@ impl Operation for MemberList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<MemberListRow>> {
         let view = match ctx.file.as_ref().map(|file| &file.path) {
             Some(path) => {
-                let mut records = offline::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
+                let mut records = file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 records.members.sort_by(Member::compare_by_name);
                 let build_row = |m: &Member| build_member_row(m, records.promoted.contains(&m.id));
                 return Ok(records.members.iter().map(build_row).collect());

@@ -2,26 +2,21 @@
 //! list and the data on the member's host. The same procedure therefore starts a replacement, resumes it after a crash, and finishes it
 //! from another machine.
 
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
-
 use crate::change::actions::disarm_alarm::plan_disarming;
 use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
-    SaveSnapshot, StartMember, StopMember,
+    StartMember, StopMember,
 };
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::hash::compare_for_plan;
 use crate::change::hosts::{NoHostDriver, observe_member_hosts};
-use crate::change::view::{MemberVerdict, MemberView, same_urls};
+use crate::change::view::{MemberVerdict, same_urls};
 use crate::change::{HostAccess, HostClosures, HostRequirements, PlanStep};
 use crate::endpoint::parse_peer_urls;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
-use crate::id::MemberId;
-use crate::member::{MemberRef, NoSuchMember, check_member_name};
+use crate::member::{NoSuchMember, check_member_name};
 use crate::ops::prelude::*;
 use crate::units::ClosureId;
-use crate::value::Value;
 use crate::wait::{MAX_PAUSE, sleep_cancellable};
 
 args! {
@@ -127,9 +122,7 @@ struct MemberReplacement<'v> {
     old: Option<&'v MemberView>,
     /// New member, if it is already in the membership list.
     new: Option<&'v MemberView>,
-    /// Name of the new member.
     name: String,
-    /// Peer URLs of the new member.
     peer_urls: Vec<String>,
     /// The given member, if nothing else shows that a member was removed.
     unknown: Option<String>,

@@ -3,14 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
 use tokio::sync::mpsc;
 
-use crate::error::{CallInterrupted, Error};
+use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
-use crate::format::bolt::BoltFile;
 use crate::format::diff::{
     self, DiffOptions, DiffResult, DifferenceCounter, DifferenceCounts, DifferenceSummary, KeyComparer, KeyDifference,
     compare_stores,
@@ -19,14 +15,9 @@ use crate::format::mvcc::{self, StoreRevisionRange};
 use crate::format::storage_error::{self, StorageError, StorageErrorKind};
 use crate::format::store::open_store;
 use crate::format::view::{KeyQuery, KeyView, StoredKey};
-use crate::id::{LeaseId, Revision};
-use crate::offline;
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::usage::build_grouping;
-use crate::rpc::{Cluster, KeySink, KeyValue, read_keys};
-use crate::stream::RowStream;
-use crate::units::{ByteSize, KeyBytes};
 
 args! {
     /// Parameters of `snapshot diff`.
@@ -126,15 +117,15 @@ impl Operation for SnapshotDiff {
         args.warn_of_logs(ctx).await;
         match other {
             DiffTarget::File(b) => {
-                let b = offline::locate_database(ctx, "b", &b).await?;
+                let b = file_source::locate_database(ctx, "b", &b).await?;
                 let diffed =
-                    offline::create_from_file(ctx, "a", &args.a, move |a| compare_files(a, &b, &options, |_| true))
+                    file_source::create_from_file(ctx, "a", &args.a, move |a| compare_files(a, &b, &options, |_| true))
                         .await?;
                 Ok(build_report(&args, &diffed))
             }
             DiffTarget::Cluster => {
                 let cluster = Arc::clone(ctx.require_cluster()?);
-                let a = offline::locate_database(ctx, "a", &args.a).await?;
+                let a = file_source::locate_database(ctx, "a", &args.a).await?;
                 let (diffed, revision) = compare_with_cluster(cluster, a, options, DiscardDifferences).await?;
                 Ok(DiffReport { revision_b: revision, diverged_revision: None, ..build_report(&args, &diffed) })
             }
@@ -167,7 +158,7 @@ impl Args {
     /// Warns if a member's WAL has entries that its database lacks.
     async fn warn_of_logs(&self, ctx: &CallContext<'_>) {
         for side in [Some(&self.a), self.b.as_ref()].into_iter().flatten() {
-            offline::warn_of_unapplied(ctx, side).await;
+            file_source::warn_of_unapplied(ctx, side).await;
         }
     }
 
@@ -267,7 +258,7 @@ pub(super) async fn compare_with_cluster(
 ) -> Result<(DiffResult, Option<Revision>)> {
     let query = build_prefix_query(&options.prefix, options.revision_b.unwrap_or(0));
     let (sender, items) = mpsc::channel(2);
-    let stopping = offline::StopOnDrop::default();
+    let stopping = file_source::StopOnDrop::default();
     let control = stopping.read_control();
     let merged = tokio::task::spawn_blocking(move || merge_sides(&open_store(file, control)?, &options, items, list));
     let mut to_thread = KeySender(sender);
@@ -319,8 +310,8 @@ fn merge_sides(
 }
 
 fn build_report(args: &Args, DiffResult { a, b, history, summary }: &DiffResult) -> DiffReport {
-    let DifferenceSummary { total, folders, rest } = summary;
-    let prefixes = folders.iter().map(|(prefix, counts)| build_prefix_row(Some(prefix), counts));
+    let DifferenceSummary { total, prefixes, rest } = summary;
+    let prefixes = prefixes.iter().map(|(prefix, counts)| build_prefix_row(Some(prefix), counts));
     DiffReport {
         same: *total == DifferenceCounts::default(),
         revision_a: Revision(args.revision_a.unwrap_or_else(|| a.newest_revision())),
@@ -455,8 +446,8 @@ impl Operation for SnapshotDiffKeys {
         args.warn_of_logs(ctx).await;
         match other {
             DiffTarget::File(b) => {
-                let b = offline::locate_database(ctx, "b", &b).await?;
-                offline::stream_rows(ctx, "a", &args.a, move |a, take| {
+                let b = file_source::locate_database(ctx, "b", &b).await?;
+                file_source::stream_rows(ctx, "a", &args.a, move |a, take| {
                     let mut list = PagedKeyDiffs { page: Vec::new(), take };
                     compare_files(a, &b, &options, |difference| list.add_difference(difference))?;
                     list.finish();
@@ -466,7 +457,7 @@ impl Operation for SnapshotDiffKeys {
             }
             DiffTarget::Cluster => {
                 let (cluster, a) =
-                    (Arc::clone(ctx.require_cluster()?), offline::locate_database(ctx, "a", &args.a).await?);
+                    (Arc::clone(ctx.require_cluster()?), file_source::locate_database(ctx, "a", &args.a).await?);
                 ctx.stream_rows(move |pages| async move {
                     let list = PagedKeyDiffs { page: Vec::new(), take: move |page| pages.send_page_blocking(page) };
                     compare_with_cluster(cluster, a, options, list).await.map(drop)

@@ -1,37 +1,27 @@
 //! `snapshot drill`: restores a temporary cluster from a snapshot, and compares the two.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use crate::change::actions::restore_cluster::ClusterCheck;
 use crate::change::hash::{self, DataConsistency};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::context::CallContext;
-use crate::error::{Error, ErrorInfo, Result};
-use crate::event::OperationEvent;
-use crate::format::bolt::BoltFile;
+use crate::error::Result;
+use crate::file_source::StopOnDrop;
 use crate::format::diff::{DiffOptions, DifferenceCounts};
 use crate::format::hashkv::compute_hashkv;
 use crate::format::leases::read_leases;
-use crate::format::schema::ClusterRecords;
 use crate::format::snapshot_stats::{SnapshotStats, read_snapshot_stats};
 use crate::format::store::open_store;
 use crate::format::view::read_key_history;
-use crate::id::{LeaseId, Revision};
-use crate::offline::{self, StopOnDrop};
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;
 use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
 use crate::restore::{KeptAlarms, RestoreSpec, restore_data_dir};
-use crate::rpc::{self, Cluster, Node, RangeQuery, find_reader};
+use crate::rpc;
 use crate::sandbox::{DataSeed, EphemeralSandbox, Sandbox, SandboxOptions, SeedTarget};
-use crate::units::{ByteSize, ElapsedTime};
-use crate::version::Version;
 use crate::wait::{MAX_PAUSE, WaitTimedOut, sleep};
 
 args! {
@@ -111,19 +101,19 @@ impl Operation for SnapshotDrill {
         check_wait(args.wait)?;
         let named_version =
             args.etcd.as_deref().map(|etcd| Sandbox::version_of(ctx.caller_dirs(), Some(etcd))).transpose()?;
-        let (figures, records) = offline::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
+        let (figures, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
         let version = match named_version {
             Some(version) => version,
             None => Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref())?,
         };
         let target = find_target_version(&version, records.applied.detect_storage_version());
-        let (file, stopping) = (offline::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
+        let (file, stopping) = (file_source::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
         let image = Arc::new(open_store(file, stopping.read_control())?);
         let sha256 = image.hash_offset().map(|_| figures.sha256.clone());
         if sha256.is_none() {
             ctx.send_event(&warn_missing_hash(&args.file));
-            offline::warn_of_unapplied(ctx, &args.file).await;
+            file_source::warn_of_unapplied(ctx, &args.file).await;
         }
         if figures.keys == 0 {
             ctx.send_event(&warn_no_keys(&args.file));
@@ -278,7 +268,7 @@ impl DrillSeeder {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = sleep(offline::PROGRESS_INTERVAL) => {
+                () = sleep(file_source::PROGRESS_INTERVAL) => {
                     if self.running.load(Ordering::Relaxed) > 0 {
                         let (what, done) = ("create data dirs".to_owned(), self.image.read_control().bytes_read().min(size));
                         ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: Some(ByteSize::new(size)) });
@@ -450,7 +440,7 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
             let life = |lease: &crate::format::schema::LeaseRecord| {
                 if lease.remaining > 0 { lease.remaining } else { lease.ttl }
             };
-            lives.extend(part.iter().map(|bound| (bound.lease.id, life(&bound.lease))));
+            lives.extend(part.iter().map(|usage| (usage.lease.id, life(&usage.lease))));
             true
         })?;
         Ok::<_, Error>(lives)

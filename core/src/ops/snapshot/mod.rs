@@ -5,19 +5,11 @@ pub mod drill;
 pub mod restore;
 pub mod verify;
 
-use std::path::PathBuf;
-use std::time::Instant;
-
 use crate::change::actions::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
 use crate::change::observe_servers;
-use crate::event::OperationEvent;
 use crate::file::NewFile;
 use crate::format::snapshot_stats::read_snapshot_stats;
-use crate::id::Revision;
-use crate::member::MemberRef;
-use crate::offline;
 use crate::ops::prelude::*;
-use crate::units::{ByteSize, ElapsedTime};
 
 args! {
     /// Parameters of `snapshot save`.
@@ -121,8 +113,8 @@ impl Operation for SnapshotStatus {
     type Report = SnapshotSummary;
 
     async fn run(ctx: &CallContext<'_>, StatusArgs { file }: StatusArgs) -> Result<SnapshotSummary> {
-        offline::warn_of_unapplied(ctx, &file).await;
-        let (figures, records) = offline::read_file(ctx, "file", &file, read_snapshot_stats).await?;
+        file_source::warn_of_unapplied(ctx, &file).await;
+        let (figures, records) = file_source::read_file(ctx, "file", &file, read_snapshot_stats).await?;
         Ok(SnapshotSummary {
             path: file.to_string_lossy().into_owned(),
             size: ByteSize::new(figures.size),

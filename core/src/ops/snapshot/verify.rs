@@ -6,31 +6,24 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 
 use crate::change::hash::{HASH_TIMEOUT, compare_members};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::context::CallContext;
-use crate::error::{CallInterrupted, ErrorInfo, Result};
+use crate::error::{CallInterrupted, Result};
+use crate::file_source::{find_snapshots, suggest_file};
 use crate::format::check::{self, FileCheckReport, check_file};
 use crate::format::hashkv::compute_hashkv;
 use crate::format::leases::read_leases;
 use crate::format::mvcc::StoreRevisionRange;
-use crate::format::schema::ClusterRecords;
 use crate::format::snap::SnapFile;
 use crate::format::snapshot_stats::read_snapshot_stats;
 use crate::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
 use crate::format::v2::{V2Store, is_v2_store_used};
 use crate::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
-use crate::id::{MemberId, Revision};
-use crate::member::Member;
-use crate::offline;
-use crate::offline::snapshot_folder::{find_snapshots, suggest_file};
 use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
-use crate::units::{ByteSize, escape_word};
-use crate::version::Version;
 
 args! {
     /// Parameters of `snapshot verify`.
@@ -156,9 +149,9 @@ impl Operation for SnapshotVerify {
         }
         if let Some(other) = &against {
             // A wrong file name is reported before the first file is read.
-            offline::read_file(ctx, "against", other, |_| Ok(())).await?;
+            file_source::read_file(ctx, "against", other, |_| Ok(())).await?;
         }
-        let (checked, mut findings) = offline::inspect_file(ctx, "file", &file, move |image| {
+        let (checked, mut findings) = file_source::inspect_file(ctx, "file", &file, move |image| {
             let mut checked = check_file(image)?;
             let surprising = check_records(&checked);
             let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
@@ -173,7 +166,7 @@ impl Operation for SnapshotVerify {
                     findings.extend(check_wal_and_snap(&folder, wal_dir.as_deref(), &checked.records)?);
                 }
                 None => findings.extend(
-                    offline::find_wal(image.path()).and_then(|wal| find_unapplied_entries(&wal, &checked.records)),
+                    file_source::find_wal(image.path()).and_then(|wal| find_unapplied_entries(&wal, &checked.records)),
                 ),
             }
             Ok((checked, findings))
@@ -374,9 +367,10 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
         let remedy = "use another backup, or log in as a user with the permissions that you need";
         found.push(new_finding(VerifySeverity::Warning, "root_missing", message, remedy));
     }
-    let known = |role: &&String| *role == "root" || records.roles.iter().any(|known| known.name == **role);
+    let is_known_role = |role: &&String| *role == "root" || records.roles.iter().any(|known| known.name == **role);
     for user in &records.users {
-        let missing: Vec<_> = user.roles.iter().filter(|role| !known(role)).map(|role| escape_word(role)).collect();
+        let missing: Vec<_> =
+            user.roles.iter().filter(|role| !is_known_role(role)).map(|role| escape_word(role)).collect();
         if !missing.is_empty() {
             let message =
                 format!("user {} has roles that do not exist: {}", escape_word(&user.name), missing.join(", "));
@@ -531,8 +525,8 @@ fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<Sn
     Some(new_finding(
         VerifySeverity::Warning,
         "log_ahead",
-        offline::describe_unapplied(count),
-        offline::START_ONCE_HELP,
+        file_source::describe_unapplied(count),
+        file_source::START_ONCE_HELP,
     ))
 }
 
@@ -692,8 +686,8 @@ impl VerifiedFile<'_> {
     fn has_no_common_member(self, others: impl IntoIterator<Item = MemberId>) -> bool {
         let own: Vec<_> = self.records.members.iter().map(|member| member.id).collect();
         let others: Vec<_> = others.into_iter().collect();
-        let known = |id: &MemberId| own.contains(id) || self.records.removed.contains(id);
-        !own.is_empty() && !others.is_empty() && !others.iter().any(known)
+        let is_known_member = |id: &MemberId| own.contains(id) || self.records.removed.contains(id);
+        !own.is_empty() && !others.is_empty() && !others.iter().any(is_known_member)
     }
 }
 
@@ -704,7 +698,7 @@ async fn compare_with_file(
     own: VerifiedFile<'_>,
     other: &Path,
 ) -> Result<SnapshotFinding> {
-    let (theirs, records) = offline::read_file(ctx, "against", other, |image| {
+    let (theirs, records) = file_source::read_file(ctx, "against", other, |image| {
         let (figures, records) = read_snapshot_stats(image)?;
         Ok((figures.revision_range(&records), records))
     })
@@ -718,8 +712,10 @@ async fn compare_with_file(
         return Ok(mark_other_cluster(report_compacted(&name, revision, compacted), is_unrelated));
     }
     let hash = move |image: &crate::format::bolt::BoltFile| compute_hashkv(image, Some(revision), compacted);
-    let (own, other) =
-        (offline::read_file(ctx, "file", file, hash).await?, offline::read_file(ctx, "against", other, hash).await?);
+    let (own, other) = (
+        file_source::read_file(ctx, "file", file, hash).await?,
+        file_source::read_file(ctx, "against", other, hash).await?,
+    );
     Ok(if own.hash == other.hash {
         report_same_history(&name, ours, theirs, revision)
     } else {
@@ -770,8 +766,8 @@ async fn compare_with_view(
         }
         _ => {}
     }
-    let own =
-        offline::read_file(ctx, "file", file, move |image| compute_hashkv(image, Some(revision), compacted)).await?;
+    let own = file_source::read_file(ctx, "file", file, move |image| compute_hashkv(image, Some(revision), compacted))
+        .await?;
     Ok(if own.hash == hash {
         report_same_history(name, ours, theirs, revision)
     } else {

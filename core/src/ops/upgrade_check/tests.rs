@@ -8,7 +8,7 @@ use super::*;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
 use crate::host::StartSetting;
 use crate::id::MemberId;
-use crate::releases::settings::SettingOrigin;
+use crate::releases::SettingOrigin;
 use crate::rpc::{Alarm, AlarmKind, StatusResponse};
 
 /// Returns a cluster of healthy members with these versions.

@@ -429,7 +429,7 @@ pub struct DifferenceSummary {
     /// All differences.
     pub total: DifferenceCounts,
     /// Differences by prefix, in order. Prefixes without differences are left out.
-    pub folders: Vec<(Vec<u8>, DifferenceCounts)>,
+    pub prefixes: Vec<(Vec<u8>, DifferenceCounts)>,
     /// Differences of all other prefixes, if there are more than can be counted separately.
     pub rest: Option<DifferenceCounts>,
 }
@@ -450,10 +450,10 @@ impl DifferenceCounter {
 
     /// Returns the numbers.
     pub fn finish(self) -> DifferenceSummary {
-        let (folders, rest) = self.groups.into_entries();
+        let (prefixes, rest) = self.groups.into_entries();
         DifferenceSummary {
             total: self.total,
-            folders,
+            prefixes,
             rest: Some(rest).filter(|rest| *rest != DifferenceCounts::default()),
         }
     }

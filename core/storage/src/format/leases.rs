@@ -50,12 +50,12 @@ fn read_leases_with(
     let mut from = Some(0);
     while let Some(first) = from {
         let (mut part, next) = read_lease_batch(image, first, most)?;
-        let bound = count_lease_keys(image, &mut part, keys(), first == 0)?;
+        let leased_keys = count_lease_keys(image, &mut part, keys(), first == 0)?;
         image.check_unchanged()?;
         all.leases += part.len() as u64;
-        all.keys += part.iter().map(|bound| bound.keys).sum::<u64>();
+        all.keys += part.iter().map(|usage| usage.keys).sum::<u64>();
         if next.is_none() {
-            all.orphaned_keys = bound.saturating_sub(all.keys);
+            all.orphaned_keys = leased_keys.saturating_sub(all.keys);
         }
         let goes_on = part.is_empty() || take(part);
         from = next.filter(|_| goes_on);
@@ -105,18 +105,18 @@ fn count_lease_keys(
     } else {
         pass(&mut keys, None)?;
     }
-    let mut bound = 0;
+    let mut leased_keys = 0;
     loop {
-        bound += keys.count_keys();
+        leased_keys += keys.count_keys();
         for lease in keys.iter_facts() {
             // The file sorts IDs as unsigned numbers.
-            let found = leases.binary_search_by_key(&lease.cast_unsigned(), |bound| bound.lease.id.0);
-            if let Some(bound) = found.ok().and_then(|at| leases.get_mut(at)) {
-                bound.keys += 1;
+            let found = leases.binary_search_by_key(&lease.cast_unsigned(), |usage| usage.lease.id.0);
+            if let Some(usage) = found.ok().and_then(|at| leases.get_mut(at)) {
+                usage.keys += 1;
             }
         }
         if !keys.select_next_share() {
-            return Ok(bound);
+            return Ok(leased_keys);
         }
         pass(&mut keys, None)?;
     }
@@ -138,10 +138,11 @@ mod tests {
             let file = write_temp_database(&model.to_file());
             let image = BoltFile::open(&file.path).unwrap();
             let live = model.keys_at(i64::MAX);
-            let of = |id: i64| live.values().filter(|item| item.lease == id).count() as u64;
-            let expected: Vec<_> = (1..=5).map(|id: i64| (LeaseId(id.cast_unsigned()), 60, id, of(id))).collect();
+            let count_keys = |id: i64| live.values().filter(|item| item.lease == id).count() as u64;
+            let expected: Vec<_> =
+                (1..=5).map(|id: i64| (LeaseId(id.cast_unsigned()), 60, id, count_keys(id))).collect();
             let keys = expected.iter().map(|lease| lease.3).sum();
-            let all = LeaseTotals { leases: 5, keys, orphaned_keys: of(6) + of(7) };
+            let all = LeaseTotals { leases: 5, keys, orphaned_keys: count_keys(6) + count_keys(7) };
             for (most, room) in [(1, 64), (2, 256), (MAX_LEASES_IN_MEMORY, 1 << 20)] {
                 let mut found = Vec::new();
                 let take = |part: Vec<LeaseKeyCount>| {

@@ -51,7 +51,7 @@ pub struct PrefixUsage {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoreUsage {
     /// Usage by prefix, in order.
-    pub folders: Vec<PrefixUsage>,
+    pub prefixes: Vec<PrefixUsage>,
     /// Usage of all other prefixes, if there are more than can be counted separately. Its prefix is empty.
     pub rest: Option<PrefixUsage>,
 }
@@ -115,7 +115,7 @@ fn measure_usage_with(
 ) -> Result<StoreUsage> {
     run_with_read_ahead(image, |gate| read_rows(image, Some(gate), &mut groups, &mut keys, true))?;
     loop {
-        keys.iter_facts().for_each(|fact| count_key(fact, &mut groups));
+        keys.iter_facts().for_each(|row| count_key(row, &mut groups));
         if !keys.select_next_share() {
             break;
         }
@@ -124,12 +124,12 @@ fn measure_usage_with(
     // The table of keys is freed before the names are read.
     drop(keys);
     let mut names = KeyNameReader::new(image);
-    let (folders, rest) = groups.into_entries();
-    let mut folder = |(prefix, sum)| finish_prefix(prefix, sum, &mut names);
-    let folders = folders.into_iter().map(&mut folder).collect::<Result<_>>()?;
-    let rest = Some(folder((Vec::new(), rest))?).filter(|rest| rest.usage.rows > 0);
+    let (prefixes, rest) = groups.into_entries();
+    let mut finish = |(prefix, totals)| finish_prefix(prefix, totals, &mut names);
+    let prefixes = prefixes.into_iter().map(&mut finish).collect::<Result<_>>()?;
+    let rest = Some(finish((Vec::new(), rest))?).filter(|rest| rest.usage.rows > 0);
     image.check_unchanged()?;
-    Ok(StoreUsage { folders, rest })
+    Ok(StoreUsage { prefixes, rest })
 }
 
 fn read_rows(
@@ -156,10 +156,10 @@ fn read_rows(
         };
         if is_first {
             let group = groups.entry_number(pair.key);
-            if let Some(sum) = groups.entry_mut(group) {
-                sum.usage.rows += 1;
-                sum.usage.tombstones += u64::from(!lives);
-                sum.bytes += (row.row.key.len() + row.row.value.len()) as u64;
+            if let Some(totals) = groups.entry_mut(group) {
+                totals.usage.rows += 1;
+                totals.usage.tombstones += u64::from(!lives);
+                totals.bytes += (row.row.key.len() + row.row.value.len()) as u64;
             }
             keys.insert(pair.key, PackedRowInfo::new(&row.row, marks, group));
         } else {
@@ -170,25 +170,25 @@ fn read_rows(
 }
 
 /// Counts a key after all its rows were read.
-fn count_key(fact: PackedRowInfo, groups: &mut PrefixGroups<PrefixTotals>) {
-    let Some(sum) = groups.entry_mut(fact.prefix_number()) else { return };
-    let size = u64::from(fact.size);
-    sum.usage.keys += 1;
-    if !fact.has_flag(EXISTS_FLAG) {
+fn count_key(row: PackedRowInfo, groups: &mut PrefixGroups<PrefixTotals>) {
+    let Some(totals) = groups.entry_mut(row.prefix_number()) else { return };
+    let size = u64::from(row.size);
+    totals.usage.keys += 1;
+    if !row.has_flag(EXISTS_FLAG) {
         return;
     }
-    sum.bytes -= size.min(sum.bytes);
-    sum.usage.live_keys += 1;
-    sum.usage.live_bytes += size;
-    sum.usage.leased_keys += u64::from(fact.has_flag(LEASED_FLAG));
-    sum.largest = sum.largest.max(Some(fact.value_location()));
+    totals.bytes -= size.min(totals.bytes);
+    totals.usage.live_keys += 1;
+    totals.usage.live_bytes += size;
+    totals.usage.leased_keys += u64::from(row.has_flag(LEASED_FLAG));
+    totals.largest = totals.largest.max(Some(row.value_location()));
 }
 
-fn finish_prefix(prefix: Vec<u8>, sum: PrefixTotals, names: &mut KeyNameReader<'_>) -> Result<PrefixUsage> {
-    let mut usage = sum.usage;
+fn finish_prefix(prefix: Vec<u8>, totals: PrefixTotals, names: &mut KeyNameReader<'_>) -> Result<PrefixUsage> {
+    let mut usage = totals.usage;
     usage.old_rows = usage.rows.saturating_sub(usage.live_keys);
-    usage.old_bytes = sum.bytes;
-    let largest = sum.largest.map(|spot| names.read_key(spot)).transpose()?;
+    usage.old_bytes = totals.bytes;
+    let largest = totals.largest.map(|spot| names.read_key(spot)).transpose()?;
     Ok(PrefixUsage { prefix, usage, largest })
 }
 
@@ -282,10 +282,10 @@ impl ClusterUsageCounter {
 
     /// Returns the totals.
     pub fn finish(self) -> StoreUsage {
-        let folder = |prefix, (usage, largest)| PrefixUsage { prefix, usage, largest };
-        let (folders, rest) = self.0.into_entries();
-        let folders: Vec<PrefixUsage> = folders.into_iter().map(|(prefix, sum)| folder(prefix, sum)).collect();
-        let rest = Some(folder(Vec::new(), rest)).filter(|rest| rest.usage.live_keys > 0);
-        StoreUsage { folders, rest }
+        let finish = |prefix, (usage, largest)| PrefixUsage { prefix, usage, largest };
+        let (prefixes, rest) = self.0.into_entries();
+        let prefixes: Vec<PrefixUsage> = prefixes.into_iter().map(|(prefix, totals)| finish(prefix, totals)).collect();
+        let rest = Some(finish(Vec::new(), rest)).filter(|rest| rest.usage.live_keys > 0);
+        StoreUsage { prefixes, rest }
     }
 }

@@ -135,7 +135,7 @@ fn bump_counts_from_the_revision_of_the_store() {
 fn target_version_and_alarms_are_applied() {
     let source = small_snapshot(3);
     let home = tempfile::tempdir().unwrap();
-    let of = |minor: u32, alarms| {
+    let restore_for = |minor: u32, alarms| {
         let data = home.path().join(format!("{minor}{alarms:?}"));
         let restored = restore_from(
             &source,
@@ -156,9 +156,9 @@ fn target_version_and_alarms_are_applied() {
         )
     };
     let text = |text: &str| text.to_owned();
-    assert_eq!(of(5, KeptAlarms::None), (None, text("3.5.0"), None, 0, (0, 2)));
-    assert_eq!(of(6, KeptAlarms::Known), (Some(text("3.6.0")), text("3.6.0"), None, 1, (1, 1)));
-    assert_eq!(of(7, KeptAlarms::All), (Some(text("3.7.0")), text("3.7.0"), None, 2, (2, 0)));
+    assert_eq!(restore_for(5, KeptAlarms::None), (None, text("3.5.0"), None, 0, (0, 2)));
+    assert_eq!(restore_for(6, KeptAlarms::Known), (Some(text("3.6.0")), text("3.6.0"), None, 1, (1, 1)));
+    assert_eq!(restore_for(7, KeptAlarms::All), (Some(text("3.7.0")), text("3.7.0"), None, 2, (2, 0)));
 }
 
 #[test]

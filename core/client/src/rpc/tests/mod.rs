@@ -183,6 +183,7 @@ async fn ask(
     try_in_order((0..answers.len()).map(Ok), Duration::from_millis(30), one, |error| *error == "enough").await
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 #[tokio::test]
 async fn first_success_stops_the_search() {
     let asked = Mutex::default();
@@ -190,6 +191,7 @@ async fn first_success_stops_the_search() {
     assert_eq!(*asked.lock().unwrap(), [0]);
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 #[tokio::test]
 async fn next_endpoint_is_tried_after_failure_or_delay() {
     let asked = Mutex::default();
@@ -199,12 +201,14 @@ async fn next_endpoint_is_tried_after_failure_or_delay() {
     assert!(start.elapsed() >= Duration::from_millis(30));
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 #[tokio::test]
 async fn slow_response_still_counts() {
     let asked = Mutex::default();
     assert_eq!(ask(&[(Some(60), Ok(1)), (None, Ok(2))], &asked).await, Ok(1));
 }
 
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 #[tokio::test]
 async fn failures_are_collected_until_a_user_error() {
     let asked = Mutex::default();

@@ -9,11 +9,11 @@ use crate::change::judge::finding::{ClusterFinding, FindingCode, RefusedPlans, f
 use crate::change::judge::visit::FSYNC;
 use crate::change::view::MemberView;
 use crate::endpoint::Endpoint;
+use crate::releases::FIRST_WITH_STORAGE_VERSION;
 use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
-use crate::releases::release_bugs::{RELEASE_BUGS, ReleaseBug};
-use crate::releases::support::find_end_of_support;
-use crate::releases::upgrade_steps::FIRST_WITH_STORAGE_VERSION;
+use crate::releases::find_end_of_support;
+use crate::releases::{RELEASE_BUGS, ReleaseBug};
 use crate::units::{ByteSize, escape_word};
 use crate::value::Value;
 use crate::version::Version;

@@ -595,16 +595,16 @@ mod tests {
     fn host_belongs_to_member_by_process_name_or_data() {
         let known =
             [(MemberId(1), "a"), (MemberId(2), "b"), (MemberId(3), ""), (MemberId(4), "old"), (MemberId(4), "a")];
-        let of = |id| DataOwner::Member { member: MemberId(id), cluster: ClusterId(0xc) };
+        let build_owner = |id| DataOwner::Member { member: MemberId(id), cluster: ClusterId(0xc) };
         let is_own = |data: &DataOwner, called| check_host_identity("a", data, called, &known);
         // Data of former members may be replaced, and unknown process names are ignored.
         for (data, called) in [
-            (of(2), Some("a")),
-            (of(1), None),
-            (of(3), None),
-            (of(4), None),
-            (of(9), None),
-            (of(1), Some("default")),
+            (build_owner(2), Some("a")),
+            (build_owner(1), None),
+            (build_owner(3), None),
+            (build_owner(4), None),
+            (build_owner(9), None),
+            (build_owner(1), Some("default")),
             (DataOwner::None, None),
             (DataOwner::Unknown(String::new()), Some("default")),
         ] {
@@ -614,8 +614,12 @@ mod tests {
             let (member, other) = ("a".to_owned(), "b".to_owned());
             HostMismatch::SharedDataDir { member, other, data_dir: "/data".to_owned(), place: "root@a".to_owned() }
         };
-        let wrong =
-            [is_own(&of(1), Some("b")), is_own(&DataOwner::None, Some("b")), is_own(&of(2), None), Err(shared())];
+        let wrong = [
+            is_own(&build_owner(1), Some("b")),
+            is_own(&DataOwner::None, Some("b")),
+            is_own(&build_owner(2), None),
+            Err(shared()),
+        ];
         let wrong = wrong.map(Result::unwrap_err);
         let is_expected = matches!(
             &wrong,

@@ -8,18 +8,11 @@ mod revision;
 mod tests;
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use crate::change::actions::restore_cluster::check_urls_free;
 use crate::change::revision_samples::record_restore;
-use crate::event::OperationEvent;
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::offline;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
-use crate::units::{ByteSize, ElapsedTime};
-use crate::version::VersionSpec;
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -152,10 +145,10 @@ impl Operation for SnapshotRestore {
         if !args.allow.contains(&MemberRestoreOverride::MemberAnswers) {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
-        offline::warn_of_unapplied(ctx, &args.file).await;
+        file_source::warn_of_unapplied(ctx, &args.file).await;
         let wanted_spec = spec.clone();
         let restored =
-            offline::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
+            file_source::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
         if let Err(error) =
             record_restore(ctx.caller_dirs(), [restored.sha256.clone()], restored.cluster, Revision(restored.revision))

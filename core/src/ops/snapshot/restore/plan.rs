@@ -1,8 +1,5 @@
 //! `snapshot restore plan` and `restore cluster`: the restore of a whole cluster from one snapshot, up to the point where hosts matter.
 
-use std::path::{Path, PathBuf};
-use std::time::Instant;
-
 use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
@@ -16,18 +13,13 @@ use crate::change::actions::restore_cluster::{
 use crate::change::engine::journal::RunRecord;
 use crate::change::hosts::find_driver;
 use crate::change::view::same_urls;
-use crate::error::{Error, ErrorInfo};
 use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::member::{Member, find_local_only};
-use crate::offline;
+use crate::member::find_local_only;
 use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
-use crate::units::ElapsedTime;
-use crate::value::{Record, Value, to_value};
-use crate::version::VersionSpec;
+use crate::value::to_value;
 
 /// The base name of the staging dir inside an existing folder.
 const STAGING_NAME: &str = "members";
@@ -308,7 +300,7 @@ impl PlannedRestore {
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
         let (old, silence) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
-        offline::warn_of_unapplied(ctx, &args.file).await;
+        file_source::warn_of_unapplied(ctx, &args.file).await;
         let figures = checked.figures.as_ref().filter(|_| checked.is_sound() || args.skip_hash_check);
         let sha256 = figures.ok_or_else(|| RestoreRefusal::SnapshotDamaged { path: args.file.clone() })?.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
@@ -443,7 +435,7 @@ fn is_empty_folder(folder: &Path, own: &Path) -> bool {
 /// Reads and checks the snapshot.
 async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckReport> {
     let (skip, scrub_auth) = (args.skip_hash_check, args.scrub_auth);
-    offline::create_from_file(ctx, "file", &args.file, move |image| {
+    file_source::create_from_file(ctx, "file", &args.file, move |image| {
         restore::check_has_hash(image, skip)?;
         let mut checked = check_file(image)?;
         checked.records.auth_enabled.take_if(|_| scrub_auth);

@@ -8,11 +8,11 @@ use super::plan::{PlannedMember, PlannedRestore, RestorePlan};
 use crate::change::actions::restore_cluster::RestoreMember;
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::file_source;
 use crate::format::archive::ArchiveKind;
 use crate::host::MemberDriver;
 use crate::id::Revision;
 use crate::member::StartConfiguration;
-use crate::offline;
 use crate::restore::{KeptAlarms, RestoreSpec};
 use crate::rpc::AlarmKind;
 use crate::units::{escape_word, quote_argument};
@@ -20,7 +20,7 @@ use crate::value::Value;
 
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
-        let (database, advice) = (offline::find_database(&self.args.file)?, self.list_advice(ctx));
+        let (database, advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
         let checks = self.new.progress.checks.take();
         Ok(RestorePlan {
             executed: self.is_executed(),

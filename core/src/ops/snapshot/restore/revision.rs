@@ -15,10 +15,10 @@ use crate::context::CallContext;
 use crate::error::Error;
 use crate::event::OperationEvent;
 use crate::file::random_suffix;
+use crate::file_source;
 use crate::format::trailer::to_hex;
 use crate::host::{DataOwner, read_wal_owner};
 use crate::id::Revision;
-use crate::offline;
 use crate::ops::backup::find_backup;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
@@ -103,7 +103,7 @@ fn recommend_bump(
 /// its data.
 pub(super) fn list_origin_names(file: &Path, sha256: &str) -> Vec<String> {
     let from_note = find_backup(file).map(|backup| backup.cluster_id);
-    let from_wal = || match read_wal_owner(&offline::find_wal(&offline::find_database(file).ok()?)?) {
+    let from_wal = || match read_wal_owner(&file_source::find_wal(&file_source::find_database(file).ok()?)?) {
         DataOwner::Member { cluster, .. } => Some(cluster),
         _ => None,
     };

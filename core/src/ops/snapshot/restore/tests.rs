@@ -47,11 +47,11 @@ fn empty_values_and_invalid_folder_names_are_refused() {
         allow: vec![],
     };
     let named = |name: &str| Args { name: name.to_owned(), ..plain() };
-    let of = |list: &str| Args { initial_cluster: vec![list.to_owned()], ..plain() };
+    let build_args = |list: &str| Args { initial_cluster: vec![list.to_owned()], ..plain() };
     let refused = [
         plan_data_dir(Args { initial_cluster_token: Some(String::new()), ..plain() }),
-        plan_data_dir(of("")),
-        plan_data_dir(of("default=http://localhost:2380,")),
+        plan_data_dir(build_args("")),
+        plan_data_dir(build_args("default=http://localhost:2380,")),
         plan_data_dir(named("../../esc")),
         plan_data_dir(named("sub/")),
     ];

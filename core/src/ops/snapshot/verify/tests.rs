@@ -147,8 +147,12 @@ fn most_severe_finding_decides_the_verdict() {
         let report = build_report(Path::new("/b.db"), checked(&odd()), findings);
         (report.ok, report.verdict, report.revision, report.compact_revision, report.members.concat())
     };
-    let of = |severity| new_finding(severity, "x", "x".to_owned(), "");
-    let (info, warning, error) = (of(VerifySeverity::Info), of(VerifySeverity::Warning), of(VerifySeverity::Error));
+    let build_finding = |severity| new_finding(severity, "x", "x".to_owned(), "");
+    let (info, warning, error) = (
+        build_finding(VerifySeverity::Info),
+        build_finding(VerifySeverity::Warning),
+        build_finding(VerifySeverity::Error),
+    );
     let verdicts =
         [vec![], vec![info.clone()], vec![info.clone(), warning.clone()], vec![info, error, warning]].map(|all| {
             let (ok, verdict, ..) = report(all);
@@ -169,8 +173,8 @@ fn most_severe_finding_decides_the_verdict() {
         (ok, verdict, report(vec![report_compacted("the cluster", 7, None)]).0),
         (false, SnapshotVerdict::Usable, true)
     );
-    let (unlike, warning) = (report_different("the cluster", 7, true), of(VerifySeverity::Warning));
-    let verdicts = [vec![unlike.clone(), warning], vec![unlike, of(VerifySeverity::Error)]].map(report);
+    let (unlike, warning) = (report_different("the cluster", 7, true), build_finding(VerifySeverity::Warning));
+    let verdicts = [vec![unlike.clone(), warning], vec![unlike, build_finding(VerifySeverity::Error)]].map(report);
     let verdicts = verdicts.map(|(ok, verdict, ..)| (ok, verdict));
     assert_eq!(verdicts, [(false, SnapshotVerdict::Other), (false, SnapshotVerdict::Damaged)]);
     let (.., revision, compacted, members) = report(vec![]);
@@ -236,7 +240,7 @@ fn histories_are_compared() {
         mark_other_cluster(report_compacted("the cluster", 7, Some(9)), true),
         mark_other_cluster(report_not_comparable("the cluster", "no member reported its revision"), false),
         mark_other_cluster(report_same_history("the cluster", reach(7, None), reach(7, None), 7), true),
-        explain_failure(Err(offline::find_database(Path::new("/proc/self")).unwrap_err())).unwrap(),
+        explain_failure(Err(crate::file_source::find_database(Path::new("/proc/self")).unwrap_err())).unwrap(),
     ];
     let about = |error: crate::Error, argument: &str| explain_failure(Err(error.for_argument(argument))).is_err();
     let broken = || crate::Error::internal("broken");

@@ -10,12 +10,12 @@ use crate::format::mvcc::MvccRevision;
 type ExpectedUsage = BTreeMap<Vec<u8>, (KeyUsage, u64)>;
 
 fn expected_usage(model: &ModelStore, grouping: &KeyGrouping) -> ExpectedUsage {
-    let mut folders = ExpectedUsage::new();
+    let mut prefixes = ExpectedUsage::new();
     let mut newest = BTreeMap::new();
     for change in &model.changes {
         let (key, value) = change.encode_row();
         let size = (key.len() + value.len()) as u64;
-        let (usage, _) = folders.entry(grouping.prefix_of(&change.item.key).to_vec()).or_default();
+        let (usage, _) = prefixes.entry(grouping.prefix_of(&change.item.key).to_vec()).or_default();
         usage.rows += 1;
         usage.tombstones += u64::from(change.is_tombstone());
         usage.old_rows += 1;
@@ -23,7 +23,7 @@ fn expected_usage(model: &ModelStore, grouping: &KeyGrouping) -> ExpectedUsage {
         newest.insert(change.item.key.clone(), (change, size));
     }
     for (key, (change, size)) in newest {
-        let (usage, largest) = folders.get_mut(grouping.prefix_of(&key)).unwrap();
+        let (usage, largest) = prefixes.get_mut(grouping.prefix_of(&key)).unwrap();
         usage.keys += 1;
         if !change.is_tombstone() {
             usage.old_rows -= 1;
@@ -34,7 +34,7 @@ fn expected_usage(model: &ModelStore, grouping: &KeyGrouping) -> ExpectedUsage {
             *largest = size.max(*largest);
         }
     }
-    folders
+    prefixes
 }
 
 #[test]
@@ -45,19 +45,19 @@ fn usage_is_that_of_the_model_with_any_number_of_reads() {
         let file = write_temp_database(&model.to_file());
         let image = BoltFile::open(&file.path).unwrap();
         let grouping = KeyGrouping { depth: 1 + dice.next_below(2), ..KeyGrouping::default() };
-        let folders = expected_usage(&model, &grouping);
+        let prefixes = expected_usage(&model, &grouping);
         for room in [100, 2000, 1 << 20] {
             let groups = PrefixGroups::new(grouping.clone());
             let found = measure_usage_with(&image, groups, BoundedKeyMap::with_room(0, room)).unwrap();
-            let actual = found.folders.iter().map(|folder| {
-                let largest = folder.largest.as_ref().map_or(0, |big| big.size);
-                (folder.prefix.clone(), (folder.usage, largest))
+            let actual = found.prefixes.iter().map(|prefix| {
+                let largest = prefix.largest.as_ref().map_or(0, |big| big.size);
+                (prefix.prefix.clone(), (prefix.usage, largest))
             });
-            assert_eq!(actual.collect::<ExpectedUsage>(), folders);
+            assert_eq!(actual.collect::<ExpectedUsage>(), prefixes);
             assert_eq!(found.rest, None);
-            for (big, folder) in found.folders.iter().filter_map(|folder| Some((folder.largest.as_ref()?, folder))) {
+            for (big, prefix) in found.prefixes.iter().filter_map(|prefix| Some((prefix.largest.as_ref()?, prefix))) {
                 let key = big.key.clone().unwrap();
-                assert!(key.starts_with(&folder.prefix) && model.keys_at(i64::MAX).contains_key(&key));
+                assert!(key.starts_with(&prefix.prefix) && model.keys_at(i64::MAX).contains_key(&key));
             }
         }
     }
@@ -77,7 +77,7 @@ fn prefixes_beyond_the_limit_are_counted_together() {
         let groups = PrefixGroups::with_max_prefixes(grouping.clone(), 3);
         let found = measure_usage_with(&image, groups, BoundedKeyMap::with_room(0, room)).unwrap();
         let rest = found.rest.unwrap();
-        assert_eq!((found.folders.len(), rest.usage.live_keys, rest.usage.old_rows), (3, 7, 7));
+        assert_eq!((found.prefixes.len(), rest.usage.live_keys, rest.usage.old_rows), (3, 7, 7));
     }
 }
 
@@ -88,7 +88,7 @@ fn long_names_are_read_up_to_the_size_limit() {
     model.change_key(MvccRevision { main: 2, sub: 0 }, &long, Some(vec![]), 0);
     let file = write_temp_database(&model.to_file());
     let image = BoltFile::open(&file.path).unwrap();
-    let found = measure_usage(&image, KeyGrouping::default()).unwrap().folders.remove(0).largest.unwrap();
+    let found = measure_usage(&image, KeyGrouping::default()).unwrap().prefixes.remove(0).largest.unwrap();
     assert_eq!(found.key, Some(long));
     let mut names = KeyNameReader::new(&image);
     let at = std::fs::read(&file.path).unwrap().windows(9).position(|window| window == [b'k'; 9]).unwrap();

@@ -1,7 +1,6 @@
 //! Runs operations on a file instead of a cluster. The work has its own thread, because it waits for a disk. The caller
 //! receives progress, and stops the work by dropping its future.
 
-pub(crate) mod snapshot_folder;
 #[cfg(test)]
 mod tests;
 
@@ -9,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
@@ -26,7 +25,6 @@ use crate::rpc::name_revision_argument;
 use crate::stream::RowStream;
 use crate::units::ByteSize;
 use crate::wait;
-use snapshot_folder::{find_snapshots, suggest_file, suggest_snapshot};
 
 /// The interval of progress events.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -296,4 +294,60 @@ struct DatabaseNotFound {
     path: PathBuf,
     /// A snapshot in the folder.
     snapshot: Option<PathBuf>,
+}
+
+/// Finds the snapshots in a folder and its direct subfolders, the newest first. Each file is opened only when it is needed.
+pub(crate) fn find_snapshots(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let mut files = Vec::new();
+    for path in list_files(folder) {
+        if path.is_dir() { files.extend(list_files(&path)) } else { files.push(path) }
+    }
+    files.sort_by_cached_key(|path| std::cmp::Reverse((modified_time(path), path.clone())));
+    files.into_iter().filter(|path| is_snapshot(path))
+}
+
+/// Lists the files in a folder without symbolic links, such as one to the latest snapshot.
+fn list_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| !path.is_symlink())
+}
+
+/// Returns the modification time of a file.
+pub(crate) fn modified_time(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|meta| meta.modified()).ok()
+}
+
+/// Returns whether a file looks like a snapshot, without reading all of it. A database without a SHA-256 may be the copy of a
+/// live one.
+fn is_snapshot(path: &Path) -> bool {
+    match ArchiveKind::detect_format(path) {
+        Some(kind) => kind.has_database(path),
+        None => open_store(&path, Arc::default()).is_ok_and(|image| image.hash_offset().is_some()),
+    }
+}
+
+/// Suggests the newest snapshot in a folder whose own database is unusable.
+pub(super) fn suggest_snapshot(folder: &Path, source: Error) -> Error {
+    if !folder.is_dir() || source.code() == "file_in_use" {
+        return source;
+    }
+    match find_snapshots(folder).next() {
+        Some(snapshot) => UnusableFolder { path: folder.to_owned(), snapshot, source }.into(),
+        None => source,
+    }
+}
+
+/// Returns the help to pass a snapshot file instead of its folder.
+pub(crate) fn suggest_file(snapshot: &Path) -> String {
+    format!("pass the snapshot file: {}", snapshot.display())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot use the database in {}", path.display())]
+#[info(code = source.code())]
+#[help(suggest_file(snapshot))]
+struct UnusableFolder {
+    path: PathBuf,
+    snapshot: PathBuf,
+    source: Error,
 }
