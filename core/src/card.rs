@@ -25,7 +25,7 @@ pub struct OperationCard {
 
 impl OperationCard {
     /// Returns the card of a planned change. It does not compile if the card says that the operation only reads.
-    pub const fn for_change(self) -> Self {
+    pub(crate) const fn for_change(self) -> Self {
         assert!(!matches!(self.effect, OperationEffect::Reads), "the card of a change needs `changes` or `destroys`");
         self
     }

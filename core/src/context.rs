@@ -130,7 +130,7 @@ impl CallContext<'_> {
     ///
     /// # Errors
     /// The operation's card does not have a cluster as its target, which is a bug.
-    pub fn require_cluster(&self) -> Result<&Arc<Cluster>> {
+    pub(crate) fn require_cluster(&self) -> Result<&Arc<Cluster>> {
         self.cluster.as_ref().ok_or_else(|| match self.replay {
             Some(_) => NotRecorded(
                 "this needs a running cluster, and a recording has only the state of its members".to_owned(),
@@ -241,7 +241,7 @@ impl CallContext<'_> {
     ///
     /// # Errors
     /// The work failed, or the call was interrupted.
-    pub async fn run_cancellable<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn run_cancellable<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
             () = self.cancel.cancelled() => Err(CallInterrupted.into()),
@@ -291,7 +291,7 @@ impl CallContext<'_> {
     ///
     /// # Errors
     /// The producer failed before the first page.
-    pub async fn stream_live_rows<T, P, F>(&self, produce: P) -> Result<RowStream<T>>
+    pub(crate) async fn stream_live_rows<T, P, F>(&self, produce: P) -> Result<RowStream<T>>
     where
         T: Row + Send + 'static,
         P: FnOnce(PageSender<T>) -> F,

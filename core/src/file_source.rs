@@ -39,7 +39,7 @@ const RECEIVED_SUFFIX: &str = ".snap.db";
 ///
 /// # Errors
 /// The folder is not a data dir, or cannot be read.
-pub fn find_database(path: &Path) -> Result<PathBuf> {
+pub(crate) fn find_database(path: &Path) -> Result<PathBuf> {
     if !path.is_dir() {
         return Ok(find_received_database(path).unwrap_or_else(|| path.to_owned()));
     }

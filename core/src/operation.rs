@@ -69,7 +69,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
 }
 
 /// The list of all operations, for the one that runs others.
-pub trait OperationList: 'static {
+pub(crate) trait OperationList: 'static {
     /// Finds an operation by its name.
     fn find_entry(name: &str) -> Option<&'static CatalogueEntry>;
 }

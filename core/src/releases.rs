@@ -21,7 +21,7 @@ const fn release(major: u32, minor: u32, patch: u32) -> Version {
 }
 
 /// Newest minor version that the tables cover.
-pub const NEWEST_KNOWN_VERSION: Version = release(3, 7, 0);
+pub(crate) const NEWEST_KNOWN_VERSION: Version = release(3, 7, 0);
 
 /// End of support of a minor version.
 #[derive(Debug)]
@@ -35,28 +35,28 @@ pub struct SupportEnd {
 }
 
 /// All minor versions without support, the newest first.
-pub static SUPPORT_ENDS: &[SupportEnd] = &[SupportEnd {
+static SUPPORT_ENDS: &[SupportEnd] = &[SupportEnd {
     line: release(3, 4, 0),
     since: "June 2026",
     source: "https://etcd.io/docs/v3.6/op-guide/versioning/",
 }];
 
 /// Returns the end of support of a release, if it has passed.
-pub fn find_end_of_support(version: Version) -> Option<&'static SupportEnd> {
+pub(crate) fn find_end_of_support(version: Version) -> Option<&'static SupportEnd> {
     SUPPORT_ENDS.iter().find(|end| version.first_of_minor() <= end.line)
 }
 
 /// First minor version from which `downgrade enable` leads back to the previous one. Servers of 3.5 accept the calls and carry them out, but
 /// answer with a timeout and do not report the downgrade in their status.
-pub const FIRST_WITH_DOWNGRADE: Version = release(3, 6, 0);
+pub(crate) const FIRST_WITH_DOWNGRADE: Version = release(3, 6, 0);
 /// First minor version that reports its storage version.
-pub const FIRST_WITH_STORAGE_VERSION: Version = release(3, 6, 0);
+pub(crate) const FIRST_WITH_STORAGE_VERSION: Version = release(3, 6, 0);
 /// Minor version that changed the WAL entries about users and roles.
-pub const CHANGED_AUTH_ENTRIES: Version = release(3, 5, 0);
+pub(crate) const CHANGED_AUTH_ENTRIES: Version = release(3, 5, 0);
 /// Minor version that does not start with data of the v2 API.
-pub const FIRST_WITHOUT_V2_API: Version = release(3, 6, 0);
+pub(crate) const FIRST_WITHOUT_V2_API: Version = release(3, 6, 0);
 /// Minor version that cannot read the WAL entries that 3.5 wrote about members and versions.
-pub const FIRST_WITHOUT_V2_ENTRIES: Version = release(3, 7, 0);
+pub(crate) const FIRST_WITHOUT_V2_ENTRIES: Version = release(3, 7, 0);
 
 /// Minimum release that every member has to run before a minor version is entered.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub struct RequiredRelease {
 }
 
 /// All minimum releases.
-pub static REQUIRED_RELEASES: &[RequiredRelease] = &[
+pub(crate) static REQUIRED_RELEASES: &[RequiredRelease] = &[
     RequiredRelease {
         to: release(3, 6, 0),
         minimum: release(3, 5, 32),
@@ -101,7 +101,7 @@ pub struct StepAdvice {
 }
 
 /// All advice.
-pub static STEP_ADVICE: &[StepAdvice] = &[
+pub(crate) static STEP_ADVICE: &[StepAdvice] = &[
     // Observed with 3.4.23 and 3.5.35: `etcdctl auth status` is a raft proposal that 3.4 does not know.
     StepAdvice {
         to: release(3, 5, 0),
@@ -138,18 +138,18 @@ pub struct ReleaseBug {
 
 impl ReleaseBug {
     /// Returns whether a release has the bug.
-    pub fn affects_release(&self, version: Version) -> bool {
+    pub(crate) fn affects_release(&self, version: Version) -> bool {
         version >= self.since && !version.has_backport(self.fixed)
     }
 
     /// Returns the first release of the same minor version without the bug, if there is one.
-    pub fn first_fix_for(&self, version: Version) -> Option<Version> {
+    pub(crate) fn first_fix_for(&self, version: Version) -> Option<Version> {
         self.fixed.iter().copied().find(|fixed| fixed.first_of_minor() == version.first_of_minor())
     }
 }
 
 /// All known bugs.
-pub static RELEASE_BUGS: &[ReleaseBug] = &[
+pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
     ReleaseBug {
         code: "data_inconsistency",
         since: release(3, 5, 0),
@@ -400,7 +400,7 @@ impl SettingRange {
 }
 
 /// Returns the settings that one release supports and another one does not.
-pub fn removed_settings(from: Version, to: Version) -> impl Iterator<Item = &'static SettingRange> {
+pub(crate) fn removed_settings(from: Version, to: Version) -> impl Iterator<Item = &'static SettingRange> {
     SETTINGS.iter().filter(move |row| row.support.includes(from) && !row.support.includes(to))
 }
 

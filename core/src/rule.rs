@@ -41,7 +41,7 @@ impl Rule {
     ///
     /// # Errors
     /// The rule needs a value that the member does not report, or divides by zero.
-    pub fn is_fulfilled(&self, of: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
+    pub(crate) fn is_fulfilled(&self, of: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
         Ok(self.condition.evaluate(of)? == RuleValue::Condition(true))
     }
 }

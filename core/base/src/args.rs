@@ -523,7 +523,7 @@ pub fn is_dry_run_flag(word: &str) -> bool {
 }
 
 /// Refuses `--dry-run` as the value of another option: in `--token --dry-run`, the value of the token is missing.
-pub(super) fn check_dry_run_not_value(params: &[&[Param]], given: &Record) -> Result<(), BadArgument> {
+fn check_dry_run_not_value(params: &[&[Param]], given: &Record) -> Result<(), BadArgument> {
     let mut all = params.iter().flat_map(|group| group.iter());
     if !all.clone().any(|param| param.name == DRY_RUN) {
         return Ok(());

@@ -89,7 +89,7 @@ fn check_known<'n>(kind: &'static str, name: &str, mut known: impl Iterator<Item
 #[help(if let Some(near) = suggestion, "did you mean {near}?")]
 #[help(if *kind == "user", "`user list` shows all; `user add {}` adds it", quote_argument(name))]
 #[help("`role list` shows all; `role add {}` adds it", quote_argument(name))]
-pub(crate) struct UnknownName {
+struct UnknownName {
     pub(crate) kind: &'static str,
     pub(crate) name: String,
     pub(crate) suggestion: Option<String>,

@@ -206,7 +206,7 @@ impl ApprovedPlan {
     }
 
     /// Returns the codes that the user allowed.
-    pub fn allowed_codes(&self) -> &[RefusalCode] {
+    pub(crate) fn allowed_codes(&self) -> &[RefusalCode] {
         &self.allow
     }
 
@@ -224,7 +224,11 @@ impl ApprovedPlan {
 ///
 /// # Errors
 /// The refusals that were not allowed.
-pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> Result<ApprovedPlan, PlanRefused> {
+pub(crate) fn approve_plan(
+    plan: ChangePlan,
+    view: &ClusterView,
+    allow: &[RefusalCode],
+) -> Result<ApprovedPlan, PlanRefused> {
     let mut refusals = remove_allowed(plan.refusals.clone(), allow);
     let mut predicted = view.clone();
     for step in &plan.steps {
@@ -254,7 +258,7 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
 ///
 /// # Errors
 /// All refusals that were not allowed, if some of them remain after the members have caught up.
-pub fn approve_after_catch_up(
+pub(crate) fn approve_after_catch_up(
     plan: ChangePlan,
     view: &ClusterView,
     allow: &[RefusalCode],
@@ -287,7 +291,7 @@ fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<
 }
 
 /// Checks an action against the current cluster, and against its predicted effect.
-pub fn check_action(action: &ChangeAction, view: &ClusterView) -> Vec<StepRefusal> {
+pub(crate) fn check_action(action: &ChangeAction, view: &ClusterView) -> Vec<StepRefusal> {
     check_step(action, view, false)
 }
 
@@ -428,7 +432,7 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
 
 /// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
 /// error has it once.
-pub(super) fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
+fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
     let sick: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
     // A restart does not help against a certificate or a network.
     let stopped = sick.iter().filter(|m| view.judge_member(m) == MemberVerdict::Down);
@@ -536,7 +540,7 @@ impl PlanRefused {
     }
 
     /// Returns all messages in one line.
-    pub fn reasons(&self) -> String {
+    pub(crate) fn reasons(&self) -> String {
         self.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
     }
 

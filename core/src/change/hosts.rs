@@ -22,7 +22,7 @@ pub struct HostClosures {
 
 impl HostClosures {
     /// Returns whether a closure is set.
-    pub fn has_closure(&self) -> bool {
+    pub(crate) fn has_closure(&self) -> bool {
         self.host.is_some() || self.restart.is_some()
     }
 }

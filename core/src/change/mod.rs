@@ -191,7 +191,7 @@ impl ChangePlan {
 
     /// Stores an argument for planning again.
     #[must_use]
-    pub fn with_resume_argument(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+    pub(crate) fn with_resume_argument(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.resume_args.insert(name, value);
         self
     }
@@ -206,7 +206,7 @@ impl ChangePlan {
 }
 
 /// The adapter from a change to an operation.
-pub struct ChangeOperation<C>(PhantomData<C>);
+pub(crate) struct ChangeOperation<C>(PhantomData<C>);
 
 /// The arguments of a change, with the shared options.
 pub struct ChangeArgs<A> {

@@ -286,7 +286,7 @@ pub(crate) fn find_kubernetes_use(key: &[u8]) -> Option<KubernetesUse> {
 }
 
 /// Returns the use of a key below a storage prefix, or none for any other key.
-pub(crate) fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
+fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
     let rest = key.strip_prefix(prefix)?.strip_prefix(b"/")?;
     let part = rest.split(|byte| *byte == b'/').next().unwrap_or_default();
     let is_internal = SERVER_RESOURCES.iter().any(|resource| resource.as_bytes() == part);

@@ -58,7 +58,7 @@ record! {
 
 impl QuorumReport {
     /// Calculates the quorum of an observed cluster.
-    pub fn from_view(view: &ClusterView) -> Self {
+    pub(crate) fn from_view(view: &ClusterView) -> Self {
         let has_failed = |m: &&MemberView| {
             !matches!(view.judge_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
                 || view.has_different_data(m.member.id)
@@ -275,7 +275,7 @@ impl ChangeReport {
     }
 }
 
-pub fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedStep> {
+pub(crate) fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedStep> {
     let build_row = |(number, step): (usize, &PlanStep)| PlannedStep {
         number: to_i64(number) + 1,
         step: step.action.word().to_owned(),
@@ -296,7 +296,7 @@ pub const SAME_CLOSURE: &str = " with the same closure";
     report = report.clone()
 )]
 #[help(self.suggest_resume())]
-pub struct ChangeStopped {
+pub(crate) struct ChangeStopped {
     pub(crate) operation: String,
     pub(crate) done: usize,
     pub(crate) of: usize,

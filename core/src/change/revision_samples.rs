@@ -156,7 +156,7 @@ pub(crate) struct RecordedRevision {
 ///
 /// # Errors
 /// The oldest known time, if any, which is later.
-pub(crate) fn find_revision_at(
+fn find_revision_at(
     dirs: &CallerDirs,
     view: &ClusterView,
     at: UtcTimestamp,

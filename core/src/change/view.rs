@@ -50,14 +50,14 @@ impl MemberView {
     }
 
     /// Returns its first failed response.
-    pub fn first_failure(&self) -> Option<&MemberFailure> {
+    pub(crate) fn first_failure(&self) -> Option<&MemberFailure> {
         let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
         let reads = [&self.serializable, &self.linearizable];
         status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|a| a.as_ref().err())))
     }
 
     /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
-    pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
+    pub(crate) fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
         self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
     }
 
@@ -271,7 +271,7 @@ impl ClusterView {
     ///
     /// # Errors
     /// The member's rejection.
-    pub fn require_access(self) -> Result<Self> {
+    pub(crate) fn require_access(self) -> Result<Self> {
         let about_user = |f: &&MemberFailure| matches!(f.code, "unauthenticated" | "permission_denied");
         let refusal = self.members.iter().filter_map(MemberView::first_failure).find(about_user);
         match refusal.filter(|_| self.healthy_voters() == 0) {
@@ -281,12 +281,12 @@ impl ClusterView {
     }
 
     /// Returns the number of voters needed for a quorum.
-    pub fn quorum_size(&self) -> usize {
+    pub(crate) fn quorum_size(&self) -> usize {
         quorum_of(self.voters().count())
     }
 
     /// Returns whether enough voters serve and have confirmed the member list.
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         self.confirmed && self.healthy_voters() >= self.quorum_size()
     }
 
@@ -313,7 +313,8 @@ impl ClusterView {
     }
 
     /// Returns the number of further voters that may fail; none without a quorum.
-    pub fn failure_tolerance(&self) -> Option<usize> {
+    #[cfg(test)]
+    pub(crate) fn failure_tolerance(&self) -> Option<usize> {
         self.healthy_voters().checked_sub(self.quorum_size())
     }
 
@@ -353,7 +354,7 @@ impl ClusterView {
     }
 
     /// Returns the member with these peer URLs.
-    pub fn find_by_peer_urls(&self, peer_urls: &[String]) -> Option<&MemberView> {
+    pub(crate) fn find_by_peer_urls(&self, peer_urls: &[String]) -> Option<&MemberView> {
         self.members.iter().find(|m| same_urls(&m.member.peer_urls, peer_urls))
     }
 
@@ -384,12 +385,12 @@ impl ClusterView {
     }
 
     /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole cluster.
-    pub fn orphaned_alarms(&self) -> impl Iterator<Item = &Alarm> {
+    pub(crate) fn orphaned_alarms(&self) -> impl Iterator<Item = &Alarm> {
         self.alarms.iter().filter(|alarm| self.get(alarm.member_id).is_none())
     }
 
     /// Returns the lag of a member in log entries, behind the newest entry that any member knows.
-    pub fn member_lag(&self, view: &MemberView) -> Option<i64> {
+    pub(crate) fn member_lag(&self, view: &MemberView) -> Option<i64> {
         let newest = self.statuses().map(|s| s.raft_index).max()?;
         view.known_status().map(|status| (newest - status.raft_applied_index).max(0))
     }
@@ -400,7 +401,7 @@ impl ClusterView {
     }
 
     /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
-    pub fn common_revision(&self) -> Option<Revision> {
+    pub(crate) fn common_revision(&self) -> Option<Revision> {
         let find_lowest = |led: bool| {
             let known = self.voters().filter_map(MemberView::known_status);
             known.filter(|status| !led || status.leader.is_some()).map(|status| status.revision).min()
@@ -409,7 +410,7 @@ impl ClusterView {
     }
 
     /// Returns the oldest known version of a member.
-    pub fn oldest_version(&self) -> Option<Version> {
+    pub(crate) fn oldest_version(&self) -> Option<Version> {
         self.members.iter().filter_map(MemberView::etcd_version).min()
     }
 
@@ -445,7 +446,7 @@ impl ClusterView {
         self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind == kind)
     }
 
-    pub fn to_membership(&self) -> ClusterMembership {
+    fn to_membership(&self) -> ClusterMembership {
         ClusterMembership {
             cluster_id: self.cluster_id,
             members: self.members.iter().map(|view| view.member.clone()).collect(),
@@ -455,14 +456,14 @@ impl ClusterView {
 
     /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a request for a
     /// learner, which is only the usual first step. An existing learner does not satisfy a request for a voter.
-    pub fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
+    pub(crate) fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
         let is_waiting = |m: &&MemberView| !m.member.has_started() && (learner || !m.member.is_learner);
         self.members.iter().filter(is_waiting).find(|m| same_urls(&m.member.peer_urls, peer_urls))
     }
 }
 
 /// Returns whether two lists have the same URLs, in any order.
-pub fn same_urls(a: &[String], b: &[String]) -> bool {
+pub(crate) fn same_urls(a: &[String], b: &[String]) -> bool {
     let sort_urls = |urls: &[String]| {
         let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
         urls.sort();
@@ -472,7 +473,7 @@ pub fn same_urls(a: &[String], b: &[String]) -> bool {
 }
 
 /// Returns the quorum for a number of voters.
-pub fn quorum_of(voters: usize) -> usize {
+pub(crate) fn quorum_of(voters: usize) -> usize {
     voters / 2 + 1
 }
 impl ClusterView {
@@ -532,7 +533,7 @@ impl ClusterView {
 
     /// Returns the cluster after all responding members have caught up.
     #[must_use]
-    pub fn predict_caught_up(&self) -> ClusterView {
+    pub(crate) fn predict_caught_up(&self) -> ClusterView {
         let (mut next, newest) = (self.clone(), self.statuses().map(|status| status.raft_index).max());
         next.statuses_mut().for_each(|status| status.raft_applied_index = newest.unwrap_or_default());
         next
@@ -540,7 +541,7 @@ impl ClusterView {
 
     /// Returns the cluster while a member is down.
     #[must_use]
-    pub fn predict_without(&self, id: MemberId) -> ClusterView {
+    pub(crate) fn predict_without(&self, id: MemberId) -> ClusterView {
         let mut next = self.clone();
         if let Some(m) = next.get_mut(id) {
             let gone = MemberFailure::without_request("unreachable", "it is stopped");
@@ -593,7 +594,7 @@ pub struct HostObservation {
 
 impl HostAccess {
     /// Returns the observed host of a member.
-    pub fn find_host(&self, name: &str) -> Option<&HostObservation> {
+    pub(crate) fn find_host(&self, name: &str) -> Option<&HostObservation> {
         match self {
             HostAccess::Drivers(hosts) => hosts.iter().find(|host| host.view.name == name),
             HostAccess::None | HostAccess::Closure => None,
@@ -601,12 +602,12 @@ impl HostAccess {
     }
 
     /// Returns whether the state of a member's process is known, if a driver reports it.
-    pub fn knows_process(&self, name: &str) -> bool {
+    pub(crate) fn knows_process(&self, name: &str) -> bool {
         self.find_host(name).is_none_or(|host| host.view.process != HostProcessState::Unknown)
     }
 
     /// Returns whether a member can be started and stopped.
-    pub fn can_control(&self, name: &str) -> bool {
+    pub(crate) fn can_control(&self, name: &str) -> bool {
         *self == HostAccess::Closure || self.find_host(name).is_some()
     }
 }

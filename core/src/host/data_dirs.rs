@@ -388,7 +388,7 @@ impl StagedData {
     ///
     /// # Errors
     /// A final path exists, or the host cannot be queried.
-    pub async fn move_into_place(&self) -> Result<(), HostError> {
+    pub(crate) async fn move_into_place(&self) -> Result<(), HostError> {
         let mut left = Vec::new();
         for (part, to) in &self.parts {
             let (waits, path) = (self.path_exists(part).await?, to.clone());
@@ -423,7 +423,7 @@ impl StagedData {
     }
 
     /// Deletes the parts that are not in their final place.
-    pub async fn delete_staged(&self) {
+    pub(crate) async fn delete_staged(&self) {
         for (part, _) in &self.parts {
             // The next copy deletes leftovers.
             let _ = self.machine.run_action(&["rm", "-rf", "--", part]).await;

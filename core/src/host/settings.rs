@@ -211,7 +211,7 @@ pub(super) fn split_assignments<'e>(entries: impl Iterator<Item = &'e str>) -> V
 }
 
 /// The programs that run containers.
-pub(super) const CONTAINER_ENGINES: [&str; 5] = ["docker", "podman", "nerdctl", "docker-compose", "podman-compose"];
+const CONTAINER_ENGINES: [&str; 5] = ["docker", "podman", "nerdctl", "docker-compose", "podman-compose"];
 
 pub(super) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()

@@ -16,7 +16,7 @@ record! {
     }
 }
 
-pub struct AuthStatus;
+pub(crate) struct AuthStatus;
 
 impl Operation for AuthStatus {
     const CARD: OperationCard = OperationCard {

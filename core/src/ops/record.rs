@@ -52,7 +52,7 @@ record! {
     }
 }
 
-pub struct RecordOperation;
+pub(crate) struct RecordOperation;
 
 /// Time limit for each read that goes through all data. The recording works without them.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -259,7 +259,7 @@ args! {
     }
 }
 
-pub struct RoleRevoke;
+pub(crate) struct RoleRevoke;
 
 impl ClusterChange for RoleRevoke {
     const CARD: OperationCard = OperationCard {

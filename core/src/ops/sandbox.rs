@@ -24,7 +24,7 @@ args! {
     }
 }
 
-pub struct SandboxStart;
+pub(crate) struct SandboxStart;
 
 impl Operation for SandboxStart {
     const CARD: OperationCard = OperationCard {
@@ -75,7 +75,7 @@ args! {
     }
 }
 
-pub struct SandboxList;
+pub(crate) struct SandboxList;
 
 impl Operation for SandboxList {
     const CARD: OperationCard = OperationCard {
@@ -116,7 +116,7 @@ args! {
     }
 }
 
-pub struct SandboxStop;
+pub(crate) struct SandboxStop;
 
 impl Operation for SandboxStop {
     const CARD: OperationCard = OperationCard {
@@ -155,7 +155,7 @@ args! {
     }
 }
 
-pub struct SandboxKill;
+pub(crate) struct SandboxKill;
 
 impl Operation for SandboxKill {
     const CARD: OperationCard = OperationCard {
@@ -174,7 +174,7 @@ impl Operation for SandboxKill {
     }
 }
 
-pub struct SandboxPause;
+pub(crate) struct SandboxPause;
 
 impl Operation for SandboxPause {
     const CARD: OperationCard = OperationCard {
@@ -194,7 +194,7 @@ impl Operation for SandboxPause {
     }
 }
 
-pub struct SandboxResume;
+pub(crate) struct SandboxResume;
 
 impl Operation for SandboxResume {
     const CARD: OperationCard = OperationCard {
@@ -226,7 +226,7 @@ args! {
     }
 }
 
-pub struct SandboxRestart;
+pub(crate) struct SandboxRestart;
 
 impl Operation for SandboxRestart {
     const CARD: OperationCard = OperationCard {
@@ -271,7 +271,7 @@ record! {
     }
 }
 
-pub struct SandboxWipe;
+pub(crate) struct SandboxWipe;
 
 impl Operation for SandboxWipe {
     const CARD: OperationCard = OperationCard {
@@ -312,7 +312,7 @@ args! {
     }
 }
 
-pub struct SandboxJoin;
+pub(crate) struct SandboxJoin;
 
 impl Operation for SandboxJoin {
     const CARD: OperationCard = OperationCard {
@@ -353,7 +353,7 @@ args! {
     }
 }
 
-pub struct SandboxBreak;
+pub(crate) struct SandboxBreak;
 
 impl Operation for SandboxBreak {
     const CARD: OperationCard = OperationCard {

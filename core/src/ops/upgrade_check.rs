@@ -348,7 +348,7 @@ fn convert_finding(found: ClusterFinding) -> VersionFinding {
 // the settings of the members' processes and their leftovers of the v2 API.
 
 /// A value that was read, or the reason why it could not be read.
-pub(crate) type Inspected<T> = std::result::Result<T, String>;
+type Inspected<T> = std::result::Result<T, String>;
 
 /// Facts for version checks that the status of the members lacks.
 #[derive(Debug, Clone, Default)]
@@ -361,7 +361,7 @@ pub(crate) struct ClusterInspection {
 
 /// Facts from the machine of a member.
 #[derive(Debug, Clone)]
-pub(crate) struct MemberInspection {
+struct MemberInspection {
     id: MemberId,
     settings: Inspected<Vec<StartSetting>>,
     /// None if they do not matter.
@@ -513,7 +513,7 @@ pub(super) fn format_minor_version(version: Version) -> String {
 
 /// Leftovers of the v2 API in the files of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct V2Leftovers {
+struct V2Leftovers {
     /// Number of keys, users and roles in the v2 store.
     stored: u64,
     /// Number of user requests in the WAL that are not in the v2 store yet.

@@ -247,7 +247,7 @@ args! {
     ) {}
 }
 
-pub struct UserGrant;
+pub(crate) struct UserGrant;
 
 impl ClusterChange for UserGrant {
     const CARD: OperationCard = OperationCard {
@@ -284,7 +284,7 @@ args! {
     ) {}
 }
 
-pub struct UserRevoke;
+pub(crate) struct UserRevoke;
 
 impl ClusterChange for UserRevoke {
     const CARD: OperationCard = OperationCard {

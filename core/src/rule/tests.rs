@@ -131,7 +131,7 @@ fn invalid_rules_are_refused() {
         ("true & false", RuleErrorKind::SingleSign('&'), 6),
         ("true | false", RuleErrorKind::SingleSign('|'), 6),
         ("db_size > $1", RuleErrorKind::UnexpectedCharacter('$'), 11),
-        ("db_free > 200TB", RuleErrorKind::InvalidNumber("200TB".to_owned()), 11),
+        ("db_free > 200PB", RuleErrorKind::InvalidNumber("200PB".to_owned()), 11),
         ("db_size > 1.2.3", RuleErrorKind::InvalidNumber("1.2.3".to_owned()), 11),
         ("dbsize > 1", RuleErrorKind::UnknownVariable("dbsize".to_owned()), 1),
         ("is_leader and true", RuleErrorKind::OperatorExpected("and".to_owned()), 11),

@@ -375,7 +375,7 @@ impl Drop for SandboxGuard {
 
 impl Sandbox {
     /// Kills all processes without waiting, for use in `drop`.
-    pub(super) fn kill_now(&self) {
+    fn kill_now(&self) {
         let members = self.load_state().map(|state| state.members).unwrap_or_default();
         members.iter().filter_map(|member| member.process.as_ref()).for_each(|process| process.kill_now());
     }

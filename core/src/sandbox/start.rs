@@ -225,7 +225,7 @@ impl LockedSandbox<'_> {
     }
 
     /// Returns the settings of a member that joins with this peer URL. `argument` is the argument that an error about the URL names.
-    pub(super) fn configure_joining_member(
+    fn configure_joining_member(
         &self,
         name: &str,
         initial_cluster: &str,
@@ -340,7 +340,7 @@ impl LockedSandbox<'_> {
     }
 
     /// Saves a member's settings, and issues its certificate.
-    pub(super) fn save_member(&mut self, member: StoredMember) -> Result<()> {
+    fn save_member(&mut self, member: StoredMember) -> Result<()> {
         if self.state.tls {
             state::issue_server(&self.sandbox.folder, &member.name)?;
         }
@@ -475,7 +475,7 @@ impl Sandbox {
     }
 
     /// Returns the error for a member whose process has exited.
-    pub(super) fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
+    fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
         let path = state::log_path(&self.folder, &member.name);
         let exit_code = member.find_exit_code().filter(|_| member.process.is_some());
         let lines = process::last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
@@ -497,7 +497,7 @@ pub(super) struct ReservedPort {
 }
 
 /// Finds a free port and reserves it.
-pub(super) fn reserve_port() -> Result<ReservedPort, SandboxError> {
+fn reserve_port() -> Result<ReservedPort, SandboxError> {
     // Each process begins at a random port, so that two processes rarely try the same one.
     let start = RandomState::new().hash_one(std::process::id());
     let width = u64::from(RANGE.end - RANGE.start);

@@ -249,18 +249,18 @@ impl Sandbox {
 }
 
 /// The path of the CA certificate in the sandbox's folder.
-pub(super) const CA_CERT: &str = "ca/ca.crt";
+const CA_CERT: &str = "ca/ca.crt";
 const CA_KEY: &str = "ca/ca.key";
 /// The name of the client certificate.
-pub(super) const CLIENT: &str = "client";
+const CLIENT: &str = "client";
 
 /// Returns the path of a member's or the client's certificate in the sandbox's folder.
-pub(super) fn cert_path(name: &str) -> String {
+fn cert_path(name: &str) -> String {
     format!("certs/{name}.crt")
 }
 
 /// Returns the path of a member's or the client's key in the sandbox's folder.
-pub(super) fn key_path(name: &str) -> String {
+fn key_path(name: &str) -> String {
     format!("certs/{name}.key")
 }
 
@@ -340,7 +340,7 @@ pub(super) fn make_folder(path: &Path) -> Result<(), SandboxError> {
 }
 
 /// Writes a file atomically: a reader sees the old content or the new content, never a part.
-pub(super) fn write_private(path: &Path, content: &[u8]) -> Result<(), SandboxError> {
+fn write_private(path: &Path, content: &[u8]) -> Result<(), SandboxError> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let write = || {

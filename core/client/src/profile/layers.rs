@@ -371,7 +371,7 @@ const ENDPOINT_SETTINGS: [&str; 4] = ["hosts", "allow_plaintext_credentials", BA
 /// Returns the settings that also apply to endpoints of a more local layer. `hosts`, `backups` and the like never do.
 /// The others usually do, because users select a single member of the same cluster this way. If the endpoints have no TLS but
 /// the settings imply TLS, they belong to another cluster, and only the timeouts remain.
-pub(super) fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
+fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
     let endpoints = endpoints.as_list().unwrap_or(std::slice::from_ref(endpoints)).iter().filter_map(Value::as_text);
     let endpoints: Vec<String> = endpoints.map(str::to_owned).collect();
     let endpoints = Endpoint::parse_list(&endpoints, true).unwrap_or_default();
@@ -405,11 +405,11 @@ const VARIABLES: &[(&str, &str)] = &[
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TransportSwitches {
     /// Endpoints without a scheme use TLS, even without certificate settings.
-    pub(super) tls_by_default: bool,
+    tls_by_default: bool,
     /// `ETCDCTL_INSECURE_SKIP_TLS_VERIFY` is set.
-    pub(super) skips_verify: bool,
+    skips_verify: bool,
     /// DNS discovery accepts endpoints without TLS.
-    pub(super) insecure_discovery: bool,
+    insecure_discovery: bool,
 }
 
 impl Default for TransportSwitches {
@@ -472,7 +472,7 @@ pub(super) const TOKEN: &str = "auth_jwt_token";
 const PASSWORDS: [&str; 2] = ["password", "password_file"];
 
 /// Keeps one password in a layer: the one in NAME:PASSWORD, otherwise the one in the file.
-pub(super) fn keep_one_password(layer: &mut Record) {
+fn keep_one_password(layer: &mut Record) {
     // If both are set, etcdctl uses the token.
     if layer.get(TOKEN).is_some() {
         for name in ["user"].iter().chain(&PASSWORDS) {
@@ -490,7 +490,7 @@ pub(super) fn keep_one_password(layer: &mut Record) {
 }
 
 /// Removes the password from less local settings if one is set already, or if it belongs to another user.
-pub(super) fn without_other_password(settings: &Record, mut more: Record) -> Record {
+fn without_other_password(settings: &Record, mut more: Record) -> Record {
     let is_other_user = matches!((settings.get("user"), more.get("user")), (Some(user), Some(other)) if user != other);
     if is_other_user || has_password(settings) {
         for name in PASSWORDS {
@@ -511,7 +511,7 @@ fn has_password(settings: &Record) -> bool {
 }
 
 /// Applies `ETCDCTL_PASSWORD` after all layers are merged.
-pub(super) fn apply_password_variable(merged: &mut Record, variable: Option<String>) {
+fn apply_password_variable(merged: &mut Record, variable: Option<String>) {
     let Some(password) = variable.filter(|password| !password.is_empty()).map(Value::Text) else { return };
     if merged.get("user").is_none() {
         // The variable is exported for all clusters, including those without authentication.
@@ -536,7 +536,7 @@ pub(super) fn read_token(token: Option<Value>) -> Result<Option<SecretText>> {
 }
 
 /// Combines a user name with its password, or with the password in a file.
-pub(super) fn read_credentials(
+fn read_credentials(
     user: Option<String>,
     password: Option<Value>,
     file: Option<&Path>,
@@ -565,9 +565,9 @@ pub(super) fn read_credentials(
 // describe one cluster, so no flag or variable sets them.
 
 /// Setting with the folder of the backups.
-pub(super) const BACKUPS: &str = "backups";
+const BACKUPS: &str = "backups";
 /// Setting with the addresses of the metrics.
-pub(super) const METRICS: &str = "metrics";
+const METRICS: &str = "metrics";
 
 /// Reads the folder of the backups.
 pub(super) fn read_backups(value: &Value, absolute: &dyn Fn(&str) -> PathBuf) -> Result<PathBuf, BadArgument> {

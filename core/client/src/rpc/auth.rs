@@ -213,7 +213,7 @@ impl EndpointToken {
     }
 
     /// Returns true if the endpoint has rejected a token. It may reject other endpoints' tokens too.
-    pub(super) fn has_rejected_token(&self) -> bool {
+    fn has_rejected_token(&self) -> bool {
         self.state.read().unwrap_or_else(PoisonError::into_inner).refused > 0
     }
 

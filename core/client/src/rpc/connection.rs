@@ -168,12 +168,12 @@ impl Service<http::Request<Body>> for ChannelService {
 const DETAILS: &str = "grpc-status-details-bin";
 
 /// Removes headers that could make tonic panic.
-pub(super) fn remove_unsafe_headers(headers: &mut HeaderMap) {
+fn remove_unsafe_headers(headers: &mut HeaderMap) {
     headers.remove(DETAILS);
 }
 
 /// Response body with filtered trailers.
-pub(super) struct FilteredBody(pub(super) Incoming);
+struct FilteredBody(pub(super) Incoming);
 
 impl hyper::body::Body for FilteredBody {
     type Data = Bytes;
@@ -218,7 +218,7 @@ impl ConnectionMonitor {
     }
 
     /// Returns the time since the last received byte.
-    pub(super) fn idle_time(&self, now: Instant) -> Duration {
+    fn idle_time(&self, now: Instant) -> Duration {
         let last_read = *self.last_read.lock().unwrap_or_else(PoisonError::into_inner);
         last_read.map_or(Duration::ZERO, |last_read| now.duration_since(last_read))
     }
@@ -270,7 +270,7 @@ impl ConnectionMonitor {
 }
 
 /// Stream that records its reads and failures in a [`ConnectionMonitor`].
-pub(super) struct MonitoredStream<S> {
+struct MonitoredStream<S> {
     stream: S,
     monitor: Arc<ConnectionMonitor>,
     /// Error of a failed write, until it is returned.

@@ -217,7 +217,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Returns true if the server responds to a TLS handshake.
-pub(super) async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
     let handshake = async {
         let stream = connect_socket(endpoint).await.ok()?;
         // The handshake stops at the server's certificate, and no data is sent.
@@ -231,7 +231,7 @@ pub(super) async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> boo
 }
 
 /// Returns true if the server responds to HTTP without TLS.
-pub(super) async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant) -> bool {
     let greeting = async {
         let mut stream = connect_socket(endpoint).await?;
         stream.write_all(PREFACE).await?;
@@ -243,7 +243,7 @@ pub(super) async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant)
 }
 
 /// Returns true if the bytes start a SETTINGS frame, the first frame of every HTTP/2 server.
-pub(super) fn is_settings_frame(head: &[u8]) -> bool {
+fn is_settings_frame(head: &[u8]) -> bool {
     // Three bytes for the length, which is small, then the type.
     matches!(head, [0, _, _, 4, ..])
 }

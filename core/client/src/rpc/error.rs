@@ -366,7 +366,7 @@ static UNAVAILABLE: KnownServerError =
 static OTHER: KnownServerError = server_error("", "server").help(SEE_LOG_HELP);
 
 /// Finds a server error by its text, otherwise by its gRPC code.
-pub(super) fn find_server_error(status: &Status) -> &'static KnownServerError {
+fn find_server_error(status: &Status) -> &'static KnownServerError {
     let known = SERVER_ERRORS.iter().find(|answer| status.message().contains(answer.text));
     known.unwrap_or(match status.code() {
         Code::PermissionDenied => &PERMISSION_DENIED,

@@ -220,7 +220,7 @@ impl CertificatePolicy {
 
 /// Verifies certificates by a policy, and always the signature that proves possession of the key.
 #[derive(Debug)]
-pub(super) struct ServerCertificateVerifier {
+struct ServerCertificateVerifier {
     pub(super) policy: CertificatePolicy,
     pub(super) provider: Arc<CryptoProvider>,
 }
@@ -370,7 +370,7 @@ fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// Parses a SHA-256 in hex, with or without colons, as openssl prints it.
-pub(super) fn parse_pin(text: &str) -> Option<String> {
+fn parse_pin(text: &str) -> Option<String> {
     let digits = text.replace(':', "").to_ascii_lowercase();
     (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(digits)
 }

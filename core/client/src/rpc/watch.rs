@@ -136,7 +136,7 @@ impl Node {
 }
 
 /// Reads a response of a watch that must not end without one.
-pub(super) async fn require_answer(stream: &mut WatchStream) -> Result<PbWatchResponse, EtcdError> {
+async fn require_answer(stream: &mut WatchStream) -> Result<PbWatchResponse, EtcdError> {
     let answer = read_answer(stream, None).await?;
     answer.ok_or_else(|| EtcdError::WatchError("the watch ended without a response".to_owned()))
 }

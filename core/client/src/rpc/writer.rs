@@ -146,7 +146,7 @@ impl ClusterWriter<'_> {
     }
 
     /// Sends a transaction, and returns the response with the revision of the store.
-    pub(super) async fn send_transaction(&self, txn: Txn, deadline: Instant) -> Result<(TxnResponse, Revision)> {
+    async fn send_transaction(&self, txn: Txn, deadline: Instant) -> Result<(TxnResponse, Revision)> {
         let answer = self.node.send_txn(txn, deadline).await?;
         let revision = self.node.read_revision(answer.0.header)?;
         Ok((answer, revision))
@@ -154,11 +154,11 @@ impl ClusterWriter<'_> {
 }
 
 impl Node {
-    pub(super) async fn send_txn(&self, txn: Txn, deadline: Instant) -> Result<TxnResponse> {
+    async fn send_txn(&self, txn: Txn, deadline: Instant) -> Result<TxnResponse> {
         Ok(self.send_change("Txn", deadline, || async { self.client.kv_client().txn(txn.clone()).await }).await?)
     }
 
-    pub(super) async fn send_lease_revoke(&self, id: LeaseId, deadline: Instant) -> Result<Option<PbResponseHeader>> {
+    async fn send_lease_revoke(&self, id: LeaseId, deadline: Instant) -> Result<Option<PbResponseHeader>> {
         let send = || async { self.client.lease_client().revoke(id.0.cast_signed()).await };
         Ok(self.send_change("LeaseRevoke", deadline, send).await?.0.header)
     }

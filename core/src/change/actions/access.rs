@@ -146,7 +146,7 @@ impl AccessView {
 #[help(
     "log in as root. If nobody can, stop the members and restore from a data dir with --scrub-auth, which keeps all keys"
 )]
-pub(crate) struct CallerLockedOut {
+struct CallerLockedOut {
     pub(crate) source: Error,
 }
 

@@ -132,7 +132,7 @@ impl AddMember {
     }
 }
 
-pub(super) fn check_name_free(view: &ClusterView, name: &str, refusals: &mut Vec<StepRefusal>) {
+fn check_name_free(view: &ClusterView, name: &str, refusals: &mut Vec<StepRefusal>) {
     if let Some(twin) = view.members.iter().find(|m| !name.is_empty() && m.member.name == name) {
         let message = format!("the name {name:?} is already used by {}", view.member_label(twin.member.id));
         refusals.push(refusal(RefusalCode::NameInUse, message, "choose another name, or remove the old member first"));
@@ -235,7 +235,7 @@ pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
 #[error("the server accepts no more learners")]
 #[info(code = RefusalCode::ServerWouldRefuse.word(), endpoint = source.endpoint(), sent = source.send_state())]
 #[help("{remedy}")]
-pub(crate) struct TooManyLearners {
+struct TooManyLearners {
     pub(crate) remedy: String,
     pub(crate) source: Error,
 }

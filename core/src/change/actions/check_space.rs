@@ -45,7 +45,7 @@ impl Action for CheckSpace {
 
 impl ClusterView {
     /// Returns the member that is closest to its quota, with both sizes as in [`MemberView::size_and_quota`].
-    pub fn find_fullest(&self, quota: Option<i64>) -> Option<(&MemberView, i64, i64)> {
+    fn find_fullest(&self, quota: Option<i64>) -> Option<(&MemberView, i64, i64)> {
         let all = self.members.iter().filter_map(|m| m.size_and_quota(quota).map(|(size, quota)| (m, size, quota)));
         all.max_by(|(_, a, of_a), (_, b, of_b)| {
             (i128::from(*a) * i128::from(*of_b)).cmp(&(i128::from(*b) * i128::from(*of_a)))

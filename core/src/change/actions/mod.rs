@@ -278,7 +278,7 @@ pub struct ActionTraits {
     /// It may take a member down, or changes how many may be down.
     pub needs_lock: bool,
     /// Voters have to agree on it, so nothing can do it while there is no quorum.
-    pub needs_agreement: bool,
+    needs_agreement: bool,
     /// It changes neither the cluster nor a host.
     pub is_read_only: bool,
     /// The response proves its effect, so [`Action::confirm`] is not asked.
@@ -293,7 +293,7 @@ pub struct ActionTraits {
     pub is_on_hosts: bool,
     /// Neighbouring steps with this trait run at the same time.
     pub runs_together: bool,
-    pub moves_leader: bool,
+    moves_leader: bool,
     pub stops_process: bool,
     pub starts_process: bool,
     /// It waits for a member that starts, which needs new entries in the raft log.
@@ -354,14 +354,14 @@ impl ActionTraits {
 impl ClusterView {
     /// Returns why an action has nothing to do, if so. This needs a member list that a quorum confirmed. Without a quorum the list cannot
     /// change, so the last known one is enough for actions that voters have to agree on.
-    pub fn find_reason_to_skip(&self, action: &ChangeAction) -> Option<String> {
+    pub(crate) fn find_reason_to_skip(&self, action: &ChangeAction) -> Option<String> {
         let is_settled = action.traits().needs_agreement && self.healthy_voters() < self.quorum_size();
         action.find_done_reason(self).filter(|_| self.confirmed || is_settled)
     }
 
     /// Returns the cluster after an action, as the guards expect it.
     #[must_use]
-    pub fn predict_after(&self, action: &ChangeAction) -> ClusterView {
+    pub(crate) fn predict_after(&self, action: &ChangeAction) -> ClusterView {
         let mut next = self.clone();
         if self.find_reason_to_skip(action).is_none() {
             action.predict(&mut next);
@@ -370,7 +370,7 @@ impl ClusterView {
     }
 
     /// Applies an action as servers and hosts do if all goes well.
-    pub fn simulate_step(&mut self, action: &ChangeAction) {
+    pub(crate) fn simulate_step(&mut self, action: &ChangeAction) {
         if self.find_reason_to_skip(action).is_none() {
             action.simulate(self);
         }

@@ -283,7 +283,7 @@ impl RestartNotSeen {
 #[error("{member} runs etcd {found} after its restart, not {expected}")]
 #[info(code = "unexpected_version", member)]
 #[help("make the unit, manifest or script of {member} start etcd {expected}")]
-pub(crate) struct VersionUnexpected {
+struct VersionUnexpected {
     pub(crate) member: String,
     pub(crate) found: crate::version::Version,
     pub(crate) expected: crate::version::VersionSpec,

@@ -106,7 +106,7 @@ impl RunJournal {
     ///
     /// # Errors
     /// The disk is full or broken.
-    pub fn write_entry(&self, entry: JournalEntry<'_>) -> Result<()> {
+    pub(crate) fn write_entry(&self, entry: JournalEntry<'_>) -> Result<()> {
         let text = entry.into_line()?;
         let written = (&self.file).write_all(text.as_bytes()).and_then(|()| self.file.sync_data());
         written.map_err(|source| JournalFailed { path: self.path.clone(), source }.into())
@@ -137,7 +137,7 @@ pub(in crate::change) fn format_file_time() -> String {
 #[error("cannot write the journal {}", path.display())]
 #[info(code = "journal_failed")]
 #[help("a change needs a journal; free space there, or set XDG_STATE_HOME to another folder")]
-pub struct JournalFailed {
+struct JournalFailed {
     path: PathBuf,
     source: std::io::Error,
 }
@@ -160,7 +160,7 @@ crate::choice! {
 
 impl RunState {
     /// Returns whether the run can be resumed.
-    pub fn is_resumable(self) -> bool {
+    pub(crate) fn is_resumable(self) -> bool {
         matches!(self, Self::Stopped | Self::Interrupted)
     }
 }
@@ -227,7 +227,7 @@ struct PlanLine {
 
 impl RunRecord {
     /// Reads a journal. An incomplete last line, as after a crash, is ignored.
-    pub(in crate::change) fn read_journal(path: &Path) -> Option<Self> {
+    fn read_journal(path: &Path) -> Option<Self> {
         let id = path.file_stem()?.to_string_lossy().into_owned();
         // A crash may have cut the last line within a character.
         let bytes = std::fs::read(path).ok()?;
@@ -290,7 +290,7 @@ impl RunRecord {
     }
 
     /// Returns the number of finished steps.
-    pub fn count_finished_steps(&self) -> usize {
+    pub(crate) fn count_finished_steps(&self) -> usize {
         // A leadership transfer before a step has the same number, so the last outcome counts.
         let last = self.steps.iter().map(|step| (step.number, step.outcome.as_deref())).collect::<BTreeMap<_, _>>();
         last.into_values().filter(|outcome| matches!(outcome, Some("done" | "already"))).count()
@@ -319,14 +319,14 @@ fn list_journals(state: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Returns the IDs of runs with unreadable journals. An empty journal belongs to a run that ended before its first line.
-pub fn list_unreadable(state: &Path) -> Vec<String> {
+pub(crate) fn list_unreadable(state: &Path) -> Vec<String> {
     let written = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
     let damaged = list_journals(state).filter(|path| written(path) && RunRecord::read_journal(path).is_none());
     damaged.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect()
 }
 
 /// Returns all runs in a state folder, newest first.
-pub fn list_runs(state: &Path) -> Vec<RunRecord> {
+pub(crate) fn list_runs(state: &Path) -> Vec<RunRecord> {
     let mut runs: Vec<_> = list_journals(state).filter_map(|path| RunRecord::read_journal(&path)).collect();
     runs.sort_by(|a, b| (&b.started, &b.id).cmp(&(&a.started, &a.id)));
     // A run that is being resumed counts as running, and one whose resumed run is done counts as resumed.
@@ -353,7 +353,7 @@ pub fn list_selectable(state: &Path, open: bool) -> impl Iterator<Item = RunReco
 ///
 /// # Errors
 /// No run matches, or more than one.
-pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
+pub(crate) fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
     let mut all = list_runs(state);
     if let Some(at) = all.iter().position(|run| run.id == wanted) {
         return Ok(all.swap_remove(at));
@@ -375,7 +375,7 @@ pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
 }
 
 /// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of them.
-pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
+pub(crate) fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
     let (mut last, all) = (run, list_runs(state));
     // The newest run is first, and a run can only resume an older one.
     while let Some(next) = all.iter().find(|next| next.resumes.as_ref() == Some(&last.id)) {
@@ -387,7 +387,7 @@ pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
 /// The ID matches no run, or several.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(argument = "id")]
-pub enum RunLookupError {
+enum RunLookupError {
     #[error("no run matches {wanted:?}")]
     #[info(code = "run_not_found")]
     #[help(if let Some(near) = suggestion, "did you mean {near}?")]

@@ -22,7 +22,7 @@ pub(crate) use step::{OutcomeUnknown, WritePermit, describe_health, describe_wai
 pub use step::{RunningStep, StepEffect};
 
 /// The time for which a server may refuse a change because connections have not settled. Its own limit is five seconds.
-pub(super) const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
+const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
 /// The time limit of the last observation after Ctrl-C.
 const FINAL_OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The lowest expected copy speed, in bytes a second.

@@ -371,7 +371,7 @@ pub(crate) struct OutcomeUnknown {
 #[error("{waited}")]
 #[info(code = waited.code(), retryable = waited.is_retryable())]
 #[help(refused.help())]
-pub(crate) struct StepNotReady {
+struct StepNotReady {
     pub(crate) waited: Error,
     pub(crate) refused: PlanRefused,
 }

@@ -17,7 +17,7 @@ use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use finding::ClusterFinding;
 
 /// Returns the verdict of a member, with what the whole cluster knows against it.
-pub(crate) fn judge_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
+fn judge_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
     // An alarm of a removed member blocks the whole cluster.
     let is_affected = view.orphaned_alarms().next().is_some()
         || view.has_different_data(member.member.id)

@@ -75,7 +75,7 @@ fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans:
 }
 
 /// Refuses to remove a member that may be well. If too few voters are reached for a quorum, the guards do.
-pub(crate) fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
+fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
     let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
     (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
 }

@@ -331,7 +331,7 @@ impl<'f> BackupFolderLock<'f> {
     ///
     /// # Errors
     /// The disk reports an error.
-    pub(super) fn flush_folder_entries(&self) -> Result<()> {
+    fn flush_folder_entries(&self) -> Result<()> {
         Ok(sync_folder(self.folder).map_err(|source| BackupFolderError::from_io("flush", self.folder, source))?)
     }
 }

@@ -69,7 +69,7 @@ record! {
     }
 }
 
-pub struct BackupList;
+pub(crate) struct BackupList;
 
 impl Operation for BackupList {
     const CARD: OperationCard = OperationCard {

@@ -83,7 +83,7 @@ record! {
     }
 }
 
-pub struct BackupRun;
+pub(crate) struct BackupRun;
 
 impl Operation for BackupRun {
     const CARD: OperationCard = OperationCard {

@@ -66,7 +66,7 @@ impl ScopeRequest {
         Ok(ScopeRequest { kind, prefix, revision: check_revision(revision)?, consistency })
     }
 
-    pub(super) fn file_revision(&self) -> Option<i64> {
+    fn file_revision(&self) -> Option<i64> {
         Some(self.revision).filter(|revision| *revision > 0)
     }
 
@@ -85,7 +85,7 @@ impl ScopeRequest {
     ///
     /// # Errors
     /// There are no Kubernetes objects, or the kind is unknown.
-    pub(super) async fn find_in_cluster(&self, cluster: &Arc<Cluster>) -> Result<ObjectScope> {
+    async fn find_in_cluster(&self, cluster: &Arc<Cluster>) -> Result<ObjectScope> {
         let (prefixes, denied) = match &self.prefix {
             Some(prefix) => (vec![prefix.clone()], Vec::new()),
             None => self.find_prefixes(cluster).await.map_err(name_revision_argument)?,
@@ -169,7 +169,7 @@ impl ScopeRequest {
     ///
     /// # Errors
     /// As in a cluster, or the file is damaged.
-    pub(super) fn find_in_file(&self, image: &BoltFile) -> Result<ObjectScope> {
+    fn find_in_file(&self, image: &BoltFile) -> Result<ObjectScope> {
         if let (Some(prefix), false) = (&self.prefix, self.needs_definitions()) {
             return self.choose_scope(vec![prefix.clone()], &[]);
         }
@@ -230,7 +230,7 @@ impl ScopeRequest {
         Ok(ObjectScope { prefixes, resource })
     }
 
-    pub(super) fn build_key_query(&self, key: Vec<u8>) -> RangeQuery {
+    fn build_key_query(&self, key: Vec<u8>) -> RangeQuery {
         let (revision, consistency) = (self.revision, self.consistency);
         RangeQuery { key, end: Vec::new(), revision, limit: 1, keys_only: false, count_only: false, consistency }
     }
@@ -279,7 +279,7 @@ fn find_resource(kind: &str, definitions: &[CustomResource], is_openshift: bool)
 
 impl ObjectScope {
     /// Returns the queries for all objects of a namespace or of all, in the order of keys.
-    pub(super) fn build_queries(&self, namespace: Option<&str>, request: &ScopeRequest) -> Vec<RangeQuery> {
+    fn build_queries(&self, namespace: Option<&str>, request: &ScopeRequest) -> Vec<RangeQuery> {
         let path = match (&self.resource, namespace) {
             (Some(resource), Some(namespace)) => format!("{resource}/{namespace}/"),
             (Some(resource), None) => format!("{resource}/"),
@@ -293,7 +293,7 @@ impl ObjectScope {
     }
 
     /// Returns the keys that one object can have. Objects of the whole cluster have no namespace, also if one is given.
-    pub(super) fn list_object_keys(&self, namespace: Option<&str>, name: &str) -> Vec<Vec<u8>> {
+    fn list_object_keys(&self, namespace: Option<&str>, name: &str) -> Vec<Vec<u8>> {
         let resource = self.resource.as_deref().unwrap_or_default();
         let in_namespace = Some(namespace.unwrap_or(DEFAULT_NAMESPACE));
         let keys = |prefix: &String| {

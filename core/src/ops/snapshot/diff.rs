@@ -92,7 +92,7 @@ record! {
     }
 }
 
-pub struct SnapshotDiff;
+pub(crate) struct SnapshotDiff;
 
 impl Operation for SnapshotDiff {
     const CARD: OperationCard = OperationCard {
@@ -417,7 +417,7 @@ impl From<KeyDifference> for KeyDiffRow {
     }
 }
 
-pub struct SnapshotDiffKeys;
+pub(crate) struct SnapshotDiffKeys;
 
 impl Operation for SnapshotDiffKeys {
     const CARD: OperationCard = OperationCard {

@@ -68,7 +68,7 @@ record! {
     }
 }
 
-pub struct SnapshotDrill;
+pub(crate) struct SnapshotDrill;
 
 impl Operation for SnapshotDrill {
     const CARD: OperationCard = OperationCard {

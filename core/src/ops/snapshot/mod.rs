@@ -26,7 +26,7 @@ args! {
     }
 }
 
-pub struct SnapshotSave;
+pub(crate) struct SnapshotSave;
 
 impl Operation for SnapshotSave {
     const CARD: OperationCard = OperationCard {
@@ -96,7 +96,7 @@ record! {
     }
 }
 
-pub struct SnapshotStatus;
+pub(crate) struct SnapshotStatus;
 
 impl Operation for SnapshotStatus {
     const CARD: OperationCard = OperationCard {

@@ -122,7 +122,7 @@ record! {
     }
 }
 
-pub struct SnapshotVerify;
+pub(crate) struct SnapshotVerify;
 
 impl Operation for SnapshotVerify {
     const CARD: OperationCard = OperationCard {

@@ -19,7 +19,7 @@ fn build_cluster(versions: &[&str]) -> ClusterView {
             (*version).clone_into(&mut status.version);
             let version = Version::parse(version).unwrap();
             status.storage_version =
-                (version >= upgrade_steps::FIRST_WITH_STORAGE_VERSION).then(|| version.first_of_minor().to_string());
+                (version >= crate::releases::FIRST_WITH_STORAGE_VERSION).then(|| version.first_of_minor().to_string());
         });
     }
     build_view(members)
@@ -39,14 +39,15 @@ fn parse_target(version: &str) -> VersionSpec {
 fn build_uninspected(view: &ClusterView, to: Version) -> ClusterInspection {
     let why = || "no `hosts`".to_owned();
     let left = view.members.iter().filter(|m| m.etcd_version().is_some_and(|version| version.first_of_minor() != to));
-    let has_leftovers = [upgrade_steps::FIRST_WITHOUT_V2_API, upgrade_steps::FIRST_WITHOUT_V2_ENTRIES].contains(&to);
+    let has_leftovers =
+        [crate::releases::FIRST_WITHOUT_V2_API, crate::releases::FIRST_WITHOUT_V2_ENTRIES].contains(&to);
     let member = |m: &MemberView| MemberInspection {
         id: m.member.id,
         settings: Err(why()),
         leftovers: has_leftovers.then(|| Err(why())),
     };
     ClusterInspection {
-        auth: (to == upgrade_steps::CHANGED_AUTH_ENTRIES).then_some(Ok(false)),
+        auth: (to == crate::releases::CHANGED_AUTH_ENTRIES).then_some(Ok(false)),
         members: left.map(member).collect(),
     }
 }

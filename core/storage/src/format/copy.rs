@@ -25,7 +25,7 @@ const FLUSH_INTERVAL: u64 = 32 << 20;
 ///
 /// # Errors
 /// One of the files cannot be read or written, or the reading was stopped.
-pub fn copy_with_hash(image: &BoltFile, to: &File, path: &Path) -> Result<[u8; 32]> {
+pub(crate) fn copy_with_hash(image: &BoltFile, to: &File, path: &Path) -> Result<[u8; 32]> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
     let gate = ReadGate::default();
     std::thread::scope(|scope| {
@@ -75,7 +75,7 @@ fn hash_copy(image: &BoltFile, copy: &File, path: &Path, gate: &ReadGate) -> Res
 ///
 /// # Errors
 /// One of the files cannot be read or written, or the reading was stopped.
-pub fn copy_without_hash(image: &BoltFile, to: &File, path: &Path) -> Result<()> {
+pub(crate) fn copy_without_hash(image: &BoltFile, to: &File, path: &Path) -> Result<()> {
     copy_chunks(image, to, path, &|_| ())
 }
 

@@ -119,7 +119,11 @@ impl Drop for GateOpener<'_> {
 ///
 /// # Errors
 /// The file cannot be read, or the reading was stopped. `work` has ended in both cases.
-pub fn hash_during<T>(image: &BoltFile, length: u64, work: impl FnOnce(&ReadGate) -> T) -> (Result<[u8; 32]>, T) {
+pub(crate) fn hash_during<T>(
+    image: &BoltFile,
+    length: u64,
+    work: impl FnOnce(&ReadGate) -> T,
+) -> (Result<[u8; 32]>, T) {
     let (digest, result) = digest_during(image, length, work);
     (digest.map(finish_digest), result)
 }
@@ -188,7 +192,7 @@ pub(super) fn run_with_hash_check<T>(
 }
 
 /// Reads the first bytes of a file in order. The system reads ahead by itself; asking it to do so took a third longer.
-pub(super) struct SequentialReader<'i> {
+struct SequentialReader<'i> {
     image: &'i BoltFile,
     length: u64,
     offset: u64,

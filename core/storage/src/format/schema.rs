@@ -36,7 +36,7 @@ use crate::member::Member;
 pub use self::parse_alarm as read_alarm;
 
 /// Size limit of the records in bytes, including the lists in them. A hundred thousand users take less.
-pub const MAX_RECORD_BYTES: usize = 16 << 20;
+pub(crate) const MAX_RECORD_BYTES: usize = 16 << 20;
 
 /// Records of a file. Leases are only counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct ClusterRecords {
     pub alarms: Vec<Alarm>,
     /// True if authentication is enabled.
     pub auth_enabled: Option<bool>,
-    pub auth_revision: Option<u64>,
+    auth_revision: Option<u64>,
     pub users: Vec<UserRecord>,
     pub roles: Vec<RoleRecord>,
     /// Number of leases.
@@ -194,7 +194,7 @@ pub struct AppliedState {
     /// Revision of the last scheduled compaction.
     pub scheduled_compact: Option<i64>,
     /// Revision of the last finished compaction.
-    pub finished_compact: Option<i64>,
+    finished_compact: Option<i64>,
     /// Storage version, such as `3.6.0`.
     pub storage_version: Option<String>,
 }
@@ -303,7 +303,7 @@ pub(crate) fn encode_member(member: &Member) -> String {
 }
 
 /// Decodes a row of the bucket.
-pub(super) fn parse_member(key: &[u8], value: &[u8]) -> Result<Member, RecordError> {
+fn parse_member(key: &[u8], value: &[u8]) -> Result<Member, RecordError> {
     let id = parse_member_key(key)?;
     let member = decode_member(value)?;
     if member.id == id {
@@ -468,7 +468,7 @@ pub fn read_password_hash(image: &BoltFile, user: &str) -> storage_error::Result
 }
 
 /// Returns the memory that the roles of a user or the permissions of a role take in addition to their own bytes.
-pub(super) fn list_overhead(bucket: &[u8], value: &[u8]) -> usize {
+fn list_overhead(bucket: &[u8], value: &[u8]) -> usize {
     let (number, size) = match bucket {
         b"authUsers" => (3, size_of::<String>()),
         _ => (2, size_of::<PermissionRecord>()),
@@ -581,7 +581,7 @@ pub struct LeaseRecord {
 
 impl LeaseRecord {
     /// Name of the bucket.
-    pub const BUCKET: &[u8] = b"lease";
+    pub(crate) const BUCKET: &[u8] = b"lease";
 
     /// Decodes a row of the bucket.
     ///
@@ -645,12 +645,12 @@ pub enum RecordError {
     TooMany(usize),
 }
 
-pub(super) fn parse_u64(what: &'static str, bytes: &[u8]) -> Result<u64, RecordError> {
+fn parse_u64(what: &'static str, bytes: &[u8]) -> Result<u64, RecordError> {
     let length = |_| RecordError::Length { what, length: bytes.len(), expected: 8 };
     Ok(u64::from_be_bytes(bytes.try_into().map_err(length)?))
 }
 
-pub(super) fn parse_text(what: &'static str, bytes: &[u8]) -> Result<String, RecordError> {
+fn parse_text(what: &'static str, bytes: &[u8]) -> Result<String, RecordError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| RecordError::Text { what })
 }
 
@@ -658,12 +658,12 @@ pub(super) fn parse_json<T: serde::de::DeserializeOwned>(what: &'static str, byt
     serde_json::from_slice(bytes).map_err(|source| RecordError::Json { what, source })
 }
 
-pub(super) fn message_error(what: &'static str) -> impl Fn(ProtobufError) -> RecordError {
+fn message_error(what: &'static str) -> impl Fn(ProtobufError) -> RecordError {
     move |source| RecordError::Message { what, source }
 }
 
 /// Decodes a key of `members` or `members_removed`.
-pub(super) fn parse_member_key(key: &[u8]) -> Result<MemberId, RecordError> {
+fn parse_member_key(key: &[u8]) -> Result<MemberId, RecordError> {
     let id = std::str::from_utf8(key).ok().and_then(|text| MemberId::from_str(text).ok());
     id.ok_or_else(|| RecordError::MemberKey(crate::format::storage_error::escape_name(key)))
 }

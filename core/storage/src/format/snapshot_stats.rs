@@ -150,7 +150,7 @@ impl DatabaseVisitor for StatsCollector {
 ///
 /// # Errors
 /// A page or a record is damaged.
-pub fn read_compactions(image: &BoltFile) -> Result<StoreRevisionRange> {
+pub(crate) fn read_compactions(image: &BoltFile) -> Result<StoreRevisionRange> {
     Ok(read_applied_state(image)?.compacted_range())
 }
 
@@ -183,7 +183,7 @@ pub fn read_applied_state(image: &BoltFile) -> Result<AppliedState> {
 ///
 /// # Errors
 /// The first damage.
-pub fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()> {
+pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()> {
     let mut whole = RevisionGapVisitor(RevisionGaps::after_compaction(read_compactions(image)?));
     let used = survey_database(image, Some(gate), &mut whole)?;
     whole.0.check_none_missing(image).or_else(StorageError::ignore_harmless)?;

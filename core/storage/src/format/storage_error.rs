@@ -37,7 +37,7 @@ impl FileLocation {
 
     /// Returns the same location with an offset.
     #[must_use]
-    pub fn at_offset(mut self, offset: u64) -> Self {
+    pub(crate) fn at_offset(mut self, offset: u64) -> Self {
         self.offset = Some(offset);
         self
     }
@@ -181,7 +181,7 @@ impl StorageError {
     }
 
     /// Returns whether the file can no longer be read, so that continuing would only repeat the error.
-    pub fn stops_reading(&self) -> bool {
+    pub(crate) fn stops_reading(&self) -> bool {
         matches!(self.error_kind(), StorageErrorKind::File(_))
     }
 }

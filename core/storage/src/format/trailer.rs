@@ -48,7 +48,7 @@ impl SnapshotHashError {
 }
 
 /// Returns the number of bytes that the SHA-256 covers: all bytes before it, or the data if the file has none.
-pub fn hashed_length(image: &BoltFile) -> u64 {
+pub(crate) fn hashed_length(image: &BoltFile) -> u64 {
     image.hash_offset().unwrap_or_else(|| image.active_meta().data_length())
 }
 
@@ -56,7 +56,7 @@ pub fn hashed_length(image: &BoltFile) -> u64 {
 ///
 /// # Errors
 /// The file has none: it is a member's database, or it was truncated or extended.
-pub fn locate_hash(image: &BoltFile) -> Result<u64> {
+pub(crate) fn locate_hash(image: &BoltFile) -> Result<u64> {
     let (length, page, data) = (image.file_length(), image.active_meta().page_size, image.active_meta().data_length());
     image.hash_offset().ok_or_else(|| {
         let needed = data.saturating_add(SHA256_LENGTH as u64);
@@ -70,7 +70,7 @@ pub fn locate_hash(image: &BoltFile) -> Result<u64> {
 ///
 /// # Errors
 /// The file has no SHA-256, it differs, or it cannot be read.
-pub fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
+pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
     let wrong = |flaw: SnapshotHashError| Err(StorageError::new(image.file_location(), flaw));
     let trailer = locate_hash(image)?;
     let mut expected = [0; SHA256_LENGTH];

@@ -217,7 +217,7 @@ pub(super) struct ValueLocation {
 }
 
 /// Reads the names of keys.
-pub(super) struct KeyNameReader<'i> {
+struct KeyNameReader<'i> {
     image: &'i BoltFile,
     window: ReadWindow,
     left: usize,

@@ -19,8 +19,8 @@ use std::str::FromStr;
 
 use serde::Deserialize;
 
-use super::snap::{SnapFile, SnapFileError};
-use super::storage_error::{FileLocation, Result, StorageError};
+use super::snap::SnapFileError;
+use super::storage_error::Result;
 use super::{go_json, wal};
 use crate::id::MemberId;
 use crate::member::Member;
@@ -145,22 +145,6 @@ fn decode_id(folder: &str, name: &str) -> Result<MemberId, SnapFileError> {
     })
 }
 
-/// Returns whether a member's data dir has keys or users of the v2 API. They are in its `.snap` files and its WAL, but never in
-/// a snapshot. The member may be running.
-///
-/// # Errors
-/// The WAL or the newest `.snap` file cannot be read.
-pub fn has_v2_data(data_dir: &Path, wal_dir: Option<&Path>) -> Result<bool> {
-    let nested = data_dir.join("member");
-    let member = if nested.is_dir() { &nested } else { data_dir };
-    let (snap, _) = SnapFile::find_newest(&member.join("snap"));
-    let parse = |snap: &SnapFile| {
-        V2Store::parse(&snap.store).map_err(|flaw| StorageError::new(FileLocation::for_file(data_dir), flaw))
-    };
-    let store = snap.as_ref().map(parse).transpose()?;
-    is_v2_store_used(store.as_ref(), snap.map_or(0, |snap| snap.index), wal_dir.unwrap_or(&member.join("wal")))
-}
-
 /// Returns whether the v2 store has keys or users, or the WAL has requests to the v2 API after an entry.
 ///
 /// # Errors
@@ -207,7 +191,7 @@ const COUNTERS: [&str; 16] = [
 const CREATE_COUNTER: &str = "createSuccess";
 
 /// Encodes the v2 store with these members, which must be in the order of their IDs.
-pub fn encode_new_store(members: &[Member]) -> String {
+pub(crate) fn encode_new_store(members: &[Member]) -> String {
     let count = members.len();
     let mut folders: Vec<(String, String)> = Vec::new();
     let mut events = Vec::new();
@@ -261,7 +245,6 @@ fn encode_event(member: &str, index: u64, value: &str) -> String {
 mod tests {
     use super::V2Store;
     use super::*;
-    use crate::fixtures::{FIRST, two_wal_files};
 
     fn node(path: &str, value: &str, children: &str) -> String {
         let value = serde_json::to_string(value).unwrap();
@@ -356,24 +339,6 @@ mod tests {
         assert_eq!(nodes, ["", "", "", "", "/0/members/2/raftAttributes", ""]);
     }
 
-    #[test]
-    fn v2_data_is_found_in_newest_snap_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let (snap, wal) = (folder.path().join("member/snap"), folder.path().join("member/wal"));
-        std::fs::create_dir_all(&snap).unwrap();
-        assert_eq!(crate::error::ErrorInfo::code(&has_v2_data(folder.path(), None).unwrap_err()), "file_unreadable");
-        std::fs::create_dir(&wal).unwrap();
-        std::fs::write(wal.join(FIRST), two_wal_files().0).unwrap();
-        assert!(!has_v2_data(folder.path(), None).unwrap());
-        for (index, children, is_used) in [(1, "", false), (2, r#""a":{"Value":"x"}"#, true)] {
-            let store = format!(r#"{{"Root":{{"Children":{{"1":{{"Children":{{{children}}}}}}}}}}}"#).into_bytes();
-            let file = SnapFile { term: 1, index, store, ..SnapFile::default() };
-            std::fs::write(snap.join(file.file_name()), file.to_bytes()).unwrap();
-            assert_eq!(has_v2_data(folder.path(), None).unwrap(), is_used);
-            assert_eq!(has_v2_data(&folder.path().join("member"), Some(&wal)).unwrap(), is_used);
-        }
-    }
-
     // Creates the v2 store of a new cluster, byte by byte like a restore of etcd 3.5. The members are added one after another in
     // the order of their IDs, so that the index of each is its number.
     //
@@ -408,5 +373,17 @@ mod tests {
         "CurrentIndex":2,"Stats":{"getsSuccess":0,"getsFail":0,"setsSuccess":0,"setsFail":0,"deleteSuccess":0,"deleteFail":0,"updateSuccess":0,"updateFail":0,"createSuccess":2,"createFail":0,"compareAndSwapSuccess":0,"compareAndSwapFail":0,"compareAndDeleteSuccess":0,"compareAndDeleteFail":0,"expireCount":0,"watchers":0},
         "CurrentVersion":2}
         "#);
+    }
+
+    #[test]
+    fn v2_data_is_found_in_the_store() {
+        let wal = tempfile::tempdir().unwrap();
+        std::fs::write(wal.path().join(crate::fixtures::FIRST), crate::fixtures::two_wal_files().0).unwrap();
+        assert!(!is_v2_store_used(None, 0, wal.path()).unwrap());
+        for (children, is_used) in [("", false), (r#""a":{"Value":"x"}"#, true)] {
+            let json = format!(r#"{{"Root":{{"Children":{{"1":{{"Children":{{{children}}}}}}}}}}}"#);
+            let store = V2Store::parse(json.as_bytes()).unwrap();
+            assert_eq!(is_v2_store_used(Some(&store), 1, wal.path()).unwrap(), is_used);
+        }
     }
 }

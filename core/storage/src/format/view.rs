@@ -276,7 +276,7 @@ const MAX_RUN_BYTES: usize = 256 << 10;
 const TOMBSTONE_OFFSET: u64 = 0;
 
 /// Returns the memory that a key takes.
-pub(super) fn key_memory(key: &[u8]) -> usize {
+fn key_memory(key: &[u8]) -> usize {
     key.len().saturating_add(size_of::<KeyEntry>())
 }
 
@@ -299,7 +299,7 @@ impl NewestRow {
     }
 
     /// Returns the key with its metadata, still without a value.
-    pub(super) fn to_stored_key(self, key: &[u8]) -> StoredKey {
+    fn to_stored_key(self, key: &[u8]) -> StoredKey {
         let NewestRow { version, created, modified, lease, .. } = self;
         StoredKey { key: key.to_vec(), value: None, version, created, modified, lease }
     }
@@ -361,7 +361,7 @@ impl KeyEntry {
 }
 
 /// The smallest keys of a range.
-pub(super) struct SmallestKeys {
+struct SmallestKeys {
     /// Keys that were not merged into the sorted ones yet.
     batch: SortedRun,
     sorted: SortedKeys,
@@ -379,7 +379,7 @@ impl SmallestKeys {
         SmallestKeys { batch, sorted, from, end, is_truncated: false, most, budget }
     }
 
-    pub(super) fn is_in_range(&self, key: &[u8]) -> bool {
+    fn is_in_range(&self, key: &[u8]) -> bool {
         self.end.as_deref().is_none_or(|end| key < end) && key >= self.from.as_slice()
     }
 
@@ -571,7 +571,7 @@ pub fn read_key_history(
     read_key_history_with(image, key, FIRST_READ_BYTES, take)
 }
 
-pub(super) fn read_key_history_with(
+fn read_key_history_with(
     image: &BoltFile,
     key: &[u8],
     budget: usize,

@@ -163,12 +163,12 @@ const WEBHOOK_FIELDS: [(&str, &str); 2] =
     [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")];
 
 /// Returns whether an object is a definition as it is stored.
-pub(super) fn is_stored_definition(object: &Record) -> bool {
+fn is_stored_definition(object: &Record) -> bool {
     object.get("apiVersion").and_then(Value::as_text) == Some(STORED_VERSION)
 }
 
 /// Converts a stored definition to the version that clients see.
-pub(super) fn convert_definition(object: &mut Record) {
+fn convert_definition(object: &mut Record) {
     object.insert("apiVersion", SHOWN_VERSION);
     let Some(spec) = object.get_record_mut("spec") else { return };
     let only_version = spec.remove("version");

@@ -146,7 +146,7 @@ fn hash_to_id(text: &[u8]) -> u64 {
 ///
 /// # Errors
 /// The URL is invalid. The message follows "which".
-pub(super) fn normalize_peer_url(text: &str) -> Result<String, &'static str> {
+fn normalize_peer_url(text: &str) -> Result<String, &'static str> {
     let (scheme, rest) = text.trim().split_once("://").ok_or("has no scheme")?;
     let scheme = scheme.to_ascii_lowercase();
     match scheme.as_str() {

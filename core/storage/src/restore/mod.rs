@@ -301,7 +301,7 @@ const MAX_REVISION: i64 = i64::MAX - 1_000_000_000_000;
 pub(super) struct RestoreChanges {
     pub(super) changes: BoltChanges,
     pub(super) revision_before: i64,
-    pub(super) revision_after: i64,
+    revision_after: i64,
     pub(super) alarms_kept: usize,
     pub(super) alarms_dropped: usize,
     pub(super) was_full: bool,
@@ -309,7 +309,7 @@ pub(super) struct RestoreChanges {
 }
 
 /// Reads a database, and returns the changes for the new cluster.
-pub(super) fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> Result<RestoreChanges> {
+fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> Result<RestoreChanges> {
     let mut records = ClusterRecords::default();
     let mut meta = read_rows(image, b"meta", &mut |row| records.add_bucket_row(image, b"meta", row))?;
     let before = read_revision_range(image, &records.applied)?.newest_revision();
@@ -423,12 +423,12 @@ fn read_rows(
 // `etcdutl/snapshot/v3_snapshot.go`.
 
 /// The name of the first WAL file.
-pub(super) const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
+const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
 /// The size that etcd allocates for a WAL file, in bytes.
 pub const WAL_SIZE: u64 = 64_000_000;
 
 /// Encodes the WAL records.
-pub(super) fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
+fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
     let last = cluster.members.len() as u64;
     let mut writer = WalWriter::default();
     writer.push_record(&RecordContent::Checksum(0));
@@ -454,7 +454,7 @@ pub(super) fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
     writer.take_bytes()
 }
 
-pub(super) fn new_snap_file(cluster: &NewCluster) -> SnapFile {
+fn new_snap_file(cluster: &NewCluster) -> SnapFile {
     let index = cluster.members.len() as u64;
     let store = v2::encode_new_store(&cluster.members).into_bytes();
     SnapFile { term: RESTORED_TERM, index, conf_state: conf_state(cluster), store }

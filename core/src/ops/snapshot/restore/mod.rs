@@ -106,7 +106,7 @@ record! {
     }
 }
 
-pub struct SnapshotRestore;
+pub(crate) struct SnapshotRestore;
 
 impl Operation for SnapshotRestore {
     const CARD: OperationCard = OperationCard {

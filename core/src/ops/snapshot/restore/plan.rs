@@ -143,7 +143,7 @@ record! {
     }
 }
 
-pub struct SnapshotRestorePlan;
+pub(crate) struct SnapshotRestorePlan;
 
 impl Operation for SnapshotRestorePlan {
     const CARD: OperationCard = OperationCard {
@@ -200,7 +200,7 @@ impl args::Args for ClusterArgs {
     }
 }
 
-pub struct RestoreCluster;
+pub(crate) struct RestoreCluster;
 
 impl Operation for RestoreCluster {
     const CARD: OperationCard = OperationCard {

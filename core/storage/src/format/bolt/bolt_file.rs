@@ -21,7 +21,7 @@ use crate::format::read_ahead::ReadControl;
 use crate::format::storage_error::{FileLocation, Result, SALVAGE_HELP, StorageError, StorageFileError};
 
 /// The length of the SHA-256 at the end of a snapshot.
-pub(in crate::format) const HASH_SIZE: u64 = 32;
+const HASH_SIZE: u64 = 32;
 /// etcd treats a file as a snapshot if its length modulo this is 32.
 const SECTOR_SIZE: u64 = 512;
 /// The largest number of pages: 1 TiB in pages of 4 KiB. A bit for each takes 32 MiB of memory.
@@ -148,7 +148,7 @@ impl BoltFile {
     }
 
     /// Returns both meta pages.
-    pub fn meta_pages(&self) -> &MetaPages {
+    pub(crate) fn meta_pages(&self) -> &MetaPages {
         &self.meta_pages
     }
 
@@ -234,7 +234,7 @@ impl BoltFile {
     ///
     /// # Errors
     /// The file has changed.
-    pub fn check_unchanged(&self) -> Result<()> {
+    pub(crate) fn check_unchanged(&self) -> Result<()> {
         let now = FileStamp::from_file(&self.file)
             .map_err(|source| StorageError::new(self.file_location(), StorageFileError::Read(source)))?;
         if now == self.file_stamp {
@@ -346,7 +346,7 @@ pub(super) const META_SIZE: usize = 80;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// The freelist page of a database without one, such as each that etcd writes.
-pub(super) const NO_FREELIST: u64 = u64::MAX;
+const NO_FREELIST: u64 = u64::MAX;
 /// The page sizes that bbolt supports: 1 KiB to 16 MiB.
 pub(super) const PAGE_SIZES: std::ops::RangeInclusive<u32> = 1 << 10..=1 << 24;
 
@@ -448,7 +448,7 @@ impl MetaPage {
     }
 
     /// Returns the length of the data in bytes, at most `u64::MAX`.
-    pub fn data_length(&self) -> u64 {
+    pub(crate) fn data_length(&self) -> u64 {
         self.pages.saturating_mul(u64::from(self.page_size))
     }
 }
@@ -458,7 +458,7 @@ impl MetaPages {
     ///
     /// # Errors
     /// Neither page is valid.
-    pub fn choose_active(
+    fn choose_active(
         first: Result<MetaPage, MetaPageError>,
         second: Result<MetaPage, MetaPageError>,
     ) -> Result<Self, (MetaPageError, MetaPageError)> {

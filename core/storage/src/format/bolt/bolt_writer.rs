@@ -49,7 +49,7 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Continues after the existing pages of a file.
-    pub(super) fn after_pages(to: W, path: &Path, page_size: u32, pages: u64) -> Result<Self> {
+    fn after_pages(to: W, path: &Path, page_size: u32, pages: u64) -> Result<Self> {
         let size = usize::try_from(page_size).unwrap_or(usize::MAX);
         let fill = size.saturating_mul(FILL_PERCENT) / 100;
         let mut out = BoltWriter { to, path: path.to_owned(), page_size, size, fill, next: pages };
@@ -63,7 +63,7 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Appends a page with its overflow pages, and returns its number.
-    pub(super) fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
+    fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
         let (id, pages) = (self.next, draft.len().div_ceil(self.size));
         let zeros = vec![0; pages.saturating_mul(self.size).saturating_sub(draft.len())];
         let written = u32::try_from(pages.saturating_sub(1)).map_err(|_| io::ErrorKind::FileTooLarge.into());
@@ -93,7 +93,7 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Returns the target length of a page with several elements.
-    pub(super) fn fill_size(&self) -> usize {
+    fn fill_size(&self) -> usize {
         self.fill
     }
 
@@ -110,11 +110,11 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Returns the longest inline page.
-    pub(super) fn max_inline_size(&self) -> usize {
+    fn max_inline_size(&self) -> usize {
         (self.size / INLINE_DIVISOR).min(super::tree_walk::MAX_INLINE_SIZE)
     }
 
-    pub(super) fn write_error(&self, error: io::Error) -> StorageError {
+    fn write_error(&self, error: io::Error) -> StorageError {
         StorageError::new(FileLocation::for_file(&self.path), StorageFileError::Write(error))
     }
 }
@@ -156,11 +156,11 @@ struct PendingElement {
 }
 
 impl PageBuilder {
-    pub(super) fn new_leaf() -> Self {
+    fn new_leaf() -> Self {
         PageBuilder { kind: LEAF_FLAG, elements: Vec::new(), data: Vec::new() }
     }
 
-    pub(super) fn new_branch() -> Self {
+    fn new_branch() -> Self {
         PageBuilder { kind: BRANCH_FLAG, elements: Vec::new(), data: Vec::new() }
     }
 
@@ -192,7 +192,7 @@ impl PageBuilder {
     }
 
     /// Appends a child to a branch.
-    pub(super) fn push_child(&mut self, key: &[u8], child: u64) -> io::Result<()> {
+    fn push_child(&mut self, key: &[u8], child: u64) -> io::Result<()> {
         let (low, high) = (child & u64::from(u32::MAX), child >> 32);
         let half = |half| u32::try_from(half).map_err(|_| too_large());
         self.push_element([0, to_word(key.len())?, half(low)?, half(high)?], key);
@@ -212,7 +212,7 @@ impl PageBuilder {
     }
 
     /// Encodes header and elements for a page number and a number of overflow pages.
-    pub(super) fn encode_head(&self, id: u64, overflow: u32) -> io::Result<Vec<u8>> {
+    fn encode_head(&self, id: u64, overflow: u32) -> io::Result<Vec<u8>> {
         let count = u16::try_from(self.elements.len()).map_err(|_| too_large())?;
         let mut head = Vec::with_capacity(PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE);
         head.extend(id.to_le_bytes());
@@ -237,7 +237,7 @@ impl PageBuilder {
     }
 
     /// Encodes the page as an inline page.
-    pub(super) fn encode_inline(&self) -> io::Result<Box<[u8]>> {
+    fn encode_inline(&self) -> io::Result<Box<[u8]>> {
         Ok([self.encode_head(0, 0)?.as_slice(), &self.data].concat().into())
     }
 }
@@ -364,7 +364,7 @@ impl PendingBranch {
 
 /// Writes the branches of the remaining children: one, or two if one would be longer than `most`. Two are enough, because at
 /// most one child exceeds a full page.
-pub(super) fn write_last_branches<W: Write + Seek>(
+fn write_last_branches<W: Write + Seek>(
     out: &mut BoltWriter<W>,
     mut children: Vec<ChildPage>,
     most: usize,
@@ -377,7 +377,7 @@ pub(super) fn write_last_branches<W: Write + Seek>(
 }
 
 /// Writes a branch, and returns it as a child.
-pub(super) fn write_branch<W: Write + Seek>(out: &mut BoltWriter<W>, children: &[ChildPage]) -> Result<ChildPage> {
+fn write_branch<W: Write + Seek>(out: &mut BoltWriter<W>, children: &[ChildPage]) -> Result<ChildPage> {
     let mut draft = PageBuilder::new_branch();
     for (key, child) in children {
         draft.push_child(key, *child).map_err(|error| out.write_error(error))?;
@@ -409,7 +409,7 @@ pub struct AppendedRow {
 
 impl BoltChanges {
     /// Returns the row to append to this bucket, if any.
-    pub(super) fn find_appended_row(&self, bucket: &[u8]) -> Option<&AppendedRow> {
+    fn find_appended_row(&self, bucket: &[u8]) -> Option<&AppendedRow> {
         self.appended.as_ref().filter(|row| row.bucket == bucket)
     }
 }

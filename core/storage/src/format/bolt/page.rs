@@ -141,7 +141,7 @@ fn key_value_ranges(
     Ok((from..middle, middle..end))
 }
 
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     bytes.get(at..)?.first_chunk().map(|chunk| u16::from_le_bytes(*chunk))
 }
 
@@ -181,7 +181,7 @@ impl PageSet {
     }
 
     /// Returns whether the set has a page.
-    pub fn contains_page(&self, page: u64) -> bool {
+    pub(crate) fn contains_page(&self, page: u64) -> bool {
         let word = usize::try_from(page / 64).ok().and_then(|index| self.bit_words.get(index));
         page < self.end && word.is_some_and(|word| word >> (page % 64) & 1 == 1)
     }

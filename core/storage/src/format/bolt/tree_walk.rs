@@ -111,7 +111,7 @@ impl<'w> TreeWalk<'w> {
     }
 
     /// Starts a walk through the root tree, whose rows are the buckets.
-    pub(super) fn over_root(image: &'w BoltFile, visited: &'w mut PageSet, gate: Option<&'w ReadGate>) -> Self {
+    fn over_root(image: &'w BoltFile, visited: &'w mut PageSet, gate: Option<&'w ReadGate>) -> Self {
         TreeWalk {
             image,
             gate,
@@ -170,7 +170,7 @@ impl<'w> TreeWalk<'w> {
     }
 
     /// Returns the statistics of the tree so far.
-    pub fn tree_shape(&self) -> TreeShape {
+    pub(crate) fn tree_shape(&self) -> TreeShape {
         self.shape
     }
 
@@ -400,7 +400,7 @@ pub(super) fn check_extent(image: &BoltFile, page: u64, header: PageHeader) -> R
 // Source: bbolt's `internal/common/bucket.go` and `inode.go`.
 
 /// The length of the entry before its inline page.
-pub(super) const BUCKET_HEADER: usize = 16;
+const BUCKET_HEADER: usize = 16;
 /// The largest number of buckets; etcd has ten.
 const MAX_BUCKETS: usize = 256;
 /// The longest inline page: a quarter of the largest page size in use.
@@ -511,12 +511,12 @@ impl BoltFile {
     ///
     /// # Errors
     /// The root tree is damaged.
-    pub fn find_bucket(&self, name: &[u8]) -> Result<Option<BoltBucket>> {
+    pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BoltBucket>> {
         Ok(self.read_buckets()?.into_iter().find(|bucket| &*bucket.name == name))
     }
 
     /// Returns the location of a row in a bucket.
-    pub fn row_location(&self, bucket: &[u8], row: &BoltRow<'_>) -> FileLocation {
+    pub(crate) fn row_location(&self, bucket: &[u8], row: &BoltRow<'_>) -> FileLocation {
         let place = if row.page == 0 { self.file_location() } else { self.page_location(row.page) };
         FileLocation { element: Some(u32::from(row.element)), ..place.in_bucket(bucket) }
     }

@@ -70,7 +70,7 @@ impl<T: Copy + Default> BoundedKeyMap<T> {
     }
 
     /// Sets the fact of a key, and computes it only if the key belongs to the current share.
-    pub fn insert_with(&mut self, key: &[u8], fact: impl FnOnce() -> T) {
+    pub(crate) fn insert_with(&mut self, key: &[u8], fact: impl FnOnce() -> T) {
         self.add_change(key, || Some(fact()));
     }
 
@@ -122,13 +122,13 @@ impl<T: Copy + Default> BoundedKeyMap<T> {
     }
 
     /// Returns the facts of the keys in this share.
-    pub fn iter_facts(&mut self) -> impl Iterator<Item = T> {
+    pub(crate) fn iter_facts(&mut self) -> impl Iterator<Item = T> {
         self.apply_changes();
         self.known.iter().map(|(_, fact)| fact)
     }
 
     /// Clears the map and selects the next share. Returns `false` after the last one. The file has to be read again for each share.
-    pub fn select_next_share(&mut self) -> bool {
+    pub(crate) fn select_next_share(&mut self) -> bool {
         self.pending.clear();
         self.known.clear();
         self.later.pop().is_some_and(|share| {
@@ -151,7 +151,7 @@ const ENTRIES_PER_FREE_ENTRY: usize = 8;
 
 /// A hash table from fingerprints to facts.
 #[derive(Debug)]
-pub(super) struct FingerprintTable<T> {
+struct FingerprintTable<T> {
     prints: Vec<u64>,
     facts: Vec<T>,
     used: usize,
@@ -162,7 +162,7 @@ impl<T: Copy + Default> FingerprintTable<T> {
     const ENTRY_SIZE: usize = size_of::<u64>() + size_of::<T>();
 
     /// Creates a table with room for so many fingerprints.
-    pub(super) fn with_key_capacity(keys: usize) -> Self {
+    fn with_key_capacity(keys: usize) -> Self {
         Self::with_entries(
             (keys / (ENTRIES_PER_FREE_ENTRY - 1)).saturating_add(1).saturating_mul(ENTRIES_PER_FREE_ENTRY),
         )
@@ -173,7 +173,7 @@ impl<T: Copy + Default> FingerprintTable<T> {
     }
 
     /// Returns the number of fingerprints that fit into so many bytes.
-    pub(super) fn key_capacity(bytes: usize) -> usize {
+    fn key_capacity(bytes: usize) -> usize {
         (bytes / Self::ENTRY_SIZE).saturating_sub(ENTRIES_PER_FREE_ENTRY) / ENTRIES_PER_FREE_ENTRY
             * (ENTRIES_PER_FREE_ENTRY - 1)
     }

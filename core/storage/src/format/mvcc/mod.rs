@@ -132,7 +132,7 @@ impl std::fmt::Display for MvccRevision {
 
 impl MvccRevision {
     /// Returns the row key of a put at this revision.
-    pub fn to_row_key(self) -> Vec<u8> {
+    pub(crate) fn to_row_key(self) -> Vec<u8> {
         [&self.main.to_be_bytes()[..], b"_", &self.sub.to_be_bytes()].concat()
     }
 }
@@ -235,7 +235,7 @@ impl<'v> StoredKeyValue<'v> {
     }
 
     /// Returns the length of the message that etcd writes for it.
-    pub fn encoded_length(&self) -> u64 {
+    pub(crate) fn encoded_length(&self) -> u64 {
         let number = |number: i64| if number == 0 { 0 } else { 1 + varint_length(number.cast_unsigned()) };
         let text = |text: &[u8]| match text.len() as u64 {
             0 => 0,
@@ -347,7 +347,7 @@ impl<'r> StoreRow<'r> {
 ///
 /// # Errors
 /// The first damaged page or row.
-pub fn for_each_row(
+pub(crate) fn for_each_row(
     image: &BoltFile,
     gate: Option<&ReadGate>,
     mut take: impl FnMut(&BoltRow<'_>, RowKey, StoredKeyValue<'_>) -> bool,
@@ -408,7 +408,7 @@ impl StoreRevisionRange {
     ///
     /// # Errors
     /// The revision is a future revision.
-    pub fn check_not_future(&self, asked: i64) -> std::result::Result<(), RowError> {
+    pub(crate) fn check_not_future(&self, asked: i64) -> std::result::Result<(), RowError> {
         let newest = self.newest_revision();
         if asked > newest { Err(RowError::FutureRevision { asked, newest }) } else { Ok(()) }
     }
@@ -426,7 +426,7 @@ pub struct RevisionGaps {
 
 impl RevisionGaps {
     /// Starts counting above the compacted revision of a store. The first revision with a row is 2.
-    pub fn after_compaction(store: StoreRevisionRange) -> Self {
+    pub(crate) fn after_compaction(store: StoreRevisionRange) -> Self {
         let above = store.compacted_revision().unwrap_or(1).max(1);
         RevisionGaps { above, last: above, missing: 0 }
     }
@@ -440,7 +440,7 @@ impl RevisionGaps {
     }
 
     /// Returns the compacted revision and the newest revision in the file.
-    pub fn bounds(self) -> (i64, i64) {
+    pub(crate) fn bounds(self) -> (i64, i64) {
         (self.above, self.last)
     }
 
@@ -448,7 +448,7 @@ impl RevisionGaps {
     ///
     /// # Errors
     /// Revisions are missing.
-    pub fn check_none_missing(self, image: &BoltFile) -> Result<()> {
+    pub(crate) fn check_none_missing(self, image: &BoltFile) -> Result<()> {
         let RevisionGaps { above, last, missing } = self;
         let flaw = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
         if missing > 0 { Err(StorageError::new(image.file_location(), flaw())) } else { Ok(()) }
@@ -459,13 +459,13 @@ impl RevisionGaps {
 
 /// Counts existing keys while rows are read.
 #[derive(Debug)]
-pub struct ExistingKeyCounter {
+pub(crate) struct ExistingKeyCounter {
     keys: BoundedKeyMap<()>,
 }
 
 impl ExistingKeyCounter {
     /// Creates a counter for the keys of a file.
-    pub fn new(image: &BoltFile) -> Self {
+    pub(crate) fn new(image: &BoltFile) -> Self {
         ExistingKeyCounter { keys: BoundedKeyMap::new(image.active_meta().data_length()) }
     }
 
@@ -475,7 +475,7 @@ impl ExistingKeyCounter {
     }
 
     /// Adds a row: the key, and whether the row is a tombstone.
-    pub fn add_row(&mut self, key: &[u8], is_tombstone: bool) {
+    pub(crate) fn add_row(&mut self, key: &[u8], is_tombstone: bool) {
         if is_tombstone {
             self.keys.remove(key);
         } else {
@@ -488,7 +488,7 @@ impl ExistingKeyCounter {
     ///
     /// # Errors
     /// A page or a row is damaged. A caller that has read all rows before has already met that error.
-    pub fn finish(mut self, image: &BoltFile) -> Result<u64> {
+    pub(crate) fn finish(mut self, image: &BoltFile) -> Result<u64> {
         let mut count = self.keys.count_keys();
         while self.keys.select_next_share() {
             for_each_row(image, None, |_, change, pair| {

@@ -49,7 +49,7 @@ pub struct WalSegment {
 ///
 /// # Errors
 /// The folder cannot be read, or has no WAL files.
-pub fn list_segments(folder: &Path) -> Result<Vec<WalSegment>> {
+fn list_segments(folder: &Path) -> Result<Vec<WalSegment>> {
     let failed = |source| StorageError::new(FileLocation::for_file(folder), StorageFileError::Read(source));
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
@@ -100,15 +100,15 @@ pub(crate) const FRAME_SIZE: usize = 8;
 /// The bits of a frame that hold the length.
 const LENGTH_BITS: u64 = (1 << 56) - 1;
 /// The longest record that is read. etcd warns of requests above 10 MiB.
-pub(super) const MAX_RECORD_SIZE: u64 = 64 << 20;
+const MAX_RECORD_SIZE: u64 = 64 << 20;
 /// The bytes that a disk writes at once. An incomplete record has a sector of zeros.
 const SECTOR_SIZE: u64 = 512;
 
 /// The length of a record, and of its padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RecordFrame {
+struct RecordFrame {
     pub(super) length: u64,
-    pub(super) padding: u64,
+    padding: u64,
 }
 
 impl RecordFrame {
@@ -159,7 +159,7 @@ impl<'r> RawRecord<'r> {
 }
 
 /// Returns whether a record at this offset has a sector of zeros, and so was not written completely.
-pub(super) fn has_zero_sector(record: &[u8], offset: u64) -> bool {
+fn has_zero_sector(record: &[u8], offset: u64) -> bool {
     let first = usize::try_from(SECTOR_SIZE - offset % SECTOR_SIZE).unwrap_or(0).min(record.len());
     let (head, rest) = record.split_at(first);
     let sector = usize::try_from(SECTOR_SIZE).unwrap_or(usize::MAX);
@@ -182,7 +182,7 @@ const READ_SIZE: usize = 256 << 10;
 
 /// Reads a WAL from its first record to its last.
 #[derive(Debug)]
-pub struct WalReader {
+pub(crate) struct WalReader {
     segments: Vec<WalSegment>,
     next_segment: usize,
     open_segment: Option<OpenSegment>,
@@ -218,7 +218,7 @@ impl WalReader {
     ///
     /// # Errors
     /// The folder cannot be read, or has no WAL files.
-    pub fn open(folder: &Path) -> Result<Self> {
+    pub(crate) fn open(folder: &Path) -> Result<Self> {
         let segments = list_segments(folder)?;
         // The checksums start at 0 in the very first file.
         let crc = segments.first().filter(|first| first.sequence == 0).map(|_| 0);
@@ -229,14 +229,14 @@ impl WalReader {
     ///
     /// # Errors
     /// The folder cannot be read, or has no WAL files.
-    pub(super) fn open_after(folder: &Path, index: u64) -> Result<Self> {
+    fn open_after(folder: &Path, index: u64) -> Result<Self> {
         let log = Self::open(folder)?;
         let next = log.segments.iter().rposition(|segment| segment.index <= index.saturating_add(1)).unwrap_or(0);
         Ok(WalReader { next_segment: next, crc: log.crc.filter(|_| next == 0), ..log })
     }
 
     /// Returns the WAL files, in order.
-    pub fn segments(&self) -> &[WalSegment] {
+    pub(crate) fn segments(&self) -> &[WalSegment] {
         &self.segments
     }
 
@@ -244,7 +244,7 @@ impl WalReader {
     ///
     /// # Errors
     /// The WAL is damaged. Later calls return `None`.
-    pub fn next_record(&mut self) -> Result<Option<WalRecord<'_>>> {
+    pub(crate) fn next_record(&mut self) -> Result<Option<WalRecord<'_>>> {
         let found = match self.read_next() {
             Ok(found) => found,
             Err(problem) => {
@@ -609,6 +609,6 @@ pub enum WalError {
     MissingEntries { last: u64, found: u64 },
 }
 
-pub(super) fn decode_error(what: &'static str) -> impl Fn(ProtobufError) -> WalError {
+fn decode_error(what: &'static str) -> impl Fn(ProtobufError) -> WalError {
     move |source| WalError::Message { what, source }
 }
