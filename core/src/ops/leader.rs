@@ -3,8 +3,6 @@
 use super::prelude::*;
 use crate::change::actions::MoveLeader;
 
-// The operation `leader move`. `move` is a Rust keyword, so the file has another name.
-
 args! {
     pub struct Args(
         /// New leader: member name, ID in hex, or URL; by default the healthy follower with the smallest lag.

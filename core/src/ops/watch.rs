@@ -137,11 +137,6 @@ fn build_query(args: &Args) -> Result<WatchQuery> {
     }
 }
 
-// Follows the changes of keys through failures of members.
-//
-// A watch is bound to one member. If that member fails, another watch starts at the first change that was not delivered. A member
-// that has been away serves old data for a moment, so a linearizable read comes first: the watch only ever moves forward.
-
 /// Interval in which an idle watch asks up to which revision it has seen everything. Otherwise a compaction of revisions without changes
 /// of these keys would look like a gap.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

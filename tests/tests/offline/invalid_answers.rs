@@ -99,7 +99,7 @@ fn health_reports_invalid_status_answers() {
         let row = &rows.as_array().unwrap()[0];
         assert_eq!(row["verdict"], "degraded", "{case}: {row}");
         let error = row["error"].as_str().unwrap();
-        assert!(error.contains(&server_url(&server)) && error.contains(data), "{case}: {error}");
+        assert!(row["endpoint"] == server_url(&server) && error.contains(data), "{case}: {row}");
     }
 }
 

@@ -201,7 +201,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         details: "The change is planned again from the current state of the cluster, with its original arguments. \
                   Completed steps are skipped. The journal shows those that the cluster does not, such as a restart. \
                   From another machine, which has no journal, run the original command again. Refusals that were \
-                  overridden stay overridden. To resume a restore, a script needs the capability `restore` instead.",
+                  overridden stay overridden. To resume a restore, a script needs the capability restore instead.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
         examples: &[
             example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
