@@ -135,7 +135,7 @@ impl OperationTarget {
         // Without its switch, such an operation would ignore the recording and work for real.
         let replay =
             if matches!(self, OperationTarget::ClusterIf(_)) || cluster.is_empty() { &[] } else { ReplayArgs::PARAMS };
-        file.iter().chain(cluster).chain(replay)
+        file.iter().chain(replay).chain(cluster)
     }
 }
 

@@ -267,7 +267,8 @@ fn find_better_order<'c>(
     find_best(order).or_else(find_further).map(|(_, better)| better)
 }
 
-/// Returns the orders in which one column has moved, or two have changed places. No empty column comes before a short one.
+/// Returns the orders in which one column has moved, or two have changed places. No empty column comes before a short one,
+/// and no long one either, unless it tells who or what is wrong.
 fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item = Vec<&'c MeasuredColumn>> {
     let pairs = (0..order.len()).flat_map(|from| (0..order.len()).map(move |to| (from, to)));
     let orders = pairs.flat_map(|(from, to)| {
@@ -278,7 +279,10 @@ fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item =
         [moved, swapped]
     });
     orders.filter(|order| {
+        let is_filler =
+            |column: &MeasuredColumn| column.group == ColumnGroup::Long && column.hidden_cost < HIDDEN_CAUSE;
         order.iter().skip_while(|column| column.group != ColumnGroup::Empty).all(|c| c.group >= ColumnGroup::Long)
+            && order.iter().skip_while(|column| !is_filler(column)).all(|c| c.group != ColumnGroup::Short)
     })
 }
 

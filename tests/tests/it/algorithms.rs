@@ -94,7 +94,7 @@ fn a_snapshot_has_the_keys_of_its_server(#[values("3.4", "3.6", "3.7")] version:
         }
     }
     let all = snapshot_items(&after, "", None);
-    let used = measure_usage(&after, KeyGrouping { depth: 0, ..KeyGrouping::default() }).unwrap().folders.remove(0);
+    let used = measure_usage(&after, KeyGrouping { depth: 0, ..KeyGrouping::default() }).unwrap().prefixes.remove(0);
     let (figures, _) = read_snapshot_stats(&after).unwrap();
     assert_eq!((used.usage.live_keys, used.usage.rows), (figures.keys, figures.changes));
     assert_eq!((used.usage.live_keys, used.usage.leased_keys), (all.len() as u64, 1));

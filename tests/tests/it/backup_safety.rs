@@ -13,7 +13,7 @@ use h2::Reason;
 use serde_json::{Value as Json, json};
 
 use crate::backups::{list_backups, run_backup, start_plain_member};
-use crate::file_source::{save_snapshot, start_with_data};
+use crate::offline::{save_snapshot, start_with_data};
 use etcdsh_tests::failures::{error_text, file_names, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 

@@ -12,7 +12,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::file_source::{save_snapshot, start_with_data};
+use crate::offline::{save_snapshot, start_with_data};
 use etcdsh_tests::failures::{CaseTable, error_text, file_names};
 
 pub(crate) fn run_backup(cluster: &TestCluster, folder: &Path, args: Json) -> Json {

@@ -11,7 +11,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::file_source::{save_snapshot, start_with_data};
+use crate::offline::{save_snapshot, start_with_data};
 use etcdsh_tests::failures::{error_fields, error_text, file_names};
 
 /// The checks of a drill with comparable hashes.

@@ -7,7 +7,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{TestCluster, run_command};
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 use etcdsh_tests::failures::error_text;
 
 #[test]

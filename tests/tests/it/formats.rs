@@ -14,7 +14,7 @@ use etcdsh_tests::{TestCluster, run_command};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 
 /// Starts one member with keys, leases, users, large values and deletions, and returns its newest revision.
 pub(crate) fn start_with_revisions(version: &str) -> Option<(TestCluster, i64)> {

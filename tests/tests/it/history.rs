@@ -13,7 +13,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 use etcdsh_tests::failures::error_text;
 
 /// More than etcd sends in one batch of a watch.

@@ -13,7 +13,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 
 /// Module with the published samples.
 const SAMPLES: &str = "k8s.io/api@v0.37.3";

@@ -11,7 +11,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{ProgramOutput, find_program};
 use serde_json::json;
 
-use crate::file_source::{save_snapshot, start_with_data};
+use crate::offline::{save_snapshot, start_with_data};
 
 /// Returns the modification time and the content of every file below these paths.
 fn read_content(paths: &[&Path]) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {

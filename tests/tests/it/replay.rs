@@ -224,7 +224,9 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
                 ExampleValue::Int(number) => format!("{name:?}: {number}"),
                 ExampleValue::On => format!("{name:?}: true"),
                 ExampleValue::List(texts) => format!("{name:?}: {texts:?}"),
-                ExampleValue::Closure => format!("{name:?}: |task| print(\"closure has run\")"),
+                ExampleValue::Closure | ExampleValue::HostClosure => {
+                    format!("{name:?}: |task| print(\"closure has run\")")
+                }
             };
             let (name, args) =
                 (entry.card.to_identifier(), example.args.iter().map(format_argument).collect::<Vec<_>>());

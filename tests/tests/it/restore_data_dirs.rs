@@ -16,8 +16,8 @@ use etcdsh_tests::{
 use rstest::rstest;
 use serde_json::Value as Json;
 
-use crate::file_source::save_snapshot;
 use crate::formats::{etcdutl_status, start_with_revisions};
+use crate::offline::save_snapshot;
 
 /// The revision bump of these tests.
 const BUMP: u64 = 1000;

@@ -4,7 +4,7 @@ use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 use crate::procedure_faults::{start_cluster, start_without_tls};
 use etcdsh_tests::failures::error_text;
 

@@ -10,7 +10,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::file_source::{save_snapshot, start_with_data, write_test_data};
+use crate::offline::{save_snapshot, start_with_data, write_test_data};
 use crate::procedure_faults::{list_process_ids, start_cluster, start_without_tls, wait_until_healthy};
 use etcdsh_tests::failures::{error_fields, error_text, find_value};
 

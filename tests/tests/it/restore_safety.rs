@@ -11,7 +11,7 @@ use etcdsh_tests::{TestCluster, find_program, get_column};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 
-use crate::file_source::save_snapshot;
+use crate::offline::save_snapshot;
 use crate::procedure_faults::{
     call_with_events, list_process_ids, run_on_other_thread, start_cluster, start_without_tls, wait_until_healthy,
 };

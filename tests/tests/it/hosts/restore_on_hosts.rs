@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use super::systemd_unit::write_program;
-use crate::file_source::write_test_data;
+use crate::offline::write_test_data;
 use etcdsh_tests::failures::find_value;
 
 #[test]

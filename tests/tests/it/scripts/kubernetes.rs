@@ -6,8 +6,8 @@ use rstest::rstest;
 use serde_json::{Value as Json, json};
 
 use super::{output_text, run_script};
-use crate::file_source::save_snapshot;
 use crate::kube::put_objects;
+use crate::offline::save_snapshot;
 
 fn start_with_objects() -> TestCluster {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
