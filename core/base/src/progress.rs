@@ -34,13 +34,13 @@ pub struct ProgressDisplay {
 /// Measures the steps of a change, to estimate the time for the remaining ones.
 #[derive(Debug, Default)]
 struct StepTimer {
-    current: Option<RunningStep>,
+    current: Option<ShownStep>,
     /// Finished steps: the action and its duration.
     finished: Vec<(String, Duration)>,
 }
 
 #[derive(Debug)]
-struct RunningStep {
+struct ShownStep {
     action: String,
     since: Instant,
     /// Number of steps that are not finished, including this one.
@@ -53,7 +53,7 @@ impl StepTimer {
         if number == 1 {
             *self = StepTimer::default();
         }
-        let next = RunningStep { action, since: now, left: (of + 1).saturating_sub(number) };
+        let next = ShownStep { action, since: now, left: (of + 1).saturating_sub(number) };
         if let Some(done) = self.current.replace(next) {
             self.finished.push((done.action, now.saturating_duration_since(done.since)));
         }

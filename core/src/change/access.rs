@@ -33,7 +33,7 @@ pub struct AccessView {
     pub(crate) certificate: Option<String>,
     /// The storage prefixes of Kubernetes, if the change can take access away.
     pub(crate) kubernetes: BTreeSet<Vec<u8>>,
-    /// Whether the caller could log in, if that was checked.
+    /// True if the caller could log in, if that was checked.
     #[serde(skip)]
     pub(crate) login: Option<LoginCheck>,
 }

@@ -13,7 +13,7 @@ use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
 use crate::rpc::StatusResponse;
 
-/// What the tests without servers need from each action. It is stated apart from the prediction and the guards, which it checks.
+/// The answers that the tests without servers need from each action. It is stated apart from the prediction and the guards, which it checks.
 pub(crate) trait ActionSamples: Sized {
     /// Returns the instances that are worth trying in a cluster.
     fn list_samples(view: &ClusterView) -> Vec<Self>;

@@ -1,4 +1,4 @@
-//! What `health`, `doctor` and `cluster upgrade-check` read on a member's machine: its settings, its disks and memory, its WAL, and why it
+//! The facts that `health`, `doctor` and `cluster upgrade-check` read on a member's machine: its settings, its disks and memory, its WAL, and why it
 //! does not serve. Nothing is changed there.
 
 use std::io::Write;

@@ -411,7 +411,7 @@ impl MemberDriver {
     }
 }
 
-/// What every driver knows of its member.
+/// The facts that every driver has of its member.
 #[derive(Debug)]
 pub struct MemberSite {
     member: String,
@@ -425,7 +425,7 @@ pub struct MemberSite {
     peer_urls: Option<Vec<String>>,
 }
 
-/// What follows from a process that runs when it should not.
+/// The consequence of a process that runs when it should not.
 const DATA_KEPT: &str = "so its data dir was not changed";
 const START_IGNORED: &str = "so it would ignore its start settings";
 
@@ -469,7 +469,7 @@ impl MemberSite {
     }
 }
 
-/// How far a start has come.
+/// The progress of a start.
 enum StartProgress {
     /// There is no process yet, for this reason.
     Waiting(String),

@@ -1,4 +1,4 @@
-//! What nearly every operation needs, and the short forms of its card.
+//! The names that nearly every operation needs, and the short forms of its card.
 //!
 //! A card ends with `..READS`, `..changes(capability)` or `..destroys(capability)`. There is no default for the effect or the
 //! capability, so neither can be forgotten.

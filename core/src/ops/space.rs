@@ -183,7 +183,7 @@ pub(crate) struct SpaceBreakdown {
 
 /// Size of the keys that were read.
 #[derive(Default)]
-struct KeyScan {
+struct SpaceScan {
     live: usize,
     keys: u64,
     prefixes: BTreeMap<String, usize>,
@@ -210,7 +210,7 @@ pub(crate) async fn analyze_space(ctx: &CallContext<'_>, view: &ClusterView) -> 
     Ok(Some(describe_space(read, status.db_size, status.db_in_use, &member.member.display_name())))
 }
 
-fn describe_space(read: KeyScan, size: i64, used: i64, label: &str) -> SpaceBreakdown {
+fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBreakdown {
     let free = ByteSize((size - used).max(0));
     let most = read.prefixes.iter().max_by_key(|(_, size)| **size).filter(|(prefix, _)| !prefix.is_empty());
     let remedy = suggest_remedy(most.map(|(prefix, size)| (prefix.as_str(), to_bytes(*size))));
@@ -233,8 +233,8 @@ fn describe_space(read: KeyScan, size: i64, used: i64, label: &str) -> SpaceBrea
     SpaceBreakdown { description, current_size: read.whole.then(|| i64::try_from(stored).unwrap_or(i64::MAX)), remedy }
 }
 
-async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<KeyScan> {
-    let (mut read, mut from, mut limit) = (KeyScan::default(), vec![0], FIRST_LIMIT);
+async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
+    let (mut read, mut from, mut limit) = (SpaceScan::default(), vec![0], FIRST_LIMIT);
     let end = Instant::now() + MAX_READ_TIME;
     while read.live < MAX_READ_BYTES && Instant::now() < end {
         let query = RangeQuery {
@@ -293,7 +293,7 @@ fn prefix_of_key(item: &KeyValue) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use super::{KeyScan, describe_space, next_limit};
+    use super::{SpaceScan, describe_space, next_limit};
     use crate::change::exhaustive::{build_view, build_voters};
     use crate::change::guard::approve_plan;
     use crate::id::MemberId;
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn row_overhead_counts_as_used_space() {
-        let read = |whole| KeyScan { live: 4_700_000, keys: 290_306, whole, ..KeyScan::default() };
+        let read = |whole| SpaceScan { live: 4_700_000, keys: 290_306, whole, ..SpaceScan::default() };
         let (all, part) = (
             describe_space(read(true), 20_000_000, 19_500_000, "infra1"),
             describe_space(read(false), 20_000_000, 19_500_000, "infra1"),

@@ -130,7 +130,7 @@ const FIRST_SEARCH: i64 = 100;
 const SEARCH_GROWTH: i64 = 8;
 
 /// Returns the revision of the last deletion. A server reads the whole history from the first revision of a scan on, so the search begins
-/// with the newest part. It ends where no deletion came shortly before the found ones.
+/// with the newest part. It stops when the next older part has no deletion.
 async fn find_last_deletion(
     ctx: &CallContext<'_>,
     view: &ClusterView,

@@ -31,7 +31,7 @@ struct ScriptTest {
     name: String,
 }
 
-/// What all tests of a run start with.
+/// The state with which all tests of a run start.
 struct TestSetting<'a> {
     options: &'a TestOptions,
     cluster: RehearsedCluster,

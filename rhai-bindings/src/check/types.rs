@@ -1,4 +1,4 @@
-//! What `check` knows of a value. Types only grow: a variable has the join of all that is stored in it anywhere. `()` is left out
+//! The type of a value, as far as `check` knows it. Types only grow: a variable has the join of all that is stored in it anywhere. `()` is left out
 //! of a join, because scripts test for it before they use a value.
 
 use std::collections::{BTreeMap, BTreeSet};

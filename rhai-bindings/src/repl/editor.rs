@@ -8,8 +8,8 @@ use std::time::Duration;
 use crossterm::event::{Event, KeyEvent};
 use nu_ansi_term::{Color, Style};
 use reedline::{
-    Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, Highlighter, IdeMenu, KeyCode,
-    KeyModifiers, Keybindings, Menu, MenuBuilder, MenuEvent, MenuSettings, Painter, Prompt, PromptEditMode,
+    Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, EventStatus, Highlighter, IdeMenu,
+    KeyCode, KeyModifiers, Keybindings, Menu, MenuBuilder, MenuEvent, MenuSettings, Painter, Prompt, PromptEditMode,
     PromptHistorySearch, PromptViMode, Reedline, ReedlineEvent, ReedlineMenu, ReedlineRawEvent, StyledText, Suggestion,
     ValidationResult, Validator, Vi, default_emacs_keybindings, default_vi_insert_keybindings,
     default_vi_normal_keybindings, default_vi_visual_keybindings,
@@ -86,7 +86,13 @@ pub(super) fn apply_settings(
     let editor = editor
         .with_ansi_colors(output.has_coloured_errors())
         .with_validator(Box::new(InputValidator(Arc::clone(completion), Arc::clone(&line_feeds))))
-        .with_edit_mode(Box::new(ShellKeys { mode, previous: None, has_inserted: Cell::new(false), line_feeds }))
+        .with_edit_mode(Box::new(ShellKeys {
+            mode,
+            previous: None,
+            pending_exits: 0,
+            is_batch_over: Cell::new(false),
+            line_feeds,
+        }))
         .clear_menus()
         .with_menu(ReedlineMenu::EngineCompleter(Box::new(ClosingMenu(menu))));
     // Without a colour, a suggestion would look like typed text.
@@ -142,20 +148,34 @@ struct LineFeeds {
 struct ShellKeys {
     mode: Box<dyn EditMode>,
     previous: Option<BoundKey>,
-    /// True if the keys that arrived together have typed text in vi's insert mode.
-    has_inserted: Cell<bool>,
+    /// Number of times that vi's insert mode was left by keys that are parsed, but not yet applied.
+    pending_exits: usize,
+    /// True once the editor has asked for the mode, which it does after all keys that arrived together.
+    is_batch_over: Cell<bool>,
     line_feeds: Arc<Mutex<LineFeeds>>,
 }
 
 impl ShellKeys {
     fn parse_plain(&mut self, event: Event) -> ReedlineEvent {
-        ReedlineRawEvent::try_from(event).map_or(ReedlineEvent::None, |event| self.mode.parse_event(event))
+        let was_inserting = self.mode.edit_mode() == VI_INSERT;
+        let parsed =
+            ReedlineRawEvent::try_from(event).map_or(ReedlineEvent::None, |event| self.mode.parse_event(event));
+        if !was_inserting || self.mode.edit_mode() == VI_INSERT {
+            return parsed;
+        }
+        // The editor parses all keys that arrived together, and applies them in the last mode. That would scramble the text before an Esc.
+        // So the change is reported only when this event comes back.
+        self.pending_exits += 1;
+        ReedlineEvent::Multiple(vec![ReedlineEvent::SwitchMode(self.mode.edit_mode()), parsed])
     }
 }
 
 impl EditMode for ShellKeys {
     fn parse_event(&mut self, event: ReedlineRawEvent) -> ReedlineEvent {
         const LINE_FEED: BoundKey = (KeyModifiers::CONTROL, KeyCode::Char('j'));
+        if self.is_batch_over.take() {
+            self.pending_exits = 0;
+        }
         let event = Event::from(event);
         let Event::Key(KeyEvent { modifiers, code, .. }) = event else { return self.parse_plain(event) };
         let (key, previous) = ((modifiers, code), self.previous.replace((modifiers, code)));
@@ -166,9 +186,6 @@ impl EditMode for ShellKeys {
         feeds.breaks += usize::from(feeds.is_last_key);
         feeds.is_last_key = key == LINE_FEED;
         drop(feeds);
-        if matches!(code, KeyCode::Char(_)) && self.mode.edit_mode() == VI_INSERT {
-            self.has_inserted.set(true);
-        }
         match key {
             LINE_FEED => self.parse_plain(Event::Key(KeyCode::Enter.into())),
             (KeyModifiers::CONTROL, KeyCode::Char('e'))
@@ -190,8 +207,13 @@ impl EditMode for ShellKeys {
     }
 
     fn edit_mode(&self) -> PromptEditMode {
-        // The editor asks before it applies these keys. If they end with Esc, it would move the first character to the end.
-        if self.has_inserted.take() { VI_INSERT } else { self.mode.edit_mode() }
+        self.is_batch_over.set(true);
+        if self.pending_exits > 0 { VI_INSERT } else { self.mode.edit_mode() }
+    }
+
+    fn handle_mode_specific_event(&mut self, _switch: ReedlineEvent) -> EventStatus {
+        self.pending_exits = self.pending_exits.saturating_sub(1);
+        EventStatus::Handled
     }
 }
 

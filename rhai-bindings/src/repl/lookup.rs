@@ -24,7 +24,7 @@ const KEY_LISTING_TIME: Duration = Duration::from_millis(60);
 const LATE_ANSWER_TIME: Duration = Duration::from_secs(2);
 const MAX_NAMES: usize = 500;
 
-/// What is asked of a cluster.
+/// A question to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum LookupQuestion {
     Members,

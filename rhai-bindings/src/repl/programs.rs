@@ -1,4 +1,4 @@
-//! What the shell hands results and the terminal to: pipes, files, `!` commands, the pager and the user's editor.
+//! The programs and files that get results or the terminal: pipes, files, `!` commands, the pager and the user's editor.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};

@@ -71,6 +71,8 @@ fn healthy_cluster_matches_etcdctl(
             "member_id": format_hex(&their["ID"]), "name": their["name"], "status": "started",
             "is_leader": their["name"] == leader.as_str(), "is_learner": false,
             "peer_urls": their["peerURLs"], "client_urls": their["clientURLs"],
+            "peer_url": their["peerURLs"][0], "client_url": their["clientURLs"][0], "reachable": true,
+            "role": if their["name"] == leader.as_str() { "leader" } else { "follower" }, "version": cluster.tools.version,
         });
         assert_eq!(*ours, expected);
     }
@@ -183,7 +185,8 @@ fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7"
     assert_eq!((&unstarted["lag"], &unstarted["error"]), (&Json::Null, &Json::Null));
     let expected = json!({
         "member_id": id, "name": null, "status": "unstarted", "is_leader": false, "is_learner": true,
-        "peer_urls": [peer], "client_urls": [],
+        "peer_urls": [peer], "client_urls": [], "peer_url": peer, "client_url": null, "reachable": false, "role": "unstarted",
+        "version": null,
     });
     assert_eq!(call_operation(&cluster, "member list")[3], expected);
     let facts = ["verdict", "voters", "healthy_voters", "quorum", "tolerance", "learners", "down"];

@@ -298,7 +298,7 @@ pub struct ActionTraits {
     pub starts_process: bool,
     /// It waits for a member that starts, which needs new entries in the raft log.
     pub needs_log_entries: bool,
-    /// What becomes of its member. A leader first hands over to another voter.
+    /// The downtime of its member. A leader first hands over to another voter.
     pub downtime: MemberDowntime,
     /// The subject of "… would leave 1 of 2 voters healthy", and the remedy if it is not the usual one.
     pub quorum_risk: (&'static str, Option<&'static str>),

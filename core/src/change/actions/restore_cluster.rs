@@ -48,7 +48,7 @@ pub(crate) struct ClusterRestore {
     pub(crate) progress: RestoreProgress,
 }
 
-/// What the steps leave for later steps, and for the result.
+/// The state that the steps leave for later steps, and for the result.
 #[derive(Default)]
 pub(crate) struct RestoreProgress {
     /// The folder on this machine in which the data dirs are created.

@@ -1,4 +1,4 @@
-//! What the members run: their settings, the protection of their ports, and their versions.
+//! The members' settings, the protection of their ports, and their versions.
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::plan::{Args, PlannedRestore, RestoreOverride, is_restore, list_members};
+use super::plan::{Args, PlannedRestore, RestoreRefusalCode, is_restore, list_members};
 use crate::caller_dirs::CallerDirs;
 use crate::change::actions::restore_cluster::{
     RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
@@ -102,7 +102,7 @@ impl PlannedRestore {
         }
         self.check_login(ctx)?;
         check_wait(self.args.wait)?;
-        if !self.allows(RestoreOverride::MemberAnswers) {
+        if !self.allows(RestoreRefusalCode::MemberAnswers) {
             self.check_old_members_stopped().await?;
         }
         if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
@@ -171,7 +171,7 @@ impl PlannedRestore {
         }
         let on_disk: Vec<ClusterId> = replaced.iter().map(|(_, cluster)| *cluster).collect();
         self.check_same_as_first_run(ctx, &on_disk)?;
-        if let Some(silence) = self.silence.take().filter(|_| !self.allows(RestoreOverride::ClusterServes)) {
+        if let Some(silence) = self.silence.take().filter(|_| !self.allows(RestoreRefusalCode::ClusterServes)) {
             self.check_no_quorum_running(ctx, &hosts, silence).await?;
         }
         self.check_same_cluster(ctx, &replaced)?;
@@ -270,7 +270,7 @@ impl PlannedRestore {
         };
         match replaced.first() {
             Some(&(_, cluster_id))
-                if !self.allows(RestoreOverride::OtherCluster) && !replaced.iter().any(is_related) =>
+                if !self.allows(RestoreRefusalCode::OtherCluster) && !replaced.iter().any(is_related) =>
             {
                 Err(RestoreRefusal::OtherCluster { cluster_id })
             }
@@ -307,7 +307,7 @@ impl PlannedRestore {
         let Some(DiskData { revision, pending, member, limit, .. }) = newer.into_iter().max() else { return Ok(()) };
         let refusal = RestoreRefusal::NewerData { member, revision, pending, snapshot: limit };
         // A resumed restore was allowed to replace newer data when it began.
-        let is_allowed = self.allows(RestoreOverride::NewerData) || self.allows(RestoreOverride::ClusterServes);
+        let is_allowed = self.allows(RestoreRefusalCode::NewerData) || self.allows(RestoreRefusalCode::ClusterServes);
         if may_come_back && !is_allowed && !self.is_resumed() {
             return Err(refusal.into());
         }
@@ -389,7 +389,7 @@ pub(super) async fn observe_old_cluster(
 }
 
 fn check_replaceable(old: &ClusterView, args: &Args) -> Result<()> {
-    if args.allow.contains(&RestoreOverride::ClusterServes) { Ok(()) } else { Ok(check_not_serving(old)?) }
+    if args.allow.contains(&RestoreRefusalCode::ClusterServes) { Ok(()) } else { Ok(check_not_serving(old)?) }
 }
 
 fn find_by_name<'v>(view: &'v ClusterView, name: &str) -> Option<&'v MemberView> {

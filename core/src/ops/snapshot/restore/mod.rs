@@ -16,7 +16,7 @@ use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, rest
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
-    pub enum MemberRestoreOverride {
+    pub enum MemberRestoreRefusalCode {
         /// A peer URL of the new cluster is in use.
         MemberAnswers = "member_answers",
     }
@@ -55,7 +55,7 @@ args! {
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
         /// Checks to override: member_answers.
-        allow: Vec<MemberRestoreOverride>,
+        allow: Vec<MemberRestoreRefusalCode>,
     }
 }
 
@@ -142,7 +142,7 @@ impl Operation for SnapshotRestore {
         let spec = build_spec(&args, &ctx.caller_dirs().cwd)?;
         // Invalid arguments are reported before any connection is made.
         let cluster = plan_cluster(&spec)?;
-        if !args.allow.contains(&MemberRestoreOverride::MemberAnswers) {
+        if !args.allow.contains(&MemberRestoreRefusalCode::MemberAnswers) {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;

@@ -26,7 +26,7 @@ const STAGING_NAME: &str = "members";
 
 choice! {
     /// Checks of `snapshot restore plan` that the user can override.
-    pub enum RestoreOverride {
+    pub enum RestoreRefusalCode {
         /// A peer URL is in use.
         MemberAnswers = "member_answers",
         /// The cluster to replace still serves clients.
@@ -66,7 +66,7 @@ args! {
         /// Timeout of each step on a member's machine, and until all members serve.
         wait: ElapsedTime = "2min",
         /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data.
-        allow: Vec<RestoreOverride>,
+        allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
         // These two stay last: `restore cluster` has all others.
@@ -274,7 +274,7 @@ pub(crate) async fn resume_restore(
     mut given: Record,
 ) -> Result<ChangeReport> {
     if let Some(Value::List(mut codes)) = given.remove("allow") {
-        codes.retain(|code| RestoreOverride::ALL.iter().any(|check| code.as_text() == Some(check.word())));
+        codes.retain(|code| RestoreRefusalCode::ALL.iter().any(|check| code.as_text() == Some(check.word())));
         given.insert("allow", Value::List(codes));
     }
     given.insert("hosts", true);
@@ -289,7 +289,7 @@ pub(crate) async fn resume_restore(
 
 /// Returns true if a check has refused, and false if it could not be made.
 fn is_refusal(error: &Error) -> bool {
-    RestoreOverride::ALL.iter().any(|check| check.word() == error.code())
+    RestoreRefusalCode::ALL.iter().any(|check| check.word() == error.code())
         || matches!(error.code(), "no_host" | "cluster_has_run" | "disk_full" | "file_exists")
 }
 
@@ -331,7 +331,7 @@ impl PlannedRestore {
         Ok(PlannedRestore { args, checked, old, silence, recommended, bump, new })
     }
 
-    pub(super) fn allows(&self, check: RestoreOverride) -> bool {
+    pub(super) fn allows(&self, check: RestoreRefusalCode) -> bool {
         self.args.allow.contains(&check)
     }
 
@@ -342,7 +342,7 @@ impl PlannedRestore {
 
     /// Creates the data dirs of all members in one folder, which gets its name when all of them are complete.
     async fn create_in_folder(&self, ctx: &CallContext<'_>, folder: &Path) -> Result<()> {
-        if !self.allows(RestoreOverride::MemberAnswers) {
+        if !self.allows(RestoreRefusalCode::MemberAnswers) {
             check_urls_free(self.new.peer_urls()).await?;
         }
         // An existing folder is not replaced: it may be a mount point or a link.
