@@ -1,15 +1,15 @@
 //! The line editor: prompt, keys, colours of the input, the menu of completions, and when Enter runs a line.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crossterm::event::{Event, KeyEvent};
 use nu_ansi_term::{Color, Style};
 use reedline::{
-    Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, EventStatus, Highlighter, IdeMenu,
-    KeyCode, KeyModifiers, Keybindings, Menu, MenuBuilder, MenuEvent, MenuSettings, Painter, Prompt, PromptEditMode,
+    Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, Highlighter, IdeMenu, KeyCode,
+    KeyModifiers, Keybindings, Menu, MenuBuilder, MenuEvent, MenuSettings, Painter, Prompt, PromptEditMode,
     PromptHistorySearch, PromptViMode, Reedline, ReedlineEvent, ReedlineMenu, ReedlineRawEvent, StyledText, Suggestion,
     ValidationResult, Validator, Vi, default_emacs_keybindings, default_vi_insert_keybindings,
     default_vi_normal_keybindings, default_vi_visual_keybindings,
@@ -43,7 +43,6 @@ pub(super) struct KeySettings {
 pub(super) fn new_editor(completion: &Arc<CompletionState>, output: &OutputStreams) -> Reedline {
     let editor = Reedline::create()
         .with_completer(Box::new(ShellCompleter::new(Arc::clone(completion))))
-        .with_highlighter(Box::new(SyntaxHighlighter))
         .with_quick_completions(true)
         .with_partial_completions(true)
         .with_poll_interval(Duration::from_millis(20))
@@ -72,6 +71,7 @@ pub(super) fn apply_settings(
         Box::new(Emacs::new(add_bindings(default_emacs_keybindings(), keys)))
     };
     let line_feeds = Arc::<Mutex<LineFeeds>>::default();
+    let has_inserted = Arc::<AtomicBool>::default();
     let menu = IdeMenu::default()
         .with_name(MENU)
         .with_marker("> ")
@@ -86,13 +86,8 @@ pub(super) fn apply_settings(
     let editor = editor
         .with_ansi_colors(output.has_coloured_errors())
         .with_validator(Box::new(InputValidator(Arc::clone(completion), Arc::clone(&line_feeds))))
-        .with_edit_mode(Box::new(ShellKeys {
-            mode,
-            previous: None,
-            pending_exits: 0,
-            is_batch_over: Cell::new(false),
-            line_feeds,
-        }))
+        .with_highlighter(Box::new(SyntaxHighlighter { has_inserted: Arc::clone(&has_inserted) }))
+        .with_edit_mode(Box::new(ShellKeys { mode, previous: None, has_inserted, line_feeds }))
         .clear_menus()
         .with_menu(ReedlineMenu::EngineCompleter(Box::new(ClosingMenu(menu))));
     // Without a colour, a suggestion would look like typed text.
@@ -148,34 +143,20 @@ struct LineFeeds {
 struct ShellKeys {
     mode: Box<dyn EditMode>,
     previous: Option<BoundKey>,
-    /// Number of times that vi's insert mode was left by keys that are parsed, but not yet applied.
-    pending_exits: usize,
-    /// True once the editor has asked for the mode, which it does after all keys that arrived together.
-    is_batch_over: Cell<bool>,
+    /// True if the keys that arrived together have typed text in vi's insert mode, until the line is drawn again.
+    has_inserted: Arc<AtomicBool>,
     line_feeds: Arc<Mutex<LineFeeds>>,
 }
 
 impl ShellKeys {
     fn parse_plain(&mut self, event: Event) -> ReedlineEvent {
-        let was_inserting = self.mode.edit_mode() == VI_INSERT;
-        let parsed =
-            ReedlineRawEvent::try_from(event).map_or(ReedlineEvent::None, |event| self.mode.parse_event(event));
-        if !was_inserting || self.mode.edit_mode() == VI_INSERT {
-            return parsed;
-        }
-        // The editor parses all keys that arrived together, and applies them in the last mode. That would scramble the text before an Esc.
-        // So the change is reported only when this event comes back.
-        self.pending_exits += 1;
-        ReedlineEvent::Multiple(vec![ReedlineEvent::SwitchMode(self.mode.edit_mode()), parsed])
+        ReedlineRawEvent::try_from(event).map_or(ReedlineEvent::None, |event| self.mode.parse_event(event))
     }
 }
 
 impl EditMode for ShellKeys {
     fn parse_event(&mut self, event: ReedlineRawEvent) -> ReedlineEvent {
         const LINE_FEED: BoundKey = (KeyModifiers::CONTROL, KeyCode::Char('j'));
-        if self.is_batch_over.take() {
-            self.pending_exits = 0;
-        }
         let event = Event::from(event);
         let Event::Key(KeyEvent { modifiers, code, .. }) = event else { return self.parse_plain(event) };
         let (key, previous) = ((modifiers, code), self.previous.replace((modifiers, code)));
@@ -186,6 +167,9 @@ impl EditMode for ShellKeys {
         feeds.breaks += usize::from(feeds.is_last_key);
         feeds.is_last_key = key == LINE_FEED;
         drop(feeds);
+        if matches!(code, KeyCode::Char(_)) && self.mode.edit_mode() == VI_INSERT {
+            self.has_inserted.store(true, Ordering::Relaxed);
+        }
         match key {
             LINE_FEED => self.parse_plain(Event::Key(KeyCode::Enter.into())),
             (KeyModifiers::CONTROL, KeyCode::Char('e'))
@@ -207,13 +191,8 @@ impl EditMode for ShellKeys {
     }
 
     fn edit_mode(&self) -> PromptEditMode {
-        self.is_batch_over.set(true);
-        if self.pending_exits > 0 { VI_INSERT } else { self.mode.edit_mode() }
-    }
-
-    fn handle_mode_specific_event(&mut self, _switch: ReedlineEvent) -> EventStatus {
-        self.pending_exits = self.pending_exits.saturating_sub(1);
-        EventStatus::Handled
+        // The editor asks while it applies these keys. If they end with Esc, it would move the first character to the end.
+        if self.has_inserted.load(Ordering::Relaxed) { VI_INSERT } else { self.mode.edit_mode() }
     }
 }
 
@@ -279,10 +258,14 @@ impl Prompt for ClusterPrompt {
 }
 
 /// Colours the input by the type of its tokens.
-struct SyntaxHighlighter;
+struct SyntaxHighlighter {
+    /// That of [`ShellKeys`]. The editor has no other hook between applying keys and drawing the prompt.
+    has_inserted: Arc<AtomicBool>,
+}
 
 impl Highlighter for SyntaxHighlighter {
     fn highlight(&self, text: &str, _cursor: usize) -> StyledText {
+        self.has_inserted.store(false, Ordering::Relaxed);
         let mut styled = StyledText::new();
         let mut at = 0;
         for token in tokenize(text) {
