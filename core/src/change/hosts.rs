@@ -172,7 +172,7 @@ pub(crate) async fn check_hosts_ready(
         None => action.check_host(ctx, view, allow).await,
     };
     // Each check runs to its end, and so removes its scratch files.
-    for checked in join_all(actions.map(|action| check(action))).await {
+    for checked in join_all(actions.map(check)).await {
         let Err(error) = checked else { continue };
         let refusal =
             to_refusal(&error).filter(|found| [RefusalCode::DiskFull, RefusalCode::UnitChanged].contains(&found.code));
