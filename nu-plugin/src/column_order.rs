@@ -158,6 +158,8 @@ struct MeasuredColumn {
     expanded: CellSize,
     /// True for the first column with sentences.
     is_problem: bool,
+    /// True for long text that tells neither who nor what is wrong, nor what to do.
+    is_bulk: bool,
     hidden_cost: usize,
 }
 
@@ -207,7 +209,8 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             (_, Kind::Choice(_)) if cells().any(is_bad) => HIDDEN_CAUSE,
             _ => HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2),
         };
-        MeasuredColumn { name: column.name, group, place: position, folded, expanded, is_problem, hidden_cost }
+        let is_bulk = group == ColumnGroup::Long && hidden_cost < HIDDEN_CAUSE && column.kind != Kind::Message;
+        MeasuredColumn { name: column.name, group, place: position, folded, expanded, is_problem, is_bulk, hidden_cost }
     };
     let mut measured: Vec<_> = columns.iter().enumerate().map(measure).collect();
     measured.sort_by_key(|column| column.group);
@@ -268,7 +271,7 @@ fn find_better_order<'c>(
 }
 
 /// Returns the orders in which one column has moved, or two have changed places. No empty column comes before a short one,
-/// and no long one either, unless it tells who or what is wrong.
+/// and no bulk either.
 fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item = Vec<&'c MeasuredColumn>> {
     let pairs = (0..order.len()).flat_map(|from| (0..order.len()).map(move |to| (from, to)));
     let orders = pairs.flat_map(|(from, to)| {
@@ -279,10 +282,8 @@ fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item =
         [moved, swapped]
     });
     orders.filter(|order| {
-        let is_filler =
-            |column: &MeasuredColumn| column.group == ColumnGroup::Long && column.hidden_cost < HIDDEN_CAUSE;
         order.iter().skip_while(|column| column.group != ColumnGroup::Empty).all(|c| c.group >= ColumnGroup::Long)
-            && order.iter().skip_while(|column| !is_filler(column)).all(|c| c.group != ColumnGroup::Short)
+            && order.iter().skip_while(|column| !column.is_bulk).all(|c| c.group != ColumnGroup::Short)
     })
 }
 
