@@ -73,6 +73,13 @@ pub fn find_nu() -> PathBuf {
     nu.filter(|path| path.exists()).max().unwrap_or_else(|| panic!("nu is missing: run `cargo xtask setup`"))
 }
 
+/// Returns the path of `versitygw`, `age`, `age-keygen` or `promtool`.
+pub fn find_tool(name: &str) -> PathBuf {
+    let path = cache_folder().join("tools").join(name);
+    assert!(path.exists(), "{name} is missing: run `cargo xtask setup`");
+    path
+}
+
 /// Returns the path of a program of this workspace. It was built into the folder above that of the test.
 pub fn find_program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
