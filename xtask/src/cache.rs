@@ -6,6 +6,8 @@
 //! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one folder per version
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
 //! debian-12/, debian-12.missing         the system of the test machines, or the reason why they cannot run
+//! versitygw/1.8.0/versitygw
+//! tools/{versitygw,age,age-keygen,promtool}
 //! ```
 
 use std::fs::{self, File, TryLockError};
@@ -87,7 +89,9 @@ impl LockedCache {
         if place.canonicalize().is_ok_and(|found| found == real) {
             return Ok(());
         }
-        let link = self.create_staging_dir("link")?.join("link");
+        // Two threads may link different entries at once.
+        let name = format!("link-{}", place.file_name().unwrap_or_default().display());
+        let link = self.create_staging_dir(&name)?.join("link");
         symlink(&real, &link).map_err(Error::io_error("create", &link))?;
         self.publish_entry(&link, place)
     }

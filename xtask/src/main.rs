@@ -24,7 +24,7 @@ use setup::SetupScope;
 
 const USAGE: &str = "\
 cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
-cargo xtask setup [--for try|test]   install nu and etcd into the cache (default: all that `test` needs)
+cargo xtask setup [--for try|test]   install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
                                      with --full, long tests run on every etcd version and crash at every point

@@ -5,6 +5,7 @@ pub(crate) mod etcd;
 mod go;
 pub(crate) mod machines;
 pub(crate) mod nu;
+mod tools;
 
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::settings::TaskSettings;
 pub(crate) enum SetupScope {
     /// Nushell and any one etcd.
     Try,
-    /// Nushell, every tested etcd version and, on Linux, strace and the system of the test machines.
+    /// Nushell, every tested etcd version, the other tools of tests and, on Linux, strace and the system of the test machines.
     Test,
 }
 
@@ -25,22 +26,32 @@ pub(crate) enum SetupScope {
 pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let started = Instant::now();
     let cache = LockedCache::open(&settings.cache)?;
-    let steps = [
-        nu::install(settings, &cache),
-        match scope {
-            SetupScope::Try => etcd::install_any(settings, &cache),
-            SetupScope::Test => etcd::install_matrix(settings, &cache),
-        },
-        match scope {
-            SetupScope::Try => Ok(()),
-            SetupScope::Test => combine_errors([check_strace(settings), machines::install(settings, &cache)]),
-        },
-    ];
+    let steps = match scope {
+        SetupScope::Try => vec![nu::install(settings, &cache), etcd::install_any(settings, &cache)],
+        SetupScope::Test => install_for_tests(settings, &cache),
+    };
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
     let folder = settings.cache.display();
     print_progress("setup", &format!("done in {}: {folder}", format_elapsed(started)));
     Ok(())
+}
+
+/// Downloads in a second thread, while Go keeps the processors busy.
+fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Vec<Result<()>> {
+    std::thread::scope(|scope| {
+        let downloads = scope.spawn(|| {
+            combine_errors([
+                tools::download(settings, cache),
+                nu::install(settings, cache),
+                machines::install(settings, cache),
+            ])
+        });
+        let mut steps =
+            vec![check_strace(settings), etcd::install_matrix(settings, cache), tools::build(settings, cache)];
+        steps.push(downloads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        steps
+    })
 }
 
 /// Checks that strace is installed, which only Linux has.

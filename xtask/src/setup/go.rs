@@ -1,4 +1,4 @@
-//! Builds etcd with Go. `xtask/etcd` has one module per minor version, which sets the versions of its programs.
+//! Builds programs with Go. `xtask/etcd` has one module per minor version of etcd, which sets the versions of its programs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,15 +24,7 @@ pub(super) fn find_go(settings: &TaskSettings, versions: &[ProgramVersion]) -> R
 
 /// Builds etcd, etcdctl and etcdutl from the Go module in `module`, and installs them in `folder`.
 pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, folder: &Path) -> Result<()> {
-    let mut install = Command::new(go);
-    install
-        .args(["install", "-trimpath", "-ldflags=-s -w", "tool"])
-        .current_dir(module)
-        .env("CGO_ENABLED", "0")
-        .env("GOBIN", folder)
-        // A `go.work` in a parent folder would override the versions of the module.
-        .env("GOWORK", "off");
-    process::run(&mut install).map_err(|error| {
+    process::run(install_command(go).arg("tool").current_dir(module).env("GOBIN", folder)).map_err(|error| {
         let own = process::read_output(Command::new(go).arg("version")).unwrap_or_default();
         Error::new(format!(
             "cannot build etcd {version}: {error}; this is {}; if {}/go.mod requires a newer Go, run \
@@ -43,4 +35,24 @@ pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, fold
     })?;
     let server = folder.join("server");
     fs::rename(&server, folder.join("etcd")).map_err(Error::io_error("rename", &server))
+}
+
+/// Fetches the sources of `PACKAGE@VERSION`. A failure is left to the build, which tries again and reports it.
+pub(super) fn download_sources(go: &Path, package: &str) {
+    let _ = process::read_output(install_command(go).args(["-n", package]));
+}
+
+/// Builds `PACKAGE@VERSION` into `folder`, in less time. The standard library, with its hashes and ciphers, stays optimized.
+pub(super) fn build_unoptimized(go: &Path, package: &str, folder: &Path) -> Result<()> {
+    process::run(install_command(go).args(["-gcflags=github.com/...=-N -l -dwarf=false", package]).env("GOBIN", folder))
+}
+
+fn install_command(go: &Path) -> Command {
+    let mut install = Command::new(go);
+    install
+        .args(["install", "-trimpath", "-ldflags=-s -w"])
+        .env("CGO_ENABLED", "0")
+        // A `go.work` in a parent folder would override the versions of the module.
+        .env("GOWORK", "off");
+    install
 }
