@@ -1,9 +1,10 @@
 //! Folders of the caller. Core never reads the environment: a front end reads it and passes these folders.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Folders of a caller.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct CallerDirs {
     /// Current folder, where relative paths start.
     pub cwd: PathBuf,
@@ -11,19 +12,43 @@ pub struct CallerDirs {
     pub home: Option<PathBuf>,
     /// Folder of `config.toml` and the REPL's start-up script.
     pub config: PathBuf,
+    /// File with the settings of all users, the lowest layer.
+    pub system_config: PathBuf,
     /// Folder of journals, sandboxes and the REPL's history.
     pub state: PathBuf,
     /// Search path for etcd binaries: folders with `etcd`, or with subfolders named by version that contain it.
     pub etcd: Vec<PathBuf>,
     /// Search path for other programs.
     pub programs: Vec<PathBuf>,
+    /// Variables that few calls need: those of object stores and keys.
+    pub variables: CallerVariables,
+}
+
+type VariableFn = dyn Fn(&str) -> Option<String> + Send + Sync;
+
+/// Reads variables of the caller when they are needed. In Nushell each one costs a round trip.
+#[derive(Clone, Default)]
+pub struct CallerVariables(Option<Arc<VariableFn>>);
+
+impl CallerVariables {
+    /// Returns a variable without blanks around it, unless it is empty.
+    pub fn read(&self, name: &str) -> Option<String> {
+        Some(self.0.as_ref()?(name)?.trim().to_owned()).filter(|value| !value.is_empty())
+    }
+}
+
+impl std::fmt::Debug for CallerVariables {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CallerVariables")
+    }
 }
 
 impl CallerDirs {
     /// Determines the folders from the caller's environment, which a front end reads through `var`.
     ///
     /// `XDG_CONFIG_HOME`, `XDG_STATE_HOME` and `XDG_CACHE_HOME` move the folders. `ETCDSH_ETCD_DIR` lists folders with etcd
-    /// binaries. `ETCDSH_CACHE` moves the cache, to which `cargo xtask setup` downloads them.
+    /// binaries. `ETCDSH_CACHE` moves the cache, to which `cargo xtask setup` downloads them. `ETCDSH_SYSTEM_CONFIG` names another
+    /// file than `/etc/etcdsh/config.toml`.
     pub fn from_env(cwd: PathBuf, var: impl Fn(&str) -> Option<String>) -> Self {
         let var = |name: &str| var(name).filter(|value| !value.is_empty());
         let home = var("HOME").map(PathBuf::from);
@@ -45,14 +70,27 @@ impl CallerDirs {
             config: base("XDG_CONFIG_HOME", ".config").join("etcdsh"),
             programs: Some(listed("PATH")).filter(|found| !found.is_empty()).unwrap_or_else(default_program_dirs),
             state: base("XDG_STATE_HOME", ".local/state").join("etcdsh"),
+            system_config: cwd.join(var("ETCDSH_SYSTEM_CONFIG").as_deref().unwrap_or("/etc/etcdsh/config.toml")),
+            variables: CallerVariables::default(),
             etcd,
             home,
             cwd,
         }
     }
 
-    /// Returns the absolute path: `~` is the caller's home folder, and a relative path starts in the current folder.
+    /// Adds the reader of further variables.
+    #[must_use]
+    pub fn with_variables(self, read: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        CallerDirs { variables: CallerVariables(Some(Arc::new(read))), ..self }
+    }
+
+    /// Returns the absolute path: `~` is the caller's home folder, and a relative path starts in the current folder. The
+    /// address of an object store stays one.
     pub fn absolute_path(&self, path: &str) -> PathBuf {
+        if let Some((scheme, bucket, key)) = split_store_address(path.as_ref()) {
+            let slash = if key.is_empty() { "" } else { "/" };
+            return format!("{}://{bucket}{slash}{key}", scheme.to_ascii_lowercase()).into();
+        }
         match (&self.home, path.strip_prefix('~')) {
             (Some(home), Some("")) => home.clone(),
             (Some(home), Some(rest)) if rest.starts_with('/') => home.join(rest.trim_start_matches('/')),
@@ -69,6 +107,21 @@ impl CallerDirs {
     pub fn sandbox_dir(&self) -> PathBuf {
         self.state.join("sandbox")
     }
+}
+
+/// Splits an address such as `s3://bucket/key` into its three parts. Nushell passes it with one slash, as it does any path. Other schemes
+/// count too, so that they are refused rather than taken for a folder.
+pub fn split_store_address(address: &Path) -> Option<(&str, &str, &str)> {
+    let (scheme, rest) = address.to_str()?.split_once(":/")?;
+    let schemes = ["s3", "s3a", "gs", "gcs", "az", "azure", "swift", "oss", "sftp", "http", "https"];
+    let rest = rest.strip_prefix('/').unwrap_or(rest);
+    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+    schemes.iter().any(|known| scheme.eq_ignore_ascii_case(known)).then_some((scheme, bucket, key))
+}
+
+/// Returns true if a path is the address of an object store.
+pub fn is_store_address(path: &Path) -> bool {
+    split_store_address(path).is_some()
 }
 
 /// Returns the value of a variable that is missing in the environment. A cron job or a systemd unit may run without `HOME`. Its journals
@@ -126,5 +179,9 @@ mod tests {
         assert_eq!(places.absolute_path("/a.db"), Path::new("/a.db"));
         assert_eq!(places.absolute_path("~/a.db"), Path::new("/home/ann/a.db"));
         assert_eq!(places.absolute_path("~a.db"), Path::new("/here/~a.db"));
+        for address in ["s3://bucket/a.db", "s3:/bucket/a.db", "S3://bucket/a.db"] {
+            assert_eq!(places.absolute_path(address).to_str(), Some("s3://bucket/a.db"));
+        }
+        assert_eq!(places.absolute_path("./s3:/a.db"), Path::new("/here/s3:/a.db"));
     }
 }

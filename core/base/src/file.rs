@@ -11,6 +11,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
+use crate::caller_dirs::is_store_address;
 use crate::error::{Error, ErrorInfo, Result};
 
 /// Length of the SHA-256 that etcd sends after the data.
@@ -55,6 +56,7 @@ impl NewFile {
     /// # Errors
     /// The file exists, or the folder is missing or not writable.
     pub fn create(path: &Path, force: bool) -> Result<Self> {
+        refuse_store_address(path)?;
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
         };
@@ -230,6 +232,17 @@ pub fn check_free_space(open: &File, path: &Path, needed: u64) -> Result<()> {
     Ok(())
 }
 
+/// An open file whose lock ends when it is dropped. Closing it is not enough: a child process that another thread is starting has a copy
+/// of each open file for a moment.
+#[derive(Debug)]
+pub struct LockedFile(pub File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// Syncs a folder, so that its names survive a power failure. Some network shares do not support this, which is no error.
 ///
 /// # Errors
@@ -239,6 +252,10 @@ pub fn sync_folder(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
         flushed => flushed,
     }
+}
+
+fn refuse_store_address(path: &Path) -> Result<(), FileWriteError> {
+    if is_store_address(path) { Err(FileWriteError::NotLocal { path: path.to_owned() }) } else { Ok(()) }
 }
 
 fn parent_folder(path: &Path) -> &Path {
@@ -306,6 +323,7 @@ pub struct StagingDir {
 impl StagingDir {
     /// Creates a staging dir beside its target, and removes abandoned ones.
     pub fn create_beside(place: &Path) -> Result<Self> {
+        refuse_store_address(place)?;
         let begin = format!(".{}.tmp-", place.file_name().unwrap_or_default().to_string_lossy());
         let path = place.with_file_name(format!("{begin}{}", random_suffix()));
         let create = || {
@@ -358,6 +376,10 @@ pub enum FileWriteError {
     #[info(code = "invalid_argument")]
     #[help("give the path of a file in an existing folder; for a pipe, the plain command takes - as its path")]
     NotAFile { path: PathBuf },
+    #[error("{} is in an object store, but this is written to a disk", path.display())]
+    #[info(code = "invalid_argument")]
+    #[help("give a path on this machine; `backup run` saves a snapshot to a store")]
+    NotLocal { path: PathBuf },
     #[error("{} already exists", path.display())]
     #[info(code = "file_exists")]
     #[help("choose another name, or pass `--force` to replace it")]

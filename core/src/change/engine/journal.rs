@@ -12,13 +12,13 @@ use serde_json::Value as Json;
 use super::*;
 use crate::args::{Kind, Typed};
 use crate::error::find_similar_name;
-use crate::file::sync_folder;
+use crate::file::{LockedFile, sync_folder};
 use crate::units::{UtcTimestamp, format_rfc3339};
 
 pub struct RunJournal {
     id: String,
     path: PathBuf,
-    file: File,
+    file: LockedFile,
 }
 
 #[derive(Serialize)]
@@ -99,7 +99,7 @@ impl RunJournal {
         sync_folder(&folder).map_err(failed(&folder))?;
         // The lock shows readers that the run is active. No other process can hold it yet.
         file.lock().map_err(failed(&path))?;
-        Ok(RunJournal { id, path, file })
+        Ok(RunJournal { id, path, file: LockedFile(file) })
     }
 
     /// Writes a line, and waits until it is on disk.
@@ -108,7 +108,7 @@ impl RunJournal {
     /// The disk is full or broken.
     pub(crate) fn write_entry(&self, entry: JournalEntry<'_>) -> Result<()> {
         let text = entry.into_line()?;
-        let written = (&self.file).write_all(text.as_bytes()).and_then(|()| self.file.sync_data());
+        let written = (&self.file.0).write_all(text.as_bytes()).and_then(|()| self.file.0.sync_data());
         written.map_err(|source| JournalFailed { path: self.path.clone(), source }.into())
     }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::file::FileWriteError;
+use crate::file::{FileWriteError, LockedFile};
 use crate::sandbox::process::{ProcessCondition, ProcessHandle};
 
 pub(crate) const LOCK_KEY: &str = "etcdsh/change";
@@ -159,7 +159,7 @@ impl ChangeLock {
 }
 
 /// The lock on this machine, held until it is dropped. Nobody waits for it: without a cluster to check, the plan would be stale then.
-pub(crate) struct MachineLock(Vec<File>);
+pub(crate) struct MachineLock(Vec<LockedFile>);
 
 impl MachineLock {
     /// Excludes all other runs that lock this machine. The cluster that a restore replaces may be unknown.
@@ -190,15 +190,8 @@ impl MachineLock {
         if let Err(TryLockError::WouldBlock) = try_lock(&file) {
             return Err(busy);
         }
-        self.0.push(file);
+        self.0.push(LockedFile(file));
         Ok(self)
-    }
-}
-
-impl Drop for MachineLock {
-    /// A child that is just being started has copies of the open files, which would keep the locks for a moment.
-    fn drop(&mut self) {
-        self.0.iter().for_each(|file| drop(file.unlock()));
     }
 }
 

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::args::BadArgument;
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result};
-use crate::file::{io_error_code, is_abandoned, sync_folder};
+use crate::file::{LockedFile, io_error_code, is_abandoned, sync_folder};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::text_file::decode_text;
 
@@ -228,7 +228,7 @@ pub(super) struct BackupFolderLock<'f> {
     /// False if the file system does not support locks.
     locked: bool,
     scope: String,
-    _file: File,
+    _file: LockedFile,
 }
 
 impl<'f> BackupFolderLock<'f> {
@@ -250,7 +250,7 @@ impl<'f> BackupFolderLock<'f> {
             }
             Err(TryLockError::Error(_)) => false,
         };
-        Ok(BackupFolderLock { folder, cluster_id, locked, scope: lock_scope(folder), _file: file })
+        Ok(BackupFolderLock { folder, cluster_id, locked, scope: lock_scope(folder), _file: LockedFile(file) })
     }
 
     /// Returns true if the lock is effective.

@@ -138,7 +138,7 @@ fn unfinished_backups_of_other_machines_are_kept() {
     let folder = tempfile::tempdir().unwrap();
     let lock = |machine: &str| {
         let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
-        lock._file.unlock().unwrap();
+        lock._file.0.unlock().unwrap();
         BackupFolderLock { scope: machine.to_owned(), ..lock }
     };
     let (one, other) = (lock("one"), lock("other"));
