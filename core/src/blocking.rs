@@ -189,6 +189,7 @@ impl OperationRunner {
                 new_password: OnceLock::new(),
                 memory: None,
                 unpacked: UnpackedFiles::default(),
+                identity: OnceLock::new(),
             };
             let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
             let done = if entry.card.effect == OperationEffect::Reads {

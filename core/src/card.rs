@@ -17,6 +17,8 @@ pub struct OperationCard {
     pub capability: Capability,
     /// Kind of target that it works on.
     pub target: OperationTarget,
+    /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
+    pub reads_backup: bool,
     /// Example calls.
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.

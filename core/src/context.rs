@@ -1,17 +1,20 @@
 //! Context of a call: its cluster, the caller's folders, and the caller's closures and event receiver.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::args::BadArgument;
 use crate::caller_dirs::CallerDirs;
 use crate::data_source::DbFile;
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::format::archive::DatabaseFile;
+use crate::format::encryption::Identities;
 use crate::id::ClusterId;
-use crate::profile::{Profile, SecretText};
+use crate::location::Location;
+use crate::profile::{Profile, SecretText, find_identity_files};
 use crate::report::Row;
 use crate::rpc::Cluster;
 use crate::stream::{PageSender, RowStream, StreamKind};
@@ -101,6 +104,8 @@ pub struct CallContext<'a> {
     /// State of the interrupted run that this call resumes.
     pub(crate) memory: Option<ResumeState>,
     pub(crate) unpacked: UnpackedFiles,
+    /// The file of private keys among the arguments.
+    pub(crate) identity: OnceLock<PathBuf>,
 }
 
 impl<'a> CallContext<'a> {
@@ -121,6 +126,7 @@ impl<'a> CallContext<'a> {
             new_password: OnceLock::new(),
             memory: None,
             unpacked: UnpackedFiles::default(),
+            identity: OnceLock::new(),
         }
     }
 }
@@ -165,6 +171,38 @@ impl CallContext<'_> {
     /// Returns the caller's folders.
     pub fn caller_dirs(&self) -> &CallerDirs {
         self.places
+    }
+
+    /// Returns a folder or a prefix in a store, with the settings and credentials for it.
+    ///
+    /// # Errors
+    /// The address or its settings are invalid, or the call is a replay.
+    pub(crate) fn open_location(&self, address: &Path) -> Result<Location> {
+        if self.replay.is_some() && crate::caller_dirs::is_store_address(address) {
+            return Err(NotRecorded("a replay connects to no object store".to_owned()).into());
+        }
+        Location::open(address, self.require_settings().ok(), self.places)
+    }
+
+    /// Reads the private keys of the argument, or else of the variable, or else of the settings. There may be none.
+    ///
+    /// # Errors
+    /// A file of keys is unreadable or invalid.
+    pub(crate) fn load_identities(&self) -> Result<Identities> {
+        let variable = || Some(self.places.absolute_path(&self.places.variables.read("ETCDSH_IDENTITY")?));
+        match self.identity.get().cloned().or_else(variable) {
+            Some(path) if path.iter().any(|part| part.to_string_lossy().contains("AGE-SECRET-KEY-")) => {
+                Err(BadArgument::invalid("identity", "is a private key, not a path", "pass the file that has the key")
+                    .into())
+            }
+            Some(path) => Identities::read_files(&[path]),
+            None => Identities::read_files(&find_identity_files(self.require_settings().ok(), self.places)?),
+        }
+    }
+
+    /// Returns a context with other folders.
+    pub(crate) fn with_dirs<'d>(&'d self, places: &'d CallerDirs) -> CallContext<'d> {
+        CallContext { places, ..self.derive() }
     }
 
     /// Returns the reader of standard input, if the caller has one.
@@ -215,6 +253,7 @@ impl CallContext<'_> {
             new_password: OnceLock::new(),
             memory: None,
             unpacked: UnpackedFiles::default(),
+            identity: self.identity.clone(),
         }
     }
 

@@ -31,7 +31,7 @@ crate::args! {
 }
 
 /// Data source of a call.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each call")]
 pub enum DataSource {
     /// A running cluster.

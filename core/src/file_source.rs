@@ -5,16 +5,20 @@
 mod tests;
 
 use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::event::OperationEvent;
+pub(crate) use crate::fetch::{PROGRESS_INTERVAL, fetch_file};
 use crate::format::archive::{ArchiveKind, DatabaseFile};
 use crate::format::bolt::BoltFile;
+use crate::format::encryption::Identities;
 use crate::format::read_ahead::ReadControl;
 use crate::format::snapshot_stats::read_applied_state;
 use crate::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
@@ -26,8 +30,6 @@ use crate::stream::RowStream;
 use crate::units::ByteSize;
 use crate::wait;
 
-/// The interval of progress events.
-pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The paths of the database in a data dir, and in its folder `member`.
 const DATABASE_PATHS: [&str; 2] = ["member/snap/db", "snap/db"];
 
@@ -180,45 +182,86 @@ async fn open_and_run<T: Send + 'static>(
 ) -> Result<T> {
     let file = locate_database(ctx, argument, named_path).await?;
     let stopping = StopOnDrop::new(ctx);
-    let (control, path, named_path) = (stopping.read_control(), file.path().to_owned(), named_path.to_owned());
+    let (control, shown, named_path) = (stopping.read_control(), file.clone(), named_path.to_owned());
     let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
     let task = tokio::task::spawn_blocking(move || work(&open_file()?));
-    let result = report_progress(ctx, &path, &stopping.0, task).await.map_err(Error::internal)?;
+    let result = report_progress(ctx, &shown, &stopping.0, task).await.map_err(Error::internal)?;
     result.map_err(|error| add_argument(argument, error))
 }
 
-/// Finds the database for an argument, and unpacks it if it is compressed.
+/// Finds the database for an argument. It fetches an object, adds the keys to an encrypted file, and unpacks a compressed one.
 ///
 /// # Errors
-/// The folder is not a data dir; the archive is damaged or too large; or the disk is full.
+/// The folder is not a data dir; the object cannot be fetched; no key fits; the archive is damaged or too large; or the disk is full.
 pub(crate) async fn locate_database(
     ctx: &CallContext<'_>,
     argument: &'static str,
     named_path: &Path,
 ) -> Result<DatabaseFile> {
-    let path = find_database(named_path).map_err(|error| error.for_argument(argument))?;
-    let Some(kind) = ArchiveKind::detect_format(&path) else { return Ok(DatabaseFile::from(&path)) };
-    if let Some(database) = ctx.unpacked.find_file(&path) {
+    if let Some(database) = ctx.unpacked.find_file(named_path) {
         return Ok(database);
     }
-    let (archive, folder, stopping) = (path.clone(), ctx.caller_dirs().state.join("unpacked"), StopOnDrop::default());
-    let control = stopping.read_control();
-    let unpacking =
-        tokio::task::spawn_blocking(move || DatabaseFile::unpack_archive(&archive, kind, &folder, &control));
-    let unpacked = report_progress(ctx, &path, &stopping.0, unpacking).await.map_err(Error::internal)?;
-    let unpacked = unpacked.map_err(|error| error.with_renamed_argument("path", argument).for_argument(argument))?;
-    ctx.unpacked.add_file(unpacked.clone());
-    Ok(unpacked)
+    let path = find_database(named_path).map_err(|error| error.for_argument(argument))?;
+    let name_argument = |error: Error| add_argument(argument, error.with_renamed_argument("path", argument));
+    let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
+    if file.is_wrapped() {
+        let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
+        let (folder, stopping) = (ctx.caller_dirs().state.join("unpacked"), StopOnDrop::default());
+        let (wrapped, control) = (file.clone(), stopping.read_control());
+        let unpacking = tokio::task::spawn_blocking(move || wrapped.unwrap_content(&identities, &folder, &control));
+        let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await.map_err(Error::internal)?;
+        file = unpacked.map_err(name_argument)?;
+    }
+    if file.data_path() != path {
+        ctx.unpacked.add_file(file.clone());
+    }
+    Ok(file)
+}
+
+/// Returns the caller's folders for work with copies of a file. If it was encrypted, their state folder is in memory.
+///
+/// # Errors
+/// This machine has no such folder.
+pub(crate) fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile) -> Result<CallerDirs> {
+    let dirs = ctx.caller_dirs().clone();
+    if !file.is_secret() {
+        return Ok(dirs);
+    }
+    let user = rustix::process::geteuid().as_raw();
+    let prepare = |parent: PathBuf| {
+        let disk = rustix::fs::statfs(&parent).ok().filter(|disk| i128::from(disk.f_type) == TMPFS_MAGIC)?;
+        let folder = parent.join(format!("etcdsh-{user}"));
+        let _ = std::fs::DirBuilder::new().mode(0o700).create(&folder);
+        // Any user can create that name first.
+        let meta = folder.symlink_metadata().ok()?;
+        (meta.is_dir() && meta.uid() == user && meta.mode() & 0o077 == 0).then_some((disk.f_bavail, folder))
+    };
+    let runtime = dirs.variables.read("XDG_RUNTIME_DIR").map(PathBuf::from);
+    let largest = runtime.into_iter().chain(["/dev/shm".into()]).filter_map(prepare).max();
+    Ok(CallerDirs { state: largest.ok_or_else(|| NoFolderInMemory { path: file.path().to_owned() })?.1, ..dirs })
+}
+
+/// The type of a file system in memory.
+const TMPFS_MAGIC: i128 = 0x0102_1994;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} is encrypted, and there is no folder in memory for its decrypted copies", path.display())]
+#[info(code = "no_memory_folder")]
+#[help("mount a tmpfs at /dev/shm, or name one in XDG_RUNTIME_DIR")]
+struct NoFolderInMemory {
+    path: PathBuf,
 }
 
 /// Reports the progress of reading a file until `work` is done, and stops the reading on Ctrl-C.
 async fn report_progress<T>(
     ctx: &CallContext<'_>,
-    path: &Path,
+    file: &DatabaseFile,
     control: &ReadControl,
     work: impl Future<Output = T>,
 ) -> T {
-    let (what, total) = (format!("reading {}", file_name(path)), path.metadata().map_or(0, |meta| meta.len()));
+    let path = file.path();
+    let (what, total) =
+        (format!("reading {}", file_name(path)), file.data_path().metadata().map_or(0, |meta| meta.len()));
     let mut work = pin!(work);
     loop {
         tokio::select! {
@@ -269,7 +312,7 @@ pub(crate) async fn stream_rows<T: Row + Send + 'static>(
 ) -> Result<RowStream<T>> {
     let file = locate_database(ctx, argument, named_path).await?;
     let stopping = StopOnDrop::new(ctx);
-    let (control, path, named_path) = (stopping.read_control(), file.path().to_owned(), named_path.to_owned());
+    let (control, shown, named_path) = (stopping.read_control(), file.clone(), named_path.to_owned());
     let rows = ctx.stream_rows(move |pages| async move {
         let control = stopping.read_control();
         let open_file =
@@ -278,7 +321,7 @@ pub(crate) async fn stream_rows<T: Row + Send + 'static>(
         let result = tokio::task::spawn_blocking(run_work).await.map_err(Error::internal)?;
         result.map_err(|error| add_argument(argument, error))
     });
-    report_progress(ctx, &path, &control, rows).await
+    report_progress(ctx, &shown, &control, rows).await
 }
 
 fn file_name(path: &Path) -> String {
@@ -321,6 +364,7 @@ pub(crate) fn modified_time(path: &Path) -> Option<SystemTime> {
 /// live one.
 fn is_snapshot(path: &Path) -> bool {
     match ArchiveKind::detect_format(path) {
+        None if path.to_str().is_some_and(|name| name.ends_with(".db.age")) => DatabaseFile::from(&path).needs_key(),
         Some(kind) => kind.has_database(path),
         None => open_store(&path, Arc::default()).is_ok_and(|image| image.hash_offset().is_some()),
     }

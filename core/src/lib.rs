@@ -18,6 +18,7 @@ pub mod catalogue;
 pub mod change;
 pub mod context;
 pub mod data_source;
+mod fetch;
 pub mod file_source;
 pub mod foreign_words;
 pub mod host;
@@ -35,5 +36,5 @@ pub mod text_commands;
 
 pub use change::replay::Replay;
 pub use etcdsh_base::*;
-pub use etcdsh_client::{profile, rpc};
+pub use etcdsh_client::{location, profile, rpc};
 pub use etcdsh_storage::{format, kube, restore};

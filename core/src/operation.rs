@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use crate::args::{Args, DRY_RUN, Kind, Param, ParamList, complete_args};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{Capability, OperationCard, OperationEffect};
+use crate::card::{Capability, OperationCard, OperationEffect, OperationTarget};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file_source;
@@ -28,6 +28,14 @@ pub trait Operation: 'static {
     }
 
     fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
+}
+
+crate::args! {
+    /// Arguments of every operation that can read a backup.
+    pub struct BackupOptions() {
+        /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
+        identity: Option<std::path::PathBuf>,
+    }
 }
 
 type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Output = Result<OperationOutput>> + 'c>>;
@@ -55,7 +63,10 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
     );
     CatalogueEntry {
         card: O::CARD,
-        param_list: ParamList::for_args::<O::Args>(),
+        param_list: match O::CARD.reads_backup || matches!(O::CARD.target, OperationTarget::ClusterOrFile) {
+            true => ParamList::for_both::<O::Args, BackupOptions>(),
+            false => ParamList::for_args::<O::Args>(),
+        },
         shape: O::Report::SHAPE,
         condense: O::CONDENSE,
         find_capability: O::find_capability,
@@ -117,7 +128,12 @@ impl CatalogueEntry {
 
     /// Completes the arguments and runs the operation.
     pub(crate) async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
-        let record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
+        let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
+        let [_, backup_params, _] = self.param_list.params;
+        let options = backup_params.iter().filter_map(|param| Some((param.name, record.remove(param.name)?)));
+        if let Some(path) = BackupOptions::read(options.collect())?.identity {
+            ctx.identity.get_or_init(|| path);
+        }
         if let Some(file) = &ctx.file {
             file_source::warn_of_unapplied(ctx, &file.path).await;
         }

@@ -30,7 +30,9 @@ impl<'a> CallerShell<'a> {
     /// The shell has no current folder.
     pub fn new(engine: &'a EngineInterface) -> Result<Self> {
         let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
-        Ok(CallerShell { engine, places: CallerDirs::from_env(PathBuf::from(cwd), |name| read_env_var(engine, name)) })
+        let (places, later) =
+            (CallerDirs::from_env(PathBuf::from(cwd), |name| read_env_var(engine, name)), engine.clone());
+        Ok(CallerShell { engine, places: places.with_variables(move |name| read_env_var(&later, name)) })
     }
 
     /// Resolves the connection profile.

@@ -131,7 +131,7 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
 /// Returns a session for completion, which writes nothing.
 fn completion_session() -> Arc<ScriptSession> {
     let setup = SessionSetup {
-        places: CallerDirs::from_env(current_folder(), read_env),
+        places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
         env: Box::new(read_env),
         flags: Record::new(),
         grants: GrantedCapabilities::all(),
@@ -336,7 +336,7 @@ fn write_manual(folder: &Path) -> Result<i32, String> {
 impl CommandRunner {
     fn session_setup(&self, flags: etcdsh_core::value::Record, grants: GrantedCapabilities) -> SessionSetup {
         SessionSetup {
-            places: CallerDirs::from_env(current_folder(), read_env),
+            places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
             env: Box::new(read_env),
             flags,
             grants,

@@ -43,6 +43,7 @@ impl TestHome {
             "HOME" => text(home.to_owned()),
             "XDG_STATE_HOME" => text(home.join("state")),
             "XDG_CONFIG_HOME" => text(home.join("config")),
+            "ETCDSH_SYSTEM_CONFIG" => text(home.join("system.toml")),
             _ => None,
         });
         places.programs.insert(0, self.bin());

@@ -127,15 +127,21 @@ fn resolve_value(
 /// Parameters of an operation without their Rust types, to check a call before it runs.
 #[derive(Clone, Copy)]
 pub struct ParamList {
-    /// Parameters of this operation, then those that it shares with others.
-    pub params: [&'static [Param]; 2],
+    /// Parameters of this operation, those for reading backups, and those that it shares with other changes.
+    pub params: [&'static [Param]; 3],
     fits: fn(&str, Value) -> Result<(), BadArgument>,
 }
 
 impl ParamList {
     /// Returns the parameters that `A` declares.
     pub const fn for_args<A: Args>() -> Self {
-        ParamList { params: [A::PARAMS, A::SHARED_PARAMS], fits: A::fits }
+        Self::for_both::<A, NoArgs>()
+    }
+
+    /// Returns the parameters of `A`, with those of `B` for reading backups.
+    pub const fn for_both<A: Args, B: Args>() -> Self {
+        let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
+        ParamList { params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS], fits }
     }
 
     /// Returns all parameters: positional, named, shared.

@@ -1,4 +1,5 @@
 //! The way to a cluster: [`profile`] says which one and how to reach it, and [`rpc`] sends the requests. No other crate knows gRPC.
+//! [`location`] is the way to its backups, in a folder or an object store.
 
 #![warn(
     clippy::print_stdout,
@@ -6,6 +7,7 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+pub mod location;
 pub mod profile;
 pub mod rpc;
 

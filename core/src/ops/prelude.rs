@@ -43,6 +43,7 @@ pub(crate) const READS: OperationCard = OperationCard {
     effect: OperationEffect::Reads,
     capability: Capability::Read,
     target: OperationTarget::Cluster,
+    reads_backup: false,
     examples: &[],
     listed_by: &[],
 };

@@ -38,6 +38,7 @@ impl ClusterChange for UndeleteOperation {
                   exists. Many keys are written in transactions of up to 128; an interrupted run can be resumed. Objects \
                   of Kubernetes are refused: create them again through its API server.",
         search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
+        reads_backup: true,
         examples: &[
             example!("Restore a key that was just deleted", key = "/config/limit"),
             example!(

@@ -33,6 +33,7 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         effect: OperationEffect::Reads,
         capability,
         target: OperationTarget::Nothing,
+        reads_backup: false,
         examples: &[],
         listed_by: &[],
     }

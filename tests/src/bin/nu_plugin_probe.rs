@@ -37,6 +37,7 @@ const fn card(name: &'static str) -> OperationCard {
         effect: OperationEffect::Reads,
         capability: Capability::Read,
         target: OperationTarget::Nothing,
+        reads_backup: false,
         examples: &[],
         listed_by: &[],
     }

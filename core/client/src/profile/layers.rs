@@ -1,22 +1,26 @@
-//! Reads the layers of settings, and merges them into one profile: flags, environment variables, the shell and `config.toml`.
+//! Reads the layers of settings, and merges them into one profile: flags, environment variables, the shell, and the
+//! `config.toml` of the user and of the system.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use unicode_normalization::UnicodeNormalization;
 
+use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
 use super::summary::{SettingSources, complete_settings, summarize_layer};
 use super::{
     ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, SecretText, TlsSettings,
     UserCredentials, hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
-use crate::caller_dirs::CallerDirs;
+use crate::caller_dirs::{CallerDirs, is_store_address};
 use crate::endpoint::{Endpoint, with_absolute_sockets};
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
+use crate::format::encryption::is_key;
 use crate::text_file::{read_secret, read_text};
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
@@ -32,7 +36,7 @@ pub struct SettingLayers<'a> {
 
 /// Merges all layers into the effective profile.
 ///
-/// The order is: flags of the call, environment, the shell's configuration, `config.toml`. The first layer that selects a profile
+/// The order is: flags of the call, environment, the shell's configuration, the files. The first layer that selects a profile
 /// is the last one read, so `--profile sandbox` never reaches a production cluster named in an exported variable.
 /// `hosts` applies only to endpoints of the same layer or of a less local one.
 ///
@@ -41,19 +45,21 @@ pub struct SettingLayers<'a> {
 pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Profile> {
     let (mut merged, mut name, mut switches) = (Record::new(), None, TransportSwitches::default());
     let mut sources = SettingSources::default();
-    let path = places.config_file();
-    let file = read_file(&path)?;
+    let files = read_config_files(places)?;
     let shell = layers.shell.unwrap_or_default();
-    for layer in [SettingLayer::Flags, SettingLayer::Environment, SettingLayer::Shell, SettingLayer::File(&path)] {
+    let stored = std::iter::once((SettingLayer::Shell, &shell));
+    let stored = stored.chain(files.iter().map(|(path, file)| (SettingLayer::File(path), file)));
+    let given = [(SettingLayer::Flags, &layers.flags), (SettingLayer::Environment, &layers.flags)];
+    for (layer, settings) in given.into_iter().chain(stored.clone()) {
         let settings = match layer {
-            SettingLayer::Flags => layers.flags.clone(),
+            SettingLayer::Flags => settings.clone(),
             SettingLayer::Environment => {
                 let (settings, found) = read_environment(layers.env)?;
                 switches = found;
                 settings
             }
-            SettingLayer::Shell => without_profiles(&shell),
-            _ => without_profiles(&file),
+            SettingLayer::Shell => select_settings(settings, |name| name != "profiles"),
+            _ => select_settings(settings, |name| !["profiles", STORES].contains(&name)),
         };
         let mut settings = normalize_layer(settings, layer, places)?;
         let chosen = settings.get("profile").and_then(Value::as_text).map(normalize_name);
@@ -61,7 +67,7 @@ pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result
         if let Some(chosen) = &chosen {
             fill_missing(
                 &mut settings,
-                normalize_layer(load_profile(chosen, &shell, &file, places)?, SettingLayer::Profile(chosen), places)?,
+                normalize_layer(load_profile(chosen, &shell, &files, places)?, SettingLayer::Profile(chosen), places)?,
             );
         }
         let overrides_endpoints = has_endpoints(&merged);
@@ -77,6 +83,11 @@ pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result
             name = chosen.filter(|_| !overrides_endpoints);
             break;
         }
+    }
+    for (layer, settings) in stored {
+        let inherited = select_settings(settings, |name| INHERITED_SETTINGS.contains(&name));
+        fill_missing(&mut merged, normalize_layer(inherited, layer, places)?);
+        sources.add_new(&merged, |name| layer.name_source(name));
     }
     apply_password_variable(&mut merged, (layers.env)(PASSWORD));
     sources.add_new(&merged, |_| format!("the variable {}", PASSWORD));
@@ -111,9 +122,9 @@ fn fill_missing(settings: &mut Record, mut more: Record) {
 /// # Errors
 /// `config.toml` cannot be read.
 pub fn profile_names(shell: Option<&Record>, places: &CallerDirs) -> Result<Vec<String>> {
-    let file = read_file(&places.config_file())?;
+    let files = read_config_files(places)?;
     let mut names: Vec<String> = Vec::new();
-    for layer in [shell.unwrap_or(&Record::new()), &file] {
+    for layer in shell.into_iter().chain(files.iter().map(|(_, file)| file)) {
         if let Some(Value::Record(profiles)) = layer.get("profiles") {
             names.extend(profiles.iter().map(|(name, _)| normalize_name(name)));
         }
@@ -156,8 +167,8 @@ impl SettingLayer<'_> {
     }
 }
 
-fn without_profiles(layer: &Record) -> Record {
-    layer.iter().filter(|(name, _)| *name != "profiles").map(|(n, v)| (n.to_owned(), v.clone())).collect()
+fn select_settings(layer: &Record, is_wanted: impl Fn(&str) -> bool) -> Record {
+    layer.iter().filter(|(name, _)| is_wanted(name)).map(|(n, v)| (n.to_owned(), v.clone())).collect()
 }
 
 /// Normalizes accented letters, which can be one character or two.
@@ -166,8 +177,8 @@ pub(super) fn normalize_name(name: &str) -> String {
 }
 
 /// Finds a profile by its normalized name.
-fn load_profile(name: &str, shell: &Record, file: &Record, places: &CallerDirs) -> Result<Record> {
-    for layer in [shell, file] {
+fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], places: &CallerDirs) -> Result<Record> {
+    for layer in std::iter::once(shell).chain(files.iter().map(|(_, file)| file)) {
         let profiles = layer.get("profiles").and_then(Value::as_record);
         let found = profiles.and_then(|profiles| profiles.iter().find(|(known, _)| normalize_name(known) == name));
         match found {
@@ -185,6 +196,8 @@ fn load_profile(name: &str, shell: &Record, file: &Record, places: &CallerDirs) 
             return read_file(&path);
         }
     }
+    // The profile may be in a file that this user cannot read.
+    read_file(&places.system_config)?;
     let (known, file) = (profile_names(Some(shell), places)?, places.config_file());
     let suggestion = find_similar_name(name, &known.iter().map(String::as_str).collect::<Vec<_>>());
     Err(ProfileError::ProfileNotFound { name: name.to_owned(), suggestion, known: known.join(", "), file }.into())
@@ -198,10 +211,18 @@ pub fn is_valid_sandbox_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
+/// Reads the file of the user, then that of the system. That one may be for root or a service only, and then does not count.
+pub(super) fn read_config_files(places: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
+    let is_denied =
+        |path: &Path| matches!(std::fs::File::open(path), Err(error) if error.kind() == ErrorKind::PermissionDenied);
+    let system = Some(places.system_config.clone()).filter(|path| !is_denied(path));
+    std::iter::once(places.config_file()).chain(system).map(|path| Ok((path.clone(), read_file(&path)?))).collect()
+}
+
 pub(super) fn read_file(path: &Path) -> Result<Record> {
     let text = match read_text(path) {
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Record::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Record::new()),
         Err(source) => return Err(ProfileError::Unreadable { path: path.to_owned(), source }.into()),
     };
     // The parser's full message quotes the line, which may contain a password. Only the line number is reported.
@@ -215,10 +236,12 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
 
 /// Converts a TOML value. Paths are relative to the file's folder.
 fn from_toml(name: &str, value: toml::Value, folder: &Path) -> Value {
-    let is_path = name == BACKUPS
+    let is_path = [BACKUPS, "backups_also", "encrypt_to", "identity", "sse_customer_key_file"].contains(&name)
         || ConnectionSettings::PARAMS.iter().any(|param| param.name == name && param.kind == crate::args::Kind::Path);
     match value {
-        toml::Value::String(text) if is_path && !text.starts_with('~') => {
+        toml::Value::String(text)
+            if is_path && !text.starts_with('~') && !is_key(&text) && !is_store_address(text.as_ref()) =>
+        {
             Value::Text(folder.join(text).to_string_lossy().into_owned())
         }
         toml::Value::String(text) => Value::Text(text),
@@ -227,6 +250,10 @@ fn from_toml(name: &str, value: toml::Value, folder: &Path) -> Value {
         toml::Value::Boolean(flag) => Value::Bool(flag),
         toml::Value::Datetime(time) => Value::Text(time.to_string()),
         toml::Value::Array(items) => Value::List(items.into_iter().map(|item| from_toml(name, item, folder)).collect()),
+        // A label may have the name of a setting.
+        toml::Value::Table(labels) if name == "labels" && labels.values().all(toml::Value::is_str) => {
+            Value::Record(labels.into_iter().map(|(name, text)| (name, from_toml("", text, folder))).collect())
+        }
         toml::Value::Table(fields) => {
             Value::Record(fields.into_iter().map(|(name, v)| (name.clone(), from_toml(&name, v, folder))).collect())
         }
@@ -235,6 +262,7 @@ fn from_toml(name: &str, value: toml::Value, folder: &Path) -> Value {
 
 /// Checks one layer and makes its paths absolute. Errors name the layer.
 pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places: &CallerDirs) -> Result<Record> {
+    let upkeep = backups::take_settings(&mut layer, which, places)?;
     let secrets = ["password", TOKEN].map(|name| (name, layer.remove(name)));
     let [hosts, backups, metrics] =
         ["hosts", BACKUPS, METRICS].map(|name| layer.remove(name).filter(|value| *value != Value::Null));
@@ -277,7 +305,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places
         read_metrics(&metrics).map_err(|error| error.in_layer(which))?;
         kept.insert(METRICS, metrics);
     }
-    Ok(kept)
+    Ok(kept.into_iter().chain(upkeep).collect())
 }
 
 /// Checks endpoints and timeouts beyond their types.
@@ -291,7 +319,7 @@ fn check_settings(settings: &ConnectionSettings) -> Result<(), BadArgument> {
     Ok(())
 }
 
-trait LayerContext {
+pub(super) trait LayerContext {
     /// Adds the layer of the setting.
     fn in_layer(self, layer: SettingLayer<'_>) -> Error;
 
@@ -315,6 +343,7 @@ impl LayerContext for BadArgument {
 }
 
 fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSwitches) -> Result<Profile> {
+    let upkeep = backups::start_profile(&mut merged);
     let password = merged.remove("password");
     let token = read_token(merged.remove(TOKEN))?;
     let hosts = merged.remove("hosts");
@@ -357,8 +386,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         hosts,
         backups,
         metrics,
-        settings: Vec::new(),
-        shell_profiles: Vec::new(),
+        ..upkeep
     })
 }
 
@@ -378,8 +406,10 @@ fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
     let is_other_cluster = !endpoints.is_empty()
         && endpoints.iter().all(|endpoint| !endpoint.uses_tls())
         && TLS_SETTINGS.iter().any(|name| settings.get(name).is_some());
-    let applies =
-        |name: &str| if is_other_cluster { name.ends_with("timeout") } else { !ENDPOINT_SETTINGS.contains(&name) };
+    let applies = |name: &str| match is_other_cluster {
+        true => name.ends_with("timeout") || INHERITED_SETTINGS.contains(&name),
+        false => !ENDPOINT_SETTINGS.contains(&name) && !CLUSTER_SETTINGS.contains(&name),
+    };
     settings.into_iter().filter(|(name, _)| applies(name)).collect()
 }
 
@@ -611,7 +641,8 @@ pub enum ProfileError {
     #[help(source.help())]
     InvalidLayer { place: String, source: BadArgument },
     #[error("cannot read {}", path.display())]
-    #[help(if source.kind() == std::io::ErrorKind::InvalidData, None)]
+    #[help(if source.kind() == ErrorKind::InvalidData, None)]
+    #[help(if path.starts_with("/etc/etcdsh"), "run this as a user who may read that file")]
     #[help(if path.ends_with("etcdsh/config.toml"), "make it readable, or set XDG_CONFIG_HOME to a folder with another one")]
     #[help("pass the path of a readable file")]
     Unreadable { path: PathBuf, source: std::io::Error },

@@ -1,6 +1,7 @@
 //! Connection settings. They come in layers: flags, environment variables, the shell's configuration and `config.toml`.
 //! Each layer is a plain record that a front end has read, so the same rules apply to all of them.
 
+mod backups;
 mod discovery;
 mod hosts;
 mod layers;
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use backups::{AddressingStyle, CredentialSource, StoreSettings, find_identity_files, find_store_settings};
 pub use discovery::discover_endpoints;
 pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
 pub use layers::{
@@ -20,6 +22,7 @@ pub use summary::{EffectiveSetting, ProfileSummary, describe_profiles};
 use crate::args::BadArgument;
 use crate::endpoint::Endpoint;
 use crate::units::ElapsedTime;
+use crate::value::Record;
 
 crate::args! {
     /// Connection settings, which every operation on a cluster accepts.
@@ -131,7 +134,7 @@ pub struct DnsDiscovery {
 }
 
 /// Effective settings of a connection, after all layers are merged.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Profile {
     /// Name of the selected profile; `None` if endpoints of a more local layer override its own.
     pub name: Option<String>,
@@ -160,8 +163,20 @@ pub struct Profile {
     pub assumed: bool,
     /// Access to the members' hosts, if configured.
     pub hosts: Option<HostsConfig>,
-    /// Folder with the backups of the cluster.
+    /// Folder or address with the backups of the cluster.
     pub backups: Option<PathBuf>,
+    /// Folders or addresses of further copies.
+    pub backups_also: Vec<PathBuf>,
+    /// Public keys to encrypt backups to, or files with such keys.
+    pub encrypt_to: Vec<String>,
+    /// File with the private keys of encrypted backups.
+    pub identity: Option<PathBuf>,
+    /// Checked settings of the object store.
+    pub store: Option<Record>,
+    /// Names and values by which `--label` selects the profile.
+    pub labels: BTreeMap<String, String>,
+    /// Rules of `maintain`, which checks them.
+    pub maintain: Record,
     /// Addresses of the members' metrics by member name, where the client port has none.
     pub metrics: BTreeMap<String, Endpoint>,
     /// All settings in force, with their sources.
@@ -193,6 +208,12 @@ impl Default for Profile {
             assumed: false,
             hosts: None,
             backups: None,
+            backups_also: Vec::new(),
+            encrypt_to: Vec::new(),
+            identity: None,
+            store: None,
+            labels: BTreeMap::new(),
+            maintain: Record::new(),
             metrics: BTreeMap::new(),
             settings: Vec::new(),
             shell_profiles: Vec::new(),

@@ -1,7 +1,7 @@
 //! Settings as they are shown: each profile in short, and the settings in force with their sources.
 
 use super::hosts::HostsConfig;
-use super::layers::{SettingLayer, TOKEN, normalize_layer, normalize_name, read_file};
+use super::layers::{SettingLayer, TOKEN, normalize_layer, normalize_name, read_config_files, read_file};
 use super::{DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, Profile, SANDBOX_PROFILE};
 use crate::args::Args;
 use crate::caller_dirs::CallerDirs;
@@ -27,9 +27,10 @@ pub struct ProfileSummary {
 /// # Errors
 /// `config.toml` cannot be read.
 pub fn describe_profiles(shell: &[ProfileSummary], places: &CallerDirs) -> Result<Vec<ProfileSummary>> {
-    let path = places.config_file();
     let mut found = shell.to_vec();
-    found.extend(summarize_layer(&read_file(&path)?, &path.display().to_string(), places));
+    for (path, file) in read_config_files(places)? {
+        found.extend(summarize_layer(&file, &path.display().to_string(), places));
+    }
     for folder in std::fs::read_dir(places.sandbox_dir()).into_iter().flatten().flatten() {
         let (path, name) = (folder.path().join(SANDBOX_PROFILE), folder.file_name().to_string_lossy().into_owned());
         if path.is_file() {

@@ -44,6 +44,7 @@ use cluster_choice::ClusterIdentity;
 use dial::EndpointDialer;
 use error::RpcError;
 use member_note::{build_path, read_note, update_note};
+pub(crate) use tls::HttpsSetup;
 use tls::{TlsSetup, check_endpoint};
 
 pub use crate::format::schema::{Alarm, AlarmKind};

@@ -189,6 +189,32 @@ pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Prof
     Err(TlsSettingError::PlaintextCredentials { endpoint: endpoint.clone(), secret })
 }
 
+/// TLS to a web server, with the CAs of a file or of the system.
+pub(crate) struct HttpsSetup(TlsSetup);
+
+impl HttpsSetup {
+    pub(crate) fn new(cacert: Option<std::path::PathBuf>) -> Result<Self> {
+        TlsSetup::new(&TlsSettings { cacert, ..TlsSettings::default() }).map(HttpsSetup)
+    }
+
+    pub(crate) async fn connect(
+        &self,
+        name: ServerName<'static>,
+        stream: tokio::net::TcpStream,
+    ) -> std::io::Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
+        let mut config = self.0.connection_config(&Arc::default()).map_err(std::io::Error::other)?;
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
+            match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+                Some(inner) => {
+                    std::io::Error::new(error.kind(), TlsFailure::from_rustls(inner, false, false).to_string())
+                }
+                None => error,
+            }
+        })
+    }
+}
+
 /// Policy for accepting a server's certificate.
 #[derive(Debug)]
 pub(super) enum CertificatePolicy {

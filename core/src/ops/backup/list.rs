@@ -82,6 +82,7 @@ impl Operation for BackupList {
                   are listed too, from the folder and its direct subfolders.",
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
+        reads_backup: true,
         examples: &[
             example!("List the backups", folder = "/backup/etcd"),
             example!(

@@ -203,6 +203,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
                   From another machine, which has no journal, run the original command again. Refusals that were \
                   overridden stay overridden. To resume a restore, a script needs the capability restore instead.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
+        reads_backup: true,
         examples: &[
             example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
             example!("Resume a change", id = "20261126T031500Z-member-replace"),

@@ -103,6 +103,7 @@ impl Operation for SnapshotDiff {
                   not with the size of the files.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
+        reads_backup: true,
         examples: &[
             example!("Compare two snapshots", a = "monday.db", b = "tuesday.db"),
             example!("Count the changes in the cluster since a snapshot", a = "backup.db", live = true),
@@ -427,6 +428,7 @@ impl Operation for SnapshotDiffKeys {
                   both sides. A key that was written again with the same value is `touched`.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
+        reads_backup: true,
         examples: &[
             example!("List the changes between two snapshots", a = "monday.db", b = "tuesday.db"),
             example!(

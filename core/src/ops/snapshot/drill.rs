@@ -77,9 +77,11 @@ impl Operation for SnapshotDrill {
         details: "The cluster runs on this machine, on free ports of 127.0.0.1. Each member's data is compared with the snapshot by \
                   hash, then keys, users, roles and leases, and a key is written. The cluster is removed afterwards; leftovers of a \
                   killed drill are removed by the next one. Each member needs disk space for a copy of the data, in the folder of the \
-                  sandboxes. Authentication and alarms are disabled in the copies.",
+                  sandboxes; for an encrypted backup that is memory, in /dev/shm or XDG_RUNTIME_DIR. \
+                  Authentication and alarms are disabled in the copies.",
         search: &["test", "rehearse", "backup", "recover", "rto", "exercise"],
         target: OperationTarget::Nothing,
+        reads_backup: true,
         examples: &[
             example!("Test the restore of a snapshot", file = "backup.db"),
             example!(
@@ -109,6 +111,7 @@ impl Operation for SnapshotDrill {
         };
         let target = find_target_version(&version, records.applied.detect_storage_version());
         let (file, stopping) = (file_source::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
+        let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let image = Arc::new(open_store(file, stopping.read_control())?);
         let sha256 = image.hash_offset().map(|_| figures.sha256.clone());
         if sha256.is_none() {
@@ -128,12 +131,12 @@ impl Operation for SnapshotDrill {
             flags: vec!["--quota-backend-bytes=-1".to_owned()],
             ..SandboxOptions::default()
         };
-        let (ephemeral, leftovers) = EphemeralSandbox::new(ctx.caller_dirs()).await?;
+        let (ephemeral, leftovers) = EphemeralSandbox::new(&dirs).await?;
         for name in leftovers {
             let message = format!("removed the temporary cluster {name}, left by a killed drill");
             ctx.send_event(&OperationEvent::Warning { message });
         }
-        let result = run_on_sandbox(ctx, ephemeral.name(), async |sandbox| {
+        let result = run_on_sandbox(&ctx.with_dirs(&dirs), ephemeral.name(), async |sandbox| {
             let started_at = Instant::now();
             let start_result = seeding.report_progress(ctx, figures.size, sandbox.start_cluster(&options)).await;
             let recovery = started_at.elapsed();

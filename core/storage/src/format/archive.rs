@@ -1,8 +1,10 @@
 //! Compressed snapshots: gzip, zstd, and zip archives with one file. A database is read in the order of its tree, so it is
-//! first unpacked to a temporary file, which is removed with its last reader.
+//! first unpacked to a temporary file, which is removed with its last reader. The content of an encrypted archive is unpacked to
+//! memory.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,16 +14,19 @@ use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use ruzstd::decoding::StreamingDecoder;
 
 use super::bolt::MetaPage;
+use super::encryption::{self, DecryptedFile, DecryptionError, Identities};
 use super::read_ahead::ReadControl;
-use crate::error::{CallInterrupted, ErrorInfo, Result};
+use crate::error::{CallInterrupted, Error, ErrorInfo, Result};
 use crate::file::{FileWriteError, check_free_space, is_abandoned, is_random_suffix, random_suffix};
 
 /// The largest unpacked size in bytes. etcd recommends at most 8 GiB for its databases.
 const MAX_UNPACKED_SIZE: u64 = 64 << 30;
+/// The same for a file in memory.
+const MAX_SIZE_IN_MEMORY: u64 = 8 << 30;
 /// The bytes unpacked at a time.
 const UNPACK_CHUNK_SIZE: usize = 1 << 20;
 /// The disk space to keep free, in bytes: an etcd may use the same disk. Few archives state their unpacked size in advance.
-const MIN_FREE_SPACE: u64 = 256 << 20;
+pub const MIN_FREE_SPACE: u64 = 256 << 20;
 /// The number of first bytes that identify a database.
 const DATABASE_HEAD_SIZE: usize = 80;
 
@@ -41,11 +46,11 @@ type ChunkHandler<'t> = &'t mut dyn FnMut(&[u8]) -> Result<bool>;
 impl ArchiveKind {
     /// Detects the compression format from the first bytes of a file.
     pub fn detect_format(path: &Path) -> Option<Self> {
-        // Opening a pipe would wait for its writer.
-        let file = path.metadata().ok().filter(|meta| meta.is_file()).and_then(|_| File::open(path).ok())?;
-        let mut head = Vec::new();
-        file.take(4).read_to_end(&mut head).ok()?;
-        match head.as_slice() {
+        Self::from_head(&read_head(path))
+    }
+
+    fn from_head(head: &[u8]) -> Option<Self> {
+        match head.get(..4).unwrap_or(head) {
             [0x1f, 0x8b, ..] => Some(ArchiveKind::Gzip),
             b"\x28\xb5\x2f\xfd" => Some(ArchiveKind::Zstd),
             b"PK\x03\x04" => Some(ArchiveKind::Zip),
@@ -56,28 +61,18 @@ impl ArchiveKind {
     /// Returns whether the content of an archive begins like a database.
     pub fn has_database(self, path: &Path) -> bool {
         let (mut head, control) = (Vec::new(), ReadControl::default());
-        let _ = self.read_content(path, &control, &mut |piece| {
+        let _ = self.read_content(&DatabaseFile::from(&path), &control, &mut |piece| {
             head.extend(piece.iter().take(DATABASE_HEAD_SIZE));
             Ok(head.len() < DATABASE_HEAD_SIZE)
         });
         MetaPage::parse(&head).is_ok()
     }
 
-    fn read_content(self, path: &Path, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
+    fn read_content(self, source: &DatabaseFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
+        let path = source.path();
         let damaged = |source| ArchiveError::Damaged { path: path.to_owned(), source };
-        let file = File::open(path).map_err(|source| FileWriteError::from_io("read", path, source))?;
-        let mut pieces = |content: &mut dyn Read| -> Result<bool> {
-            let mut piece = vec![0; UNPACK_CHUNK_SIZE];
-            loop {
-                let read = content.read(&mut piece).map_err(damaged)?;
-                if control.is_stopped() {
-                    return Err(CallInterrupted.into());
-                }
-                if read == 0 || !take(piece.get(..read).unwrap_or_default())? {
-                    return Ok(read == 0);
-                }
-            }
-        };
+        let file = source.open_data()?;
+        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &|error| damaged(error).into());
         match self {
             ArchiveKind::Gzip => pieces(&mut MultiGzDecoder::new(with_progress(file, control))).map(drop),
             ArchiveKind::Zstd => {
@@ -118,6 +113,35 @@ impl ArchiveKind {
     }
 }
 
+/// Returns the first bytes of a regular file.
+fn read_head(path: &Path) -> Vec<u8> {
+    let mut head = Vec::new();
+    // Opening a pipe would wait for its writer.
+    if let Some(file) = path.metadata().ok().filter(|meta| meta.is_file()).and_then(|_| File::open(path).ok()) {
+        let _ = file.take(encryption::HEAD_SIZE as u64).read_to_end(&mut head);
+    }
+    head
+}
+
+/// Passes on the content of a reader. Returns true if it has reached the end.
+fn read_pieces(
+    content: &mut dyn Read,
+    control: &ReadControl,
+    take: ChunkHandler<'_>,
+    explain: &dyn Fn(io::Error) -> Error,
+) -> Result<bool> {
+    let mut piece = vec![0; UNPACK_CHUNK_SIZE];
+    loop {
+        let read = content.read(&mut piece).map_err(explain)?;
+        if control.is_stopped() {
+            return Err(CallInterrupted.into());
+        }
+        if read == 0 || !take(piece.get(..read).unwrap_or_default())? {
+            return Ok(read == 0);
+        }
+    }
+}
+
 /// Reports how many bytes were read.
 struct ProgressReader<'c, R> {
     reader: R,
@@ -136,38 +160,107 @@ impl<R: Read> Read for ProgressReader<'_, R> {
     }
 }
 
-/// A database file: the path that the user passed, and the unpacked data if it was compressed.
+/// A database file: the path or address that the user passed, and the local file with its data, if that is another one.
 #[derive(Debug, Clone)]
 pub struct DatabaseFile {
     path: PathBuf,
-    unpacked: Option<Arc<UnpackedFile>>,
+    local: Option<Arc<LocalFile>>,
+    /// The keys, if the data are encrypted.
+    identities: Option<Identities>,
 }
 
 impl<P: AsRef<Path>> From<&P> for DatabaseFile {
     fn from(path: &P) -> Self {
-        DatabaseFile { path: path.as_ref().to_owned(), unpacked: None }
+        DatabaseFile { path: path.as_ref().to_owned(), local: None, identities: None }
     }
 }
 
 impl DatabaseFile {
-    /// Unpacks an archive into a folder. `control` shows the progress, and can stop it.
+    /// Returns the local copy of an object. It keeps the open file, and so its lock.
+    pub fn from_copy(address: &Path, copy: PathBuf, file: File) -> Self {
+        Self::from_local(address, LocalFile { path: copy, file, kind: LocalKind::Kept })
+    }
+
+    fn from_local(path: &Path, local: LocalFile) -> Self {
+        DatabaseFile { path: path.to_owned(), local: Some(Arc::new(local)), identities: None }
+    }
+
+    /// Creates an empty file that stands for `shown_path`: in a folder, or in memory if its content was encrypted.
     ///
     /// # Errors
-    /// The archive is damaged, too large, or has several files; or the disk is full.
-    pub fn unpack_archive(path: &Path, kind: ArchiveKind, folder: &Path, control: &ReadControl) -> Result<Self> {
-        let mut unpacked = UnpackedFile::create_in(folder)?;
-        let mut size = 0_u64;
-        kind.read_content(path, control, &mut |piece| {
-            size = size.saturating_add(piece.len() as u64);
-            if size > MAX_UNPACKED_SIZE {
-                return Err(ArchiveError::TooLarge { path: path.to_owned() }.into());
+    /// The file cannot be created.
+    pub fn create_temporary(shown_path: &Path, folder: &Path, is_secret: bool) -> Result<Self> {
+        let local = if is_secret { LocalFile::create_in_memory(shown_path)? } else { LocalFile::create_in(folder)? };
+        Ok(Self::from_local(shown_path, local))
+    }
+
+    /// Returns true if the data are encrypted, and have not got their keys yet.
+    pub fn needs_key(&self) -> bool {
+        self.identities.is_none() && encryption::is_encrypted(&read_head(self.data_path()))
+    }
+
+    /// Returns true if the data are encrypted or compressed.
+    pub fn is_wrapped(&self) -> bool {
+        self.needs_key() || ArchiveKind::detect_format(self.data_path()).is_some()
+    }
+
+    /// Returns true if the content was encrypted, so that no copy of it may reach a disk.
+    pub fn is_secret(&self) -> bool {
+        self.identities.is_some() || self.local.as_ref().is_some_and(|local| local.kind == LocalKind::Memory)
+    }
+
+    /// Returns the database within an encrypted or compressed file. `control` shows the progress, and can stop it.
+    ///
+    /// # Errors
+    /// No key fits; the file is damaged, too large, or has several files; or the disk is full.
+    pub fn unwrap_content(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
+        let file = if self.needs_key() { self.decrypt(identities, folder, control)? } else { self };
+        let Some(kind) = ArchiveKind::detect_format(file.data_path()) else { return Ok(file) };
+        file.copy_content(folder, file.is_secret(), |take| kind.read_content(&file, control, take))
+    }
+
+    /// Adds the keys to a file that can be read in place. Any other is decrypted to memory.
+    fn decrypt(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
+        let explain = |error| match encryption::is_damage(&error) {
+            true => Error::from(DecryptionError::Damaged { path: self.path.clone() }),
+            false => FileWriteError::from_io("read", &self.path, error).into(),
+        };
+        if encryption::has_random_access(&read_head(self.data_path())) {
+            let (content, length) = DecryptedFile::open(&self.path, self.open_data()?, identities)?;
+            let mut head = [0; 4];
+            if length < 4
+                || content
+                    .read_exact_at(&mut head, 0)
+                    .map(|()| ArchiveKind::from_head(&head))
+                    .map_err(explain)?
+                    .is_none()
+            {
+                return Ok(DatabaseFile { identities: Some(identities.clone()), ..self });
             }
-            check_free_space(&unpacked.file, &unpacked.path, MIN_FREE_SPACE)?;
-            let written = unpacked.file.write_all(piece);
-            written.map_err(|source| FileWriteError::from_io("write", &unpacked.path, source))?;
+        }
+        let mut content = identities.decrypt(&self.path, with_progress(self.open_data()?, control))?;
+        self.copy_content(folder, true, |take| read_pieces(&mut content, control, take, &explain).map(drop))
+    }
+
+    /// Writes what `read` passes on to a temporary file.
+    fn copy_content(
+        &self,
+        folder: &Path,
+        is_secret: bool,
+        read: impl FnOnce(ChunkHandler<'_>) -> Result<()>,
+    ) -> Result<Self> {
+        let mut copy = if is_secret { LocalFile::create_in_memory(&self.path)? } else { LocalFile::create_in(folder)? };
+        let (mut size, limit) = (0_u64, if is_secret { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE });
+        read(&mut |piece| {
+            size = size.saturating_add(piece.len() as u64);
+            if size > limit {
+                return Err(ArchiveError::TooLarge { path: self.path.clone(), limit }.into());
+            }
+            check_free_space(&copy.file, &copy.path, MIN_FREE_SPACE)?;
+            copy.file.write_all(piece).map_err(|source| FileWriteError::from_io("write", &copy.path, source))?;
             Ok(true)
         })?;
-        Ok(DatabaseFile { path: path.to_owned(), unpacked: Some(Arc::new(unpacked)) })
+        Ok(Self::from_local(&self.path, copy))
     }
 
     /// Returns the path that the user passed.
@@ -175,21 +268,37 @@ impl DatabaseFile {
         &self.path
     }
 
-    /// Returns the path of the data: the unpacked file, or the file itself.
-    pub(super) fn data_path(&self) -> &Path {
-        self.unpacked.as_ref().map_or(&self.path, |unpacked| &unpacked.path)
+    /// Returns the path of the data on this machine.
+    pub fn data_path(&self) -> &Path {
+        self.local.as_ref().map_or(&self.path, |local| &local.path)
+    }
+
+    fn open_data(&self) -> Result<File, FileWriteError> {
+        File::open(self.data_path()).map_err(|source| FileWriteError::from_io("read", &self.path, source))
+    }
+
+    pub(super) fn identities(&self) -> Option<&Identities> {
+        self.identities.as_ref()
     }
 }
 
-/// A temporary file with the content of an archive.
+/// A file with the content of an archive or an object.
 #[derive(Debug)]
-struct UnpackedFile {
+struct LocalFile {
     path: PathBuf,
     /// Locked while it is in use, so that other calls do not remove it.
     file: File,
+    kind: LocalKind,
 }
 
-impl UnpackedFile {
+#[derive(Debug, PartialEq, Eq)]
+enum LocalKind {
+    Temporary,
+    Kept,
+    Memory,
+}
+
+impl LocalFile {
     /// Creates a temporary file, and removes those that killed processes left.
     fn create_in(folder: &Path) -> Result<Self> {
         let failed = |source| FileWriteError::from_io("create", folder, source);
@@ -204,14 +313,26 @@ impl UnpackedFile {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
-        Ok(UnpackedFile { path, file })
+        Ok(LocalFile { path, file, kind: LocalKind::Temporary })
+    }
+
+    /// Creates a file without a name, which ends with the process.
+    fn create_in_memory(shown_path: &Path) -> Result<Self> {
+        #[cfg(target_os = "linux")]
+        let file = rustix::fs::memfd_create("etcdsh", rustix::fs::MemfdFlags::CLOEXEC).map(File::from);
+        #[cfg(not(target_os = "linux"))]
+        let file = Err::<File, _>(rustix::io::Errno::NOSYS);
+        let file = file.map_err(|error| FileWriteError::from_io("keep in memory", shown_path, error.into()))?;
+        Ok(LocalFile { path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file, kind: LocalKind::Memory })
     }
 }
 
-impl Drop for UnpackedFile {
+impl Drop for LocalFile {
     fn drop(&mut self) {
-        // If this fails, a later call removes the file.
-        let _ = std::fs::remove_file(&self.path);
+        if self.kind == LocalKind::Temporary {
+            // If this fails, a later call removes the file.
+            let _ = std::fs::remove_file(&self.path);
+        }
     }
 }
 
@@ -226,10 +347,10 @@ enum ArchiveError {
     #[info(code = "archive")]
     #[help("unpack it, and pass the snapshot file")]
     Files { path: PathBuf, count: usize },
-    #[error("the archive {} unpacks to more than {} GiB, which is the limit", path.display(), MAX_UNPACKED_SIZE >> 30)]
+    #[error("the archive {} unpacks to more than {} GiB, which is the limit", path.display(), limit >> 30)]
     #[info(code = "too_large")]
     #[help("unpack it yourself, and pass the unpacked file")]
-    TooLarge { path: PathBuf },
+    TooLarge { path: PathBuf, limit: u64 },
 }
 
 #[cfg(test)]
@@ -284,7 +405,8 @@ mod tests {
         ] {
             std::fs::write(&path, archive).unwrap();
             let kind = ArchiveKind::detect_format(&path).unwrap();
-            let unpacked = DatabaseFile::unpack_archive(&path, kind, &folder, &ReadControl::default());
+            let unpacked =
+                DatabaseFile::from(&path).unwrap_content(&Identities::default(), &folder, &ReadControl::default());
             assert_eq!(unpacked.as_ref().map_or_else(|error| error.code(), |_| ""), expected);
             if let Ok(file) = unpacked {
                 assert!(kind.has_database(&path));
@@ -299,7 +421,7 @@ mod tests {
         assert!(!ArchiveKind::Gzip.has_database(&path));
         let stopped = ReadControl::default();
         stopped.stop_reading();
-        let error = DatabaseFile::unpack_archive(&path, ArchiveKind::Gzip, &folder, &stopped).unwrap_err();
+        let error = DatabaseFile::from(&path).unwrap_content(&Identities::default(), &folder, &stopped).unwrap_err();
         assert_eq!((error.code(), std::fs::read_dir(&folder).unwrap().count()), ("interrupted", 0));
     }
 }

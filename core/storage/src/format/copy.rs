@@ -94,7 +94,14 @@ fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64
                 return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
             }
             let length = COPY_CHUNK_SIZE.min(data - offset);
-            let copied = std::io::copy(&mut (&from).take(length), &mut to).map_err(failed)?;
+            let copied = match &from {
+                Some(from) => std::io::copy(&mut from.take(length), &mut to).map_err(failed)?,
+                None => {
+                    let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
+                    image.read_sequential(&mut piece, offset)?;
+                    std::io::Write::write_all(&mut to, &piece).map(|()| length).map_err(failed)?
+                }
+            };
             offset += copied;
             if copied != length {
                 return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Changed));

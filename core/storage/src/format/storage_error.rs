@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::encryption::DAMAGE_HELP;
 use super::{bolt, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
@@ -109,6 +110,10 @@ pub enum StorageFileError {
     #[help(if _0.kind() == ErrorKind::NotFound, "check the path; a relative path starts at the current directory")]
     #[help(if _0.kind() == ErrorKind::PermissionDenied, "run this as root or as the user that runs etcd")]
     Read(#[source] std::io::Error),
+    #[error("the file cannot be decrypted: it was changed or cut off")]
+    #[info(code = "encryption_damaged")]
+    #[help("{DAMAGE_HELP}")]
+    Undecryptable,
     #[error("cannot write the file")]
     #[info(code = crate::file::io_error_code(_0))]
     #[help("no file was saved; free some disk space or use another disk, and try again")]

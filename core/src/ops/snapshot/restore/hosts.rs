@@ -23,6 +23,7 @@ use crate::context::{CallContext, ResumeState};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::file::StagingDir;
+use crate::file_source;
 use crate::host::{DataOwner, HostProcessState, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
@@ -47,7 +48,9 @@ impl PlannedRestore {
         // Another restore would change the hosts while they are checked.
         let _lock = MachineLock::for_restore(&ctx.caller_dirs().state)?;
         self.check_hosts(ctx).await?;
-        let staging = create_staging_dir(ctx.caller_dirs(), self.new.list_pending().count(), self.size())?;
+        let file = file_source::locate_database(ctx, "file", &self.args.file).await?;
+        let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
+        let staging = create_staging_dir(&dirs, self.new.list_pending().count(), self.size())?;
         self.new.progress.staging.replace(Some(staging));
         let view = self.old.clone().unwrap_or_else(|| ClusterView::without_members(self.new.cluster_id));
         let plan = ChangePlan { resume_args: self.list_resume_args(), ..ChangePlan::new(operation, &view) };

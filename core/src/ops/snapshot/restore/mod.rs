@@ -118,6 +118,7 @@ impl Operation for SnapshotRestore {
                   same `--initial-cluster` and `--initial-cluster-token`.",
         search: &["etcdutl", "recover", "backup", "disaster"],
         target: OperationTarget::Nothing,
+        reads_backup: true,
         examples: &[
             example!("Restore a cluster of one member", file = "backup.db", data_dir = "restored"),
             example!(

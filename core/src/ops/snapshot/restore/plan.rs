@@ -158,6 +158,7 @@ impl Operation for SnapshotRestorePlan {
                   restored keep their data.",
         search: &["etcdutl", "recover", "disaster", "quorum loss", "backup", "cluster"],
         target: OperationTarget::ClusterIf(&["live", "hosts"]),
+        reads_backup: true,
         examples: &[
             example!("Show how to restore the cluster of a snapshot", file = "backup.db"),
             example!(
@@ -212,6 +213,7 @@ impl Operation for RestoreCluster {
                   `snapshot restore plan FILE --hosts` does the same.",
         search: &["disaster", "quorum loss"],
         target: OperationTarget::Cluster,
+        reads_backup: true,
         examples: &[
             example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
             example!("Restore a cluster that has lost its quorum", file = "backup.db"),

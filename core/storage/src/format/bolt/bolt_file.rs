@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::page::{META_FLAG, u32_at, u64_at};
 use crate::error::ErrorInfo;
 use crate::format::archive::DatabaseFile;
+use crate::format::encryption::{DecryptedFile, is_damage};
 use crate::format::read_ahead::ReadControl;
 use crate::format::storage_error::{FileLocation, Result, SALVAGE_HELP, StorageError, StorageFileError};
 
@@ -60,14 +61,53 @@ impl FileStamp {
 pub struct BoltFile {
     source: DatabaseFile,
     /// For pages in the order of the tree.
-    file: File,
+    file: PageSource,
     /// For the one reading from front to back. The system reads ahead separately for each open file.
-    sequential_file: File,
+    sequential_file: PageSource,
     file_stamp: FileStamp,
+    /// The length of the content, which encryption makes shorter than the file.
+    length: u64,
     meta_pages: MetaPages,
     control: Arc<ReadControl>,
     /// The SHA-256 at its end was checked and matches.
     is_hash_verified: AtomicBool,
+}
+
+/// An open file, and its decrypted content if it is encrypted.
+#[derive(Debug)]
+struct PageSource {
+    file: File,
+    decrypted: Option<DecryptedFile>,
+}
+
+impl PageSource {
+    /// Returns the file and the length of its content.
+    fn open(source: &DatabaseFile, stamp: &FileStamp) -> Result<(Self, u64)> {
+        let file = reopen_file(source, stamp)?;
+        let Some(identities) = source.identities() else {
+            return Ok((PageSource { file, decrypted: None }, stamp.length));
+        };
+        // It could be opened when it got its keys.
+        let changed = |_| StorageError::new(FileLocation::for_file(source.path()), StorageFileError::Changed);
+        let (decrypted, length) =
+            DecryptedFile::open(source.path(), reopen_file(source, stamp)?, identities).map_err(changed)?;
+        Ok((PageSource { file, decrypted: Some(decrypted) }, length))
+    }
+
+    fn read_at(&self, path: &Path, buffer: &mut [u8], offset: u64) -> Result<()> {
+        let read = match &self.decrypted {
+            Some(decrypted) => decrypted.read_exact_at(buffer, offset),
+            None => self.file.read_exact_at(buffer, offset),
+        };
+        read.map_err(|source| {
+            let flaw = match source.kind() {
+                _ if self.decrypted.is_some() && is_damage(&source) => StorageFileError::Undecryptable,
+                std::io::ErrorKind::UnexpectedEof => StorageFileError::Changed,
+                _ => StorageFileError::Read(source),
+            };
+            StorageError::new(FileLocation::for_file(path).at_offset(offset), flaw)
+        })
+    }
 }
 
 /// Opens the file again, and checks that it is still the same.
@@ -115,13 +155,14 @@ impl BoltFile {
         // later.
         let _ = file.unlock();
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
-        let front = reopen_file(&source, &stamp)?;
-        let metas = read_metas(path, &file, stamp.length)?;
+        let ((file, length), (front, _)) = (PageSource::open(&source, &stamp)?, PageSource::open(&source, &stamp)?);
+        let metas = read_metas(path, &file, length)?;
         let image = BoltFile {
             source: source.clone(),
             file,
             sequential_file: front,
             file_stamp: stamp,
+            length,
             meta_pages: metas,
             control,
             is_hash_verified: AtomicBool::new(false),
@@ -131,7 +172,7 @@ impl BoltFile {
     }
 
     fn check_length(&self) -> Result<()> {
-        let (meta, length) = (self.active_meta(), self.file_stamp.length);
+        let (meta, length) = (self.active_meta(), self.length);
         let flaw = if meta.pages > MAX_PAGES {
             BoltError::TooManyPages { pages: meta.pages, most: MAX_PAGES }
         } else if meta.data_length() > length {
@@ -164,12 +205,12 @@ impl BoltFile {
 
     /// Returns the length of the file in bytes.
     pub fn file_length(&self) -> u64 {
-        self.file_stamp.length
+        self.length
     }
 
     /// Returns the offset of the SHA-256 if etcd would treat the file as a snapshot, which depends on its length alone.
     pub fn hash_offset(&self) -> Option<u64> {
-        (self.file_stamp.length % SECTOR_SIZE == HASH_SIZE).then(|| self.file_stamp.length.saturating_sub(HASH_SIZE))
+        (self.length % SECTOR_SIZE == HASH_SIZE).then(|| self.length.saturating_sub(HASH_SIZE))
     }
 
     /// Returns the progress and cancellation of reading the file.
@@ -192,25 +233,17 @@ impl BoltFile {
     /// # Errors
     /// The file cannot be read, or became shorter.
     pub(in crate::format) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.map_read_error(offset, self.file.read_exact_at(buffer, offset))
+        self.file.read_at(self.path(), buffer, offset)
     }
 
     /// Fills the buffer like [`BoltFile::read_at`], for reading the file from front to back.
     pub(in crate::format) fn read_sequential(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.map_read_error(offset, self.sequential_file.read_exact_at(buffer, offset))
+        self.sequential_file.read_at(self.path(), buffer, offset)
     }
 
-    /// Opens the file again for a reader that needs its own position.
-    pub(in crate::format) fn reopen_file(&self) -> Result<File> {
-        reopen_file(&self.source, &self.file_stamp)
-    }
-
-    fn map_read_error(&self, offset: u64, read: std::io::Result<()>) -> Result<()> {
-        read.map_err(|source| {
-            let gone = source.kind() == std::io::ErrorKind::UnexpectedEof;
-            let flaw = if gone { StorageFileError::Changed } else { StorageFileError::Read(source) };
-            StorageError::new(self.file_location().at_offset(offset), flaw)
-        })
+    /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
+    pub(in crate::format) fn reopen_file(&self) -> Result<Option<File>> {
+        self.file.decrypted.is_none().then(|| reopen_file(&self.source, &self.file_stamp)).transpose()
     }
 
     /// Checks that no damaged part was skipped, so that an empty result is not reported as the content of the file.
@@ -235,7 +268,7 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(crate) fn check_unchanged(&self) -> Result<()> {
-        let now = FileStamp::from_file(&self.file)
+        let now = FileStamp::from_file(&self.file.file)
             .map_err(|source| StorageError::new(self.file_location(), StorageFileError::Read(source)))?;
         if now == self.file_stamp {
             Ok(())
@@ -254,15 +287,13 @@ impl BoltFile {
     }
 }
 
-fn read_metas(path: &Path, file: &File, length: u64) -> Result<MetaPages> {
+fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> {
     let read = |offset: u64| -> Result<std::result::Result<MetaPage, MetaPageError>> {
         let mut page = [0; META_SIZE];
         if offset.saturating_add(META_SIZE as u64) > length {
             return Ok(Err(MetaPageError::Missing));
         }
-        let failed =
-            |source| StorageError::new(FileLocation::for_file(path).at_offset(offset), StorageFileError::Read(source));
-        file.read_exact_at(&mut page, offset).map_err(failed)?;
+        file.read_at(path, &mut page, offset)?;
         Ok(MetaPage::parse(&page))
     };
     let first = read(0)?;
@@ -272,7 +303,9 @@ fn read_metas(path: &Path, file: &File, length: u64) -> Result<MetaPages> {
     };
     MetaPages::choose_active(first, second).map_err(|(first, second)| {
         let mut head = [0; TAR_MAGIC_OFFSET + 5];
-        let archive = file.read_at(&mut head, 0).ok().and_then(|_| detect_archive(&head));
+        let known = head.len().min(usize::try_from(length).unwrap_or(usize::MAX));
+        let archive =
+            file.read_at(path, head.get_mut(..known).unwrap_or_default(), 0).ok().and_then(|()| detect_archive(&head));
         let flaw = match archive {
             Some(name) => BoltError::Archive(name),
             None if [first, second].contains(&MetaPageError::BigEndian) => BoltError::BigEndian,

@@ -1,0 +1,395 @@
+//! Finds the endpoint and the credentials of a bucket: in our settings, then in the `AWS_*` variables, then in `~/.aws`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use http::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+use zeroize::Zeroizing;
+
+use crate::caller_dirs::CallerDirs;
+use crate::endpoint::Endpoint;
+use crate::error::{ErrorInfo, Result};
+use crate::profile::{AddressingStyle, CredentialSource, SecretText, StoreSettings};
+use crate::text_file::{decode_text, read_text};
+use crate::units::escape_word;
+
+/// All that is needed to reach a bucket.
+#[derive(Debug)]
+pub(super) struct BucketAccess {
+    /// The URL under which its objects are.
+    pub(super) url: String,
+    pub(super) region: String,
+    pub(super) credentials: Credentials,
+    pub(super) cacert: Option<PathBuf>,
+    pub(super) proxies: Matcher,
+    /// Settings of encryption by the store, by the names that AWS uses.
+    pub(super) encryption: Vec<(&'static str, SecretText)>,
+    pub(super) sends_checksum_header: bool,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Debug)]
+pub(super) enum Credentials {
+    /// Keys, and their profile if they are from a file. That is read again, because other programs renew session tokens.
+    Keys(AccessKeys, Option<AwsProfile>),
+    /// A service hands them out. These are its settings, by the names that AWS uses.
+    Service(Vec<(&'static str, String)>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct AccessKeys {
+    pub(super) id: SecretText,
+    pub(super) secret: SecretText,
+    pub(super) token: Option<SecretText>,
+}
+
+impl AccessKeys {
+    /// Reads the keys by the names that they have in a file. Without any, it returns none.
+    fn read(place: &str, find: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, AccessError> {
+        let [id, secret, token] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(find);
+        let invalid = |problem| AccessError::InvalidKeys { place: place.to_owned(), problem };
+        if [&id, &token].into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err(invalid("has an access key or a session token with blanks or special characters"));
+        }
+        match [id, secret, token].map(|text| text.map(SecretText::new)) {
+            [Some(id), Some(secret), token] => Ok(Some(AccessKeys { id, secret, token })),
+            [None, None, _] => Ok(None),
+            _ => Err(invalid("has only one of the access key and the secret key")),
+        }
+    }
+}
+
+/// A profile in the files of AWS's tools.
+#[derive(Debug, Clone)]
+pub(super) struct AwsProfile {
+    name: String,
+    /// The file of settings, and that of credentials, which has precedence.
+    files: [PathBuf; 2],
+}
+
+/// The settings of a profile. Nested ones are among them under their own names.
+type AwsValues = BTreeMap<String, Zeroizing<String>>;
+
+impl AwsProfile {
+    fn read_values(&self) -> Result<AwsValues, AccessError> {
+        let mut values = AwsValues::new();
+        for path in &self.files {
+            let text = match read_text(path) {
+                Ok(text) => Zeroizing::new(text),
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                Err(source) => return Err(AccessError::Unreadable { path: path.clone(), source }),
+            };
+            values.extend(read_section(&text, &[&self.name, &format!("profile {}", self.name)], ""));
+            if let Some(services) = values.get("services").map(|name| format!("services {}", **name)) {
+                values.extend(read_section(&text, &[&services], "s3"));
+            }
+        }
+        Ok(values)
+    }
+
+    /// Returns the keys that the files have now.
+    pub(super) fn read_keys(&self) -> Result<Option<AccessKeys>> {
+        let (values, place) = (self.read_values()?, format!("the AWS profile {}", escape_word(&self.name)));
+        // Keys beside a role are those with which the role is assumed, and have other rights.
+        let lookup =
+            |name: &str| values.get(name).filter(|_| !values.contains_key("role_arn")).map(|text| text.to_string());
+        Ok(AccessKeys::read(&place, lookup)?)
+    }
+}
+
+/// Reads a section of an INI file. Of the blocks that are nested in it, only `s3` counts. With a `block`, nothing else does.
+fn read_section(text: &str, names: &[&str], block: &str) -> AwsValues {
+    let (mut values, mut is_inside, mut parent) = (AwsValues::new(), false, ("", 0));
+    for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
+        let indent = line.len() - line.trim_start().len();
+        if let Some((header, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            let header = header.split_whitespace().collect::<Vec<_>>().join(" ").replace('"', "");
+            (is_inside, parent) = (names.contains(&&*header), ("", 0));
+        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
+            let (name, value) = (name.trim(), value.trim());
+            if parent.0.is_empty() || indent <= parent.1 {
+                parent = (if value.is_empty() { name } else { "" }, indent);
+            }
+            if !value.is_empty() && [block, "s3"].contains(&parent.0) {
+                values.insert(name.to_ascii_lowercase(), Zeroizing::new(value.to_owned()));
+            }
+        }
+    }
+    values
+}
+
+/// Returns the value of the first variable that is set.
+fn read_variable(places: &CallerDirs, names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| places.variables.read(name))
+}
+
+pub(super) fn resolve_access(settings: &StoreSettings, bucket: &str, places: &CallerDirs) -> Result<BucketAccess> {
+    let variable = |names: &[&str]| read_variable(places, names);
+    let named = settings.aws_profile.clone().or_else(|| variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]));
+    let files = [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")];
+    let files = files.map(|(name, default)| places.absolute_path(variable(&[name]).as_deref().unwrap_or(default)));
+    let profile = AwsProfile { name: named.clone().unwrap_or_else(|| "default".to_owned()), files };
+    let values = profile.read_values()?;
+    if named.is_some_and(|name| name != "default") && values.is_empty() {
+        return Err(
+            AccessError::ProfileMissing { name: escape_word(&profile.name), path: profile.files[1].clone() }.into()
+        );
+    }
+    // A profile that our settings name belongs to this store, and the variables perhaps to another.
+    let choose = |own: &Option<String>, variables: &[&str], in_file: &str| {
+        let (variable, in_file) = (variable(variables), values.get(in_file).map(|text| text.to_string()));
+        own.clone().or(if settings.aws_profile.is_some() { in_file.or(variable) } else { variable.or(in_file) })
+    };
+    let region = choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region");
+    let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+    if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        return Err(AccessError::InvalidRegion.into());
+    }
+    let allows_http = settings.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true");
+    let endpoint =
+        choose(&settings.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"], "endpoint_url");
+    let is_virtual = match (settings.addressing_style, values.get("addressing_style").map(|style| style.as_str())) {
+        (Some(style), _) => style == AddressingStyle::Virtual,
+        (None, Some(style @ ("path" | "virtual"))) => style == "virtual",
+        // The certificate of AWS covers one further label only.
+        _ => endpoint.is_none() && !bucket.contains(['.', '_']),
+    };
+    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    let endpoint = check_endpoint(&endpoint.unwrap_or_else(|| format!("s3.{region}.{domain}")), allows_http)?;
+    let cacert = choose(&None, &["AWS_CA_BUNDLE"], "ca_bundle").map(|path| places.absolute_path(&path));
+    Ok(BucketAccess {
+        url: if is_virtual {
+            endpoint.replacen("://", &format!("://{bucket}."), 1)
+        } else {
+            format!("{endpoint}/{bucket}")
+        },
+        region,
+        credentials: find_credentials(settings, profile, allows_http, places)?,
+        cacert: settings.cacert.clone().or(cacert),
+        proxies: find_proxies(settings, places),
+        encryption: list_encryption_settings(settings)?,
+        sends_checksum_header: !settings.skip_checksum_header,
+        timeout: settings.timeout.to_duration(),
+    })
+}
+
+/// Returns an endpoint with its scheme, and without a slash at its end.
+fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> {
+    let url = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
+    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#'])).ok_or(AccessError::InvalidEndpoint)?;
+    let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+        return Err(AccessError::InvalidEndpoint);
+    };
+    let port = authority.port_u16().or((authority.as_str() == authority.host()).then_some(443));
+    let host = Endpoint::parse(&format!("{}:{}", authority.host(), port.ok_or(AccessError::InvalidEndpoint)?), false);
+    let is_loopback = host.map_err(|_| AccessError::InvalidEndpoint)?.is_loopback();
+    if scheme == "http" && !allows_http && !is_loopback {
+        return Err(AccessError::Plaintext { url });
+    }
+    Ok(format!("{scheme}://{authority}{}", uri.path().trim_end_matches('/')))
+}
+
+fn find_credentials(
+    settings: &StoreSettings,
+    profile: AwsProfile,
+    allows_http: bool,
+    places: &CallerDirs,
+) -> Result<Credentials> {
+    let variable = |name: &str| places.variables.read(&name.to_ascii_uppercase());
+    let read_all =
+        |names: &[&'static str]| -> Vec<_> { names.iter().filter_map(|it| Some((*it, variable(it)?))).collect() };
+    match settings.credentials {
+        CredentialSource::Keys => {
+            if settings.aws_profile.is_none()
+                && let Some(keys) = AccessKeys::read("the environment", variable)?
+            {
+                return Ok(Credentials::Keys(keys, None));
+            }
+            let keys = profile.read_keys()?.ok_or_else(|| AccessError::KeysMissing {
+                profile: escape_word(&profile.name),
+                needs_program: profile.read_values().is_ok_and(|values| {
+                    ["role_arn", "sso_session", "sso_start_url", "credential_process"]
+                        .iter()
+                        .any(|it| values.contains_key(*it))
+                }),
+            })?;
+            Ok(Credentials::Keys(keys, Some(profile)))
+        }
+        CredentialSource::WebIdentity => {
+            let mut found = read_all(&["aws_web_identity_token_file", "aws_role_arn"]);
+            // Without both, the library would ask the metadata address.
+            if found.len() < 2 {
+                return Err(AccessError::WebIdentityMissing.into());
+            }
+            found.extend(read_all(&["aws_role_session_name"]));
+            let endpoint = variable("aws_endpoint_url_sts").map(|url| check_endpoint(&url, allows_http)).transpose()?;
+            found.extend(endpoint.map(|url| ("aws_endpoint_url_sts", url)));
+            Ok(Credentials::Service(found))
+        }
+        CredentialSource::Metadata => Ok(Credentials::Service(read_all(&[
+            "aws_container_credentials_relative_uri",
+            "aws_container_credentials_full_uri",
+            "aws_container_authorization_token_file",
+        ]))),
+    }
+}
+
+fn find_proxies(settings: &StoreSettings, places: &CallerDirs) -> Matcher {
+    let variable = |name: &str| read_variable(places, &[&name.to_ascii_lowercase(), name]).unwrap_or_default();
+    // The metadata addresses mean the machine that asks.
+    let direct = "169.254.0.0/16,fd00:ec2::/32";
+    match &settings.proxy {
+        Some(proxy) => Matcher::builder().all(proxy).no(direct).build(),
+        None => {
+            let proxies = Matcher::builder().http(variable("HTTP_PROXY")).https(variable("HTTPS_PROXY"));
+            proxies.no(format!("{},{direct}", variable("NO_PROXY"))).build()
+        }
+    }
+}
+
+fn list_encryption_settings(settings: &StoreSettings) -> Result<Vec<(&'static str, SecretText)>, AccessError> {
+    const KIND: &str = "aws_server_side_encryption";
+    let kind = settings.sse.map(|kind| kind.word().to_owned());
+    let list = match (kind, settings.sse_kms_key_id.clone(), &settings.sse_customer_key_file) {
+        (None, None, Some(path)) => {
+            vec![(KIND, "sse-c".to_owned()), ("aws_sse_customer_key_base64", read_customer_key(path)?)]
+        }
+        (kind, None, None) => Vec::from_iter(kind.map(|kind| (KIND, kind))),
+        (kind, Some(key), None) if kind.as_deref() != Some("AES256") => {
+            vec![(KIND, kind.unwrap_or_else(|| "aws:kms".to_owned())), ("aws_sse_kms_key_id", key)]
+        }
+        _ => return Err(AccessError::EncryptionConflict),
+    };
+    Ok(list.into_iter().map(|(name, value)| (name, SecretText::new(value))).collect())
+}
+
+/// Reads a key of 32 bytes, or the same in base64, and returns it in base64.
+fn read_customer_key(path: &Path) -> Result<String, AccessError> {
+    let is_small = path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() < 1024);
+    let bytes = Zeroizing::new(is_small.then(|| std::fs::read(path).ok()).flatten().unwrap_or_default());
+    let decoded = || BASE64_STANDARD.decode(decode_text(&bytes).ok()?.trim()).ok();
+    let key = if bytes.len() == 32 { Some(bytes.to_vec()) } else { decoded().filter(|key| key.len() == 32) };
+    key.map(|key| BASE64_STANDARD.encode(key)).ok_or_else(|| AccessError::CustomerKey { path: path.to_owned() })
+}
+
+/// The settings of a store are incomplete or invalid. No message shows a value that may be secret.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_config")]
+enum AccessError {
+    #[error("there are no credentials for the store, neither in the environment nor in the AWS profile {profile}")]
+    #[info(code = "store_credentials_missing")]
+    #[help(
+        if *needs_program,
+        "that profile needs a role, single sign-on or a program. Set the variables that this prints: aws configure \
+         export-credentials --format env"
+    )]
+    #[help(
+        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them to ~/.aws/credentials. For the role of a pod or a machine, \
+         set credentials = \"web-identity\" or \"metadata\" in the table store of the profile"
+    )]
+    KeysMissing { profile: String, needs_program: bool },
+    #[error("{place} {problem}")]
+    #[info(code = "store_credentials_missing")]
+    #[help("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_SESSION_TOKEN for temporary keys")]
+    InvalidKeys { place: String, problem: &'static str },
+    #[error("a web identity needs the variables AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN")]
+    #[info(code = "store_credentials_missing")]
+    #[help("give the pod a service account with a role")]
+    WebIdentityMissing,
+    #[error("there is no AWS profile named {name}")]
+    #[info(code = "store_credentials_missing")]
+    #[help("add it to {}, or correct AWS_PROFILE or the setting aws_profile", path.display())]
+    ProfileMissing { name: String, path: PathBuf },
+    #[error("cannot read {}", path.display())]
+    #[help("make it readable, or name another file in AWS_CONFIG_FILE or AWS_SHARED_CREDENTIALS_FILE")]
+    Unreadable { path: PathBuf, source: std::io::Error },
+    #[error("the endpoint of the store is no valid URL, or has a password")]
+    #[help("set endpoint or AWS_ENDPOINT_URL to a URL such as https://s3.example.com:9000")]
+    InvalidEndpoint,
+    #[error("the region of the store is not valid")]
+    #[help("set region or AWS_REGION to a name such as eu-central-1")]
+    InvalidRegion,
+    #[error("the store {url} has no TLS, so others on the network could read and change the backups")]
+    #[help("use https, or accept that with allow_http = true in the table store, or AWS_ALLOW_HTTP=true")]
+    Plaintext { url: String },
+    #[error("the settings sse, sse_kms_key_id and sse_customer_key_file of the store do not fit together")]
+    #[help("set sse alone, sse_kms_key_id with or without it, or sse_customer_key_file alone")]
+    EncryptionConflict,
+    #[error("{} is not a readable file with a key of 32 bytes", path.display())]
+    #[help("set sse_customer_key_file to a file with 32 bytes, or with their base64")]
+    CustomerKey { path: PathBuf },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::profile::find_store_settings;
+
+    const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET_ACCESS_KEY", "SECRET")];
+    const CONFIG: &str = "\u{feff}[default]\r\nregion = eu-west-1\r\n\r\n[profile  minio ] # ours\r\nsts =\r\n  endpoint_url = no\r\n\
+                          services = own\r\ns3 =\r\n  addressing_style = virtual\r\n[services own]\r\ns3 =\r\n\
+                          \tendpoint_url = https://minio:9000/\r\nsts =\r\n\tendpoint_url = no\r\n[profile role]\r\nrole_arn = x";
+    const CREDENTIALS: &str = "[default]\n; old\n  aws_access_key_id=FILE\n  aws_secret_access_key=SECRET\n\
+                               [minio]\naws_access_key_id = MINIO\naws_secret_access_key = SECRET\naws_session_token = SECRET==";
+
+    fn resolve(store: &str, variables: &[(&'static str, &'static str)]) -> Result<BucketAccess> {
+        let home = tempfile::tempdir().unwrap();
+        let store = format!("store = {{ {store} }}");
+        for (path, text) in
+            [(".aws/config", CONFIG), (".aws/credentials", CREDENTIALS), (".config/etcdsh/config.toml", &store)]
+        {
+            std::fs::create_dir_all(home.path().join(path).parent().unwrap()).unwrap();
+            std::fs::write(home.path().join(path), text).unwrap();
+        }
+        let variables = BTreeMap::from_iter(variables.iter().copied());
+        let places =
+            CallerDirs::from_env("/".into(), |name| (name == "HOME").then(|| home.path().display().to_string()));
+        let places = places.with_variables(move |name| variables.get(name).map(|value| (*value).to_owned()));
+        let access = resolve_access(&find_store_settings("s3://etcd".as_ref(), None, &places)?, "etcd", &places);
+        assert!(!format!("{access:?}").contains("SECRET\""), "{access:?}");
+        access
+    }
+
+    fn describe(store: &str, variables: &[(&'static str, &'static str)]) -> String {
+        match resolve(store, variables) {
+            Ok(BucketAccess { url, credentials: Credentials::Keys(keys, _), .. }) => {
+                format!("{url} {}{}", keys.id.expose_secret(), keys.token.map_or("", |_| " token"))
+            }
+            Ok(access) => access.url,
+            Err(error) => error.code().to_owned(),
+        }
+    }
+
+    #[test]
+    fn settings_come_before_variables_and_those_before_files() {
+        assert_eq!(describe("", &[]), "https://etcd.s3.eu-west-1.amazonaws.com FILE");
+        assert_eq!(describe("addressing_style = 'path'", &KEYS), "https://s3.eu-west-1.amazonaws.com/etcd VARIABLE");
+        assert_eq!(describe("", &[("AWS_PROFILE", "minio")]), "https://etcd.minio:9000 MINIO token");
+        assert_eq!(describe("aws_profile = 'minio'", &KEYS), "https://etcd.minio:9000 MINIO token");
+        assert_eq!(describe("endpoint = 'ceph/s3/'", &[("AWS_ENDPOINT_URL", "other")]), "https://ceph/s3/etcd FILE");
+    }
+
+    #[test]
+    fn no_service_is_asked_for_credentials_unless_the_settings_say_so() {
+        let pod = [("AWS_PROFILE", "role"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "/t"), ("AWS_ROLE_ARN", "r")];
+        assert_eq!(describe("", &pod), "store_credentials_missing");
+        assert_eq!(describe("credentials = 'web-identity'", &pod[..2]), "store_credentials_missing");
+        assert_eq!(describe("credentials = 'web-identity'", &pod), "https://etcd.s3.us-east-1.amazonaws.com");
+        assert_eq!(describe("", &KEYS[..1]), "store_credentials_missing");
+        assert_eq!(describe("", &[("AWS_PROFILE", "unknown")]), "store_credentials_missing");
+    }
+
+    #[test]
+    fn plain_http_leaves_this_machine_only_if_it_is_allowed() {
+        assert_eq!(describe("endpoint = 'http://127.0.0.1:9'", &[]), "http://127.0.0.1:9/etcd FILE");
+        assert_eq!(describe("endpoint = 'http://minio'", &[]), "invalid_config");
+        assert_eq!(describe("endpoint = 'http://minio', allow_http = true", &[]), "http://minio/etcd FILE");
+        for url in ["https://ann:SECRET@minio", "ftp://minio", "https://minio:99999", "https://mi nio"] {
+            assert_eq!(describe("", &[("AWS_ENDPOINT_URL", url)]), "invalid_config", "{url}");
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! A place for backups: a folder, or a prefix in a bucket. Both offer the same few requests, and a file appears whole or not at all.
+//!
+//! `s3.rs` has all that is particular to S3 and its library, `aws_settings.rs` finds the endpoint and the credentials, and
+//! `transport.rs` carries the requests.
+
+mod aws_settings;
+mod s3;
+mod transport;
+
+use std::fs::{DirBuilder, File};
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::args::BadArgument;
+use crate::caller_dirs::{CallerDirs, split_store_address};
+use crate::error::{Error, ErrorInfo, Result};
+use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_folder};
+use crate::profile::{Profile, find_store_settings};
+use crate::units::UtcTimestamp;
+use s3::{Bucket, BucketUpload};
+
+/// A folder, or a prefix in a bucket.
+#[derive(Debug, Clone)]
+pub struct Location {
+    address: PathBuf,
+    bucket: Option<Arc<Bucket>>,
+}
+
+/// A file in a location.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredFile {
+    pub name: String,
+    pub size: u64,
+    /// The time of its last change, by the clock of the location.
+    pub modified: UtcTimestamp,
+    /// A text that changes with its content.
+    pub version: String,
+}
+
+/// The files and the folders directly in a location, sorted by name.
+#[derive(Debug, Default)]
+pub struct Listing {
+    pub files: Vec<StoredFile>,
+    pub folders: Vec<String>,
+}
+
+impl Location {
+    /// Finds the settings for an address. It sends no request.
+    ///
+    /// # Errors
+    /// The address or its settings are invalid, or there are no credentials.
+    pub fn open(address: &Path, profile: Option<&Profile>, places: &CallerDirs) -> Result<Self> {
+        let Some((scheme, bucket, prefix)) = split_store_address(address) else {
+            return Ok(Location { address: address.to_owned(), bucket: None });
+        };
+        let invalid = |problem: &str| {
+            let help = "write it as s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and keys in AWS_ACCESS_KEY_ID and \
+                        AWS_SECRET_ACCESS_KEY";
+            Err(BadArgument::Invalid { name: None, problem: problem.to_owned(), help: Some(help.to_owned()) }.into())
+        };
+        if scheme != "s3" {
+            return invalid("is an address of another kind of store than S3");
+        }
+        if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+            return invalid("is an address without a valid name of a bucket");
+        }
+        if !s3::is_valid_key(prefix) {
+            return invalid(
+                "is an address with more than 900 bytes, a control character, or a part that is empty, . or ..",
+            );
+        }
+        let settings = find_store_settings(address, profile, places)?;
+        let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, places)?)?;
+        let address = format!("s3://{bucket}/{prefix}").trim_end_matches('/').into();
+        Ok(Location { address, bucket: Some(Arc::new(opened)) })
+    }
+
+    /// Returns the path of the folder, or the address in the store.
+    pub fn address(&self) -> &Path {
+        &self.address
+    }
+
+    /// Returns true for a store.
+    pub fn is_remote(&self) -> bool {
+        self.bucket.is_some()
+    }
+
+    /// Returns a location within this one.
+    #[must_use]
+    pub fn join(&self, name: &str) -> Location {
+        Location { address: self.address.join(name), bucket: self.bucket.clone() }
+    }
+
+    /// Returns the location above this one, unless it is a whole bucket.
+    pub fn parent(&self) -> Option<Location> {
+        let is_top = split_store_address(&self.address).is_some_and(|(_, _, key)| key.is_empty());
+        Some(Location { address: self.address.parent().filter(|_| !is_top)?.to_owned(), bucket: self.bucket.clone() })
+    }
+
+    /// Lists the location. One that does not exist is empty, but a missing bucket is an error.
+    pub async fn list(&self) -> Result<Listing> {
+        let mut listing = match &self.bucket {
+            Some(bucket) => bucket.list(&self.address).await?,
+            None => on_disk("read", self.address.clone(), list_folder).await?,
+        };
+        listing.files.sort_by(|a, b| a.name.cmp(&b.name));
+        listing.folders.sort();
+        Ok(listing)
+    }
+
+    /// Returns the time by the clock that dates the files: that of a store, to the second, or ours.
+    pub async fn read_clock(&self) -> Result<UtcTimestamp> {
+        match &self.bucket {
+            Some(bucket) => bucket.read_clock(&self.address).await,
+            None => Ok(UtcTimestamp::now()),
+        }
+    }
+
+    /// Looks a file up.
+    pub async fn find(&self, name: &str) -> Result<Option<StoredFile>> {
+        let path = self.address.join(name);
+        match &self.bucket {
+            Some(bucket) => Ok(bucket.find(&path).await?.map(|found| found.file)),
+            None => on_disk("read", path, find_file).await,
+        }
+    }
+
+    /// Returns true if a retention period or a legal hold protects the file.
+    pub async fn is_locked(&self, name: &str) -> Result<bool> {
+        let Some(bucket) = &self.bucket else { return Ok(false) };
+        Ok(bucket.find(&self.address.join(name)).await?.is_some_and(|found| found.is_locked))
+    }
+
+    /// Reads a small file. One with more than `max_size` bytes is an error.
+    pub async fn read(&self, name: &str, max_size: u64) -> Result<Option<Vec<u8>>> {
+        let path = self.address.join(name);
+        let bytes = match &self.bucket {
+            Some(bucket) => bucket.read(&path, max_size).await?,
+            None => on_disk("read", path.clone(), move |path| read_start(path, max_size.saturating_add(1))).await?,
+        };
+        match bytes {
+            Some(bytes) if bytes.len() as u64 > max_size => Err(LocationError::TooLarge { path, max_size }.into()),
+            bytes => Ok(bytes),
+        }
+    }
+
+    /// Appends a file of any size to `output`, and reports the number of bytes so far.
+    pub async fn download(&self, name: &str, output: &mut File, progress: &(dyn Fn(u64) + Sync)) -> Result<()> {
+        let path = self.address.join(name);
+        let copy =
+            output.try_clone().map_err(|source| LocationError::Io { action: "copy", path: path.clone(), source })?;
+        let Some(bucket) = &self.bucket else {
+            progress(on_disk("copy", path, move |path| std::io::copy(&mut File::open(path)?, &mut &copy)).await?);
+            return Ok(());
+        };
+        bucket.download(&path, copy, progress).await
+    }
+
+    /// Writes a small file if none of that name exists. Returns true if these bytes are there now. After an error they may be.
+    pub async fn create(&self, name: &str, bytes: impl Into<Vec<u8>>) -> Result<bool> {
+        let bytes = bytes.into();
+        let is_written = match &self.bucket {
+            Some(bucket) => bucket.put(&self.address.join(name), bytes.clone(), false).await?,
+            None => match self.write_file(name, bytes.clone(), false).await {
+                Err(error) if error.code() == "file_exists" => false,
+                written => written.map(|()| true)?,
+            },
+        };
+        // A repeated request finds the file that its first copy wrote.
+        Ok(is_written
+            || match self.read(name, bytes.len() as u64).await {
+                Err(error) if error.code() == "too_large" => false,
+                found => found? == Some(bytes),
+            })
+    }
+
+    /// Writes a small file in one step, over an existing one.
+    pub async fn replace(&self, name: &str, bytes: impl Into<Vec<u8>>) -> Result<()> {
+        match &self.bucket {
+            Some(bucket) => bucket.put(&self.address.join(name), bytes.into(), true).await.map(drop),
+            None => self.write_file(name, bytes.into(), true).await,
+        }
+    }
+
+    async fn write_file(&self, name: &str, bytes: Vec<u8>, replaces: bool) -> Result<()> {
+        let mut file = self.start_file(name, replaces).await?;
+        run_blocking(move || file.write(&bytes).and_then(|()| file.finish())).await
+    }
+
+    async fn start_file(&self, name: &str, replaces: bool) -> Result<NewFile> {
+        on_disk("create", self.address.clone(), create_folder).await?;
+        let path = self.address.join(name);
+        run_blocking(move || NewFile::create(&path, replaces)).await
+    }
+
+    /// Starts a file of any size, which appears when it is finished. It replaces one of the same name.
+    pub async fn start_upload(&self, name: &str) -> Result<Upload> {
+        Ok(Upload(match &self.bucket {
+            Some(bucket) => UploadTarget::Bucket(BucketUpload::new(Arc::clone(bucket), self.address.join(name))),
+            None => {
+                let file = Box::new(self.start_file(name, true).await?);
+                UploadTarget::Folder { _guard: file.part_file_guard(), file: Some(file), size: 0 }
+            }
+        }))
+    }
+
+    /// Deletes a file, unless it is locked. A missing file is no error.
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let path = self.address.join(name);
+        match &self.bucket {
+            // A bucket with locks would accept the request, and hide the object behind a marker.
+            Some(_) if self.is_locked(name).await? => Err(LocationError::Locked { path }.into()),
+            Some(bucket) => bucket.delete(&path).await,
+            None => on_disk("remove", path, |path| unless_missing(std::fs::remove_file(path)).map(drop)).await,
+        }
+    }
+
+    /// Removes unfinished uploads that made no progress for an hour, and returns their names.
+    pub async fn clear_stale_uploads(&self, is_ours: &(dyn Fn(&str) -> bool + Sync)) -> Result<Vec<String>> {
+        if let Some(bucket) = &self.bucket {
+            return bucket.clear_stale_uploads(&self.address, is_ours).await;
+        }
+        let mut cleared = Vec::new();
+        for part in self.list().await?.files {
+            let Some((name, suffix)) = part.name.strip_suffix(".part").and_then(|it| it.rsplit_once('.')) else {
+                continue;
+            };
+            if is_random_suffix(suffix) && is_ours(name) && is_abandoned(&self.address.join(&part.name)) {
+                self.delete(&part.name).await?;
+                cleared.push(name.to_owned());
+            }
+        }
+        Ok(cleared)
+    }
+}
+
+/// A file that is being written. If it is dropped unfinished, it never appears.
+pub struct Upload(UploadTarget);
+
+enum UploadTarget {
+    Folder { file: Option<Box<NewFile>>, size: u64, _guard: PartFileGuard },
+    Bucket(BucketUpload),
+}
+
+impl Upload {
+    /// Adds bytes. It waits while the location is behind. After an error the upload cannot be finished.
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        match &mut self.0 {
+            UploadTarget::Bucket(upload) => upload.write(bytes).await,
+            UploadTarget::Folder { file, size, .. } => {
+                let (mut open, bytes) = (file.take().ok_or_else(report_broken_upload)?, bytes.to_vec());
+                *size += bytes.len() as u64;
+                *file = Some(run_blocking(move || open.write(&bytes).map(|()| open)).await?);
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes the file appear, and returns its size once the location has confirmed all of it.
+    pub async fn finish(self) -> Result<u64> {
+        match self.0 {
+            UploadTarget::Bucket(upload) => upload.finish().await,
+            UploadTarget::Folder { file, size, _guard } => {
+                let mut file = file.ok_or_else(report_broken_upload)?;
+                run_blocking(move || file.finish().map(|()| size)).await
+            }
+        }
+    }
+
+    /// Removes what was sent so far. If the store does not answer soon, a later run clears it.
+    pub async fn abort(self) {
+        if let UploadTarget::Bucket(mut upload) = self.0 {
+            upload.abort().await;
+        }
+    }
+}
+
+fn report_broken_upload() -> Error {
+    Error::internal("an upload was continued after it had failed")
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
+}
+
+/// Works on a path in another thread, since a share may hang.
+async fn on_disk<T: Send + 'static>(
+    action: &'static str,
+    path: PathBuf,
+    work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
+) -> Result<T> {
+    run_blocking(move || work(&path).map_err(|source| LocationError::Io { action, path, source }.into())).await
+}
+
+fn unless_missing<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
+}
+
+/// Creates a folder and those above it, so that they survive a power failure.
+fn create_folder(folder: &Path) -> std::io::Result<()> {
+    let missing = folder.ancestors().take_while(|above| !above.is_dir()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    folder.ancestors().skip(1).take(missing).try_for_each(sync_folder)
+}
+
+fn list_folder(folder: &Path) -> std::io::Result<Listing> {
+    let mut listing = Listing::default();
+    for entry in unless_missing(std::fs::read_dir(folder))?.into_iter().flatten() {
+        let path = entry?.path();
+        match find_file(&path)? {
+            Some(file) => listing.files.push(file),
+            None => listing.folders.extend(path.is_dir().then(|| file_name(&path))),
+        }
+    }
+    Ok(listing)
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn find_file(path: &Path) -> std::io::Result<Option<StoredFile>> {
+    Ok(unless_missing(path.metadata())?.filter(|meta| meta.is_file()).map(|meta| {
+        let modified = UtcTimestamp(meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec()));
+        StoredFile {
+            name: file_name(path),
+            size: meta.len(),
+            modified,
+            version: format!("{} {}", meta.ino(), modified.0),
+        }
+    }))
+}
+
+fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec<u8>>> {
+    // Opening a named pipe would wait for a writer.
+    let Some(file) = find_file(path)?.map(|_| unless_missing(File::open(path))).transpose()?.flatten() else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(Some(bytes))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+enum LocationError {
+    #[error("cannot {action} {}", path.display())]
+    #[info(code = io_error_code(source))]
+    #[help(if io_error_code(source) == "disk_full", "free some disk space, and try again")]
+    #[help("choose a folder that you can read and write")]
+    Io { action: &'static str, path: PathBuf, source: std::io::Error },
+    #[error("{} has more than {max_size} bytes, which is the limit for such a file", path.display())]
+    #[info(code = "too_large")]
+    #[help("etcdsh did not write it; move it elsewhere")]
+    TooLarge { path: PathBuf, max_size: u64 },
+    #[error("{} is under an object lock", path.display())]
+    #[info(code = "object_locked")]
+    #[help("it can be deleted when its retention period or legal hold has ended")]
+    Locked { path: PathBuf },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn files_of_a_folder_appear_whole_and_once() {
+        let home = tempfile::tempdir().unwrap();
+        let top = Location::open(home.path(), None, &CallerDirs::from_env("/".into(), |_| None)).unwrap();
+        let folder = top.join("new");
+        assert!(folder.list().await.unwrap().files.is_empty());
+        let created =
+            [folder.create("a", "one").await, folder.create("a", "two!").await, folder.create("a", "1").await];
+        assert_eq!(created.map(Result::unwrap), [true, false, false]);
+        assert!(folder.create("a", "one").await.unwrap());
+        let mut upload = folder.start_upload("b").await.unwrap();
+        upload.write(b"large").await.unwrap();
+        assert_eq!(folder.find("b").await.unwrap(), None);
+        assert_eq!(upload.finish().await.unwrap(), 5);
+        folder.start_upload("c").await.unwrap().abort().await;
+        assert_eq!(folder.read("b", 4).await.unwrap_err().code(), "too_large");
+        for _ in 0..2 {
+            folder.delete("a").await.unwrap();
+        }
+        let names: Vec<_> = folder.list().await.unwrap().files.into_iter().map(|file| file.name).collect();
+        assert_eq!((names, top.list().await.unwrap().folders), (vec!["b".to_owned()], vec!["new".to_owned()]));
+    }
+
+    #[test]
+    fn invalid_addresses_are_refused_without_being_shown() {
+        let places = CallerDirs::from_env("/nowhere".into(), |_| None);
+        for address in ["s3://", "s3://id:SECRET@bucket/a", "s3://host:9000/a", "s3://b/../a", "s3://b/a//b", "gs://b"]
+        {
+            let error = Location::open(address.as_ref(), None, &places).unwrap_err();
+            assert_eq!(error.code(), "invalid_argument", "{address}");
+            assert!(!format!("{error:?}").contains("SECRET"));
+        }
+    }
+}

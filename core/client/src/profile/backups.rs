@@ -1,0 +1,298 @@
+//! Settings for the upkeep of one cluster: its labels, the rules of `maintain`, further copies and keys of its backups, and the way to
+//! an object store. No flag or variable sets them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::Profile;
+use super::layers::{LayerContext, SettingLayer, read_config_files};
+use crate::args::{Args, BadArgument, complete_args};
+use crate::caller_dirs::{CallerDirs, split_store_address};
+use crate::error::Result;
+use crate::format::encryption::is_key;
+use crate::units::ElapsedTime;
+use crate::value::{Record, Value};
+
+/// Settings that describe one cluster.
+pub(super) const CLUSTER_SETTINGS: [&str; 3] = ["labels", "maintain", "backups_also"];
+/// Settings at the top of a file that apply to every profile, so that choosing one never switches encryption off.
+pub(super) const INHERITED_SETTINGS: [&str; 3] = ["encrypt_to", "identity", "store"];
+/// The table at the top of a file with the settings of stores by address.
+pub(super) const STORES: &str = "stores";
+
+crate::choice! {
+    /// The origin of the credentials for a store.
+    pub enum CredentialSource {
+        /// The AWS_* variables, or the files in ~/.aws.
+        Keys = "keys",
+        /// The token of a pod's service account.
+        WebIdentity = "web-identity",
+        /// The metadata address of the cloud.
+        Metadata = "metadata",
+    }
+}
+
+crate::choice! {
+    /// The place of the bucket's name in a request.
+    pub enum AddressingStyle {
+        /// In the path.
+        Path = "path",
+        /// In the name of the host.
+        Virtual = "virtual",
+    }
+}
+
+crate::choice! {
+    /// Encryption by the store.
+    pub enum ServerEncryption {
+        /// With keys of the store.
+        Aes256 = "AES256",
+        /// With a key in KMS.
+        Kms = "aws:kms",
+        /// Twice, with a key in KMS.
+        DualKms = "aws:kms:dsse",
+    }
+}
+
+crate::args! {
+    /// The way to an object store. It has no secret.
+    pub struct StoreSettings() {
+        /// URL of the store, unless it is AWS.
+        endpoint: Option<String>,
+        /// Region of the bucket.
+        region: Option<String>,
+        /// The place of the bucket's name in a request.
+        addressing_style: Option<AddressingStyle>,
+        /// Use an endpoint without TLS on another machine.
+        allow_http: bool,
+        /// CA certificate file.
+        cacert: Option<PathBuf>,
+        /// URL of an HTTP proxy.
+        proxy: Option<String>,
+        /// The origin of the credentials.
+        credentials: CredentialSource = "keys",
+        /// Profile in ~/.aws.
+        aws_profile: Option<String>,
+        /// Encryption by the store.
+        sse: Option<ServerEncryption>,
+        /// Key in KMS.
+        sse_kms_key_id: Option<String>,
+        /// File with a key of 32 bytes for the store to encrypt with.
+        sse_customer_key_file: Option<PathBuf>,
+        /// Send no checksum header, for stores that refuse it.
+        skip_checksum_header: bool,
+        /// Time without progress after which a request is tried again.
+        timeout: ElapsedTime = "30s",
+    }
+}
+
+fn read_store(table: &Value, places: &CallerDirs) -> Result<StoreSettings, BadArgument> {
+    let help = "write it as a table, with settings such as endpoint and region";
+    let table = table.as_record().ok_or_else(|| BadArgument::invalid("store", "is not a table", help))?;
+    let whole = complete_args(&[StoreSettings::PARAMS], table.clone(), &|path| places.absolute_path(path))?;
+    let settings = StoreSettings::read(whole)?;
+    for (name, url) in [("endpoint", &settings.endpoint), ("proxy", &settings.proxy)] {
+        if url.as_ref().is_some_and(|url| url.contains('@')) {
+            let help = "leave them out; a proxy with a password belongs in the variable HTTPS_PROXY";
+            return Err(BadArgument::invalid(name, "has a user or a password", help));
+        }
+    }
+    if settings.timeout.0 <= 0 {
+        return Err(BadArgument::invalid("timeout", "must be greater than 0", "use a duration such as \"30s\""));
+    }
+    Ok(settings)
+}
+
+/// Takes the settings of this file out of a layer, checks them, and makes their paths absolute.
+pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, places: &CallerDirs) -> Result<Record> {
+    let mut taken = Record::new();
+    for name in CLUSTER_SETTINGS.into_iter().chain(INHERITED_SETTINGS) {
+        let Some(value) = layer.remove(name).filter(|value| *value != Value::Null) else { continue };
+        let invalid = |problem, help| BadArgument::invalid(name, problem, help).in_layer(which);
+        let absolute = |text: &str| Value::Text(places.absolute_path(text).to_string_lossy().into_owned());
+        let texts = || {
+            let items = value.as_list().unwrap_or(std::slice::from_ref(&value)).iter();
+            let texts: Option<Vec<_>> = items.map(|item| item.as_text().filter(|text| !text.is_empty())).collect();
+            texts.ok_or_else(|| invalid("should be a text, or a list of texts", "put each in quotes"))
+        };
+        let checked = match (name, &value) {
+            ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
+            ("labels", _) => return Err(invalid("is not a table of texts", "write it as { env = \"prod\" }")),
+            ("maintain", Value::Record(_)) => value,
+            ("maintain", _) => return Err(invalid("is not a table", "write it as [profiles.NAME.maintain]")),
+            ("store", _) => read_store(&value, places).map(|_| value).map_err(|error| error.in_part(name, which))?,
+            ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
+                return Err(invalid("has a private key", "write the public key, which begins with age1"));
+            }
+            ("identity", Value::Text(path)) if !path.is_empty() && !is_key(path) => absolute(path),
+            ("identity", _) => return Err(invalid("is not a path", "name the file that age-keygen wrote")),
+            _ => Value::List(
+                texts()?.iter().map(|it| if is_key(it) { Value::from(*it) } else { absolute(it) }).collect(),
+            ),
+        };
+        taken.insert(name, checked);
+    }
+    Ok(taken)
+}
+
+/// Moves the checked settings of this file from the merged layers into a new profile.
+pub(super) fn start_profile(merged: &mut Record) -> Profile {
+    let [labels, maintain, also] = CLUSTER_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
+    let [encrypt_to, identity, store] = INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
+    let texts = |list: &Value| -> Vec<String> {
+        list.as_list().unwrap_or_default().iter().filter_map(Value::as_text).map(str::to_owned).collect()
+    };
+    let labels = labels.as_record().into_iter().flat_map(Record::iter);
+    Profile {
+        labels: BTreeMap::from_iter(
+            labels.filter_map(|(name, text)| Some((name.to_owned(), text.as_text()?.to_owned()))),
+        ),
+        maintain: maintain.as_record().cloned().unwrap_or_default(),
+        backups_also: texts(&also).into_iter().map(PathBuf::from).collect(),
+        encrypt_to: texts(&encrypt_to),
+        identity: identity.as_text().map(PathBuf::from),
+        store: store.as_record().cloned(),
+        ..Profile::default()
+    }
+}
+
+fn list_profiles(file: &Record) -> impl Iterator<Item = (&str, &Record)> {
+    let profiles = file.get("profiles").and_then(Value::as_record).into_iter().flat_map(Record::iter);
+    profiles.filter_map(|(name, settings)| Some((name, settings.as_record()?)))
+}
+
+/// Returns the settings for an address. A restore on a new machine has no cluster, so the address alone must be enough to find them.
+/// The first of these counts: the longest entry of `stores` that covers the address; the `store` of the call's profile, unless its
+/// backups are in another bucket; that of a profile with backups in this bucket; the `store` at the top of a file.
+///
+/// # Errors
+/// A file or the settings are invalid.
+pub fn find_store_settings(address: &Path, profile: Option<&Profile>, places: &CallerDirs) -> Result<StoreSettings> {
+    let files = read_config_files(places)?;
+    let find_bucket = |address: &Path| split_store_address(address).map(|(_, bucket, _)| bucket.to_owned());
+    let bucket = find_bucket(address);
+    let mut found = Vec::new();
+    for (path, file) in &files {
+        let (layer, top) = (SettingLayer::File(path), file.get("store"));
+        for (covered, table) in file.get(STORES).and_then(Value::as_record).into_iter().flat_map(Record::iter) {
+            if find_bucket(covered.as_ref()).is_none() {
+                let invalid =
+                    BadArgument::invalid(STORES, "has an entry that is no address", "write [stores.\"s3://BUCKET\"]");
+                return Err(invalid.in_layer(layer));
+            }
+            found.extend(address.starts_with(covered).then(|| ((4, covered.len()), table.clone(), layer)));
+        }
+        for (name, settings) in list_profiles(file) {
+            let backups = settings.get("backups").and_then(Value::as_text).map(Path::new);
+            let Some(backups) = backups.filter(|backups| find_bucket(backups) == bucket) else { continue };
+            let rank = (2, usize::from(address.starts_with(backups)));
+            found.extend(settings.get("store").map(|table| (rank, table.clone(), SettingLayer::Profile(name))));
+        }
+        found.extend(top.map(|table| ((1, 0), table.clone(), layer)));
+    }
+    let own = profile.filter(|it| it.backups.as_deref().and_then(find_bucket).is_none_or(|own| Some(own) == bucket));
+    if let Some(table) = own.and_then(|profile| profile.store.clone()).map(Value::Record) {
+        // What the profile has only inherited keeps its low rank.
+        let is_inherited = found.iter().any(|((rank, _), top, _)| *rank == 1 && *top == table);
+        found.extend((!is_inherited).then_some(((3, 0), table, SettingLayer::Flags)));
+    }
+    let best = found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank));
+    let (_, table, layer) = best.unwrap_or(((0, 0), Value::Record(Record::new()), SettingLayer::Flags));
+    read_store(&table, places).map_err(|error| error.in_part("the settings of the store", layer))
+}
+
+/// Returns the files of private keys that the settings name, and that exist on this machine.
+///
+/// # Errors
+/// A file of settings is invalid.
+pub fn find_identity_files(profile: Option<&Profile>, places: &CallerDirs) -> Result<Vec<PathBuf>> {
+    let files = read_config_files(places)?;
+    let tables = files.iter().flat_map(|(_, file)| list_profiles(file).map(|(_, settings)| settings).chain([file]));
+    let named = tables.filter_map(|table| Some(places.absolute_path(table.get("identity")?.as_text()?)));
+    let mut paths: Vec<_> = profile.and_then(|profile| profile.identity.clone()).into_iter().chain(named).collect();
+    paths.sort();
+    paths.dedup();
+    Ok(paths.into_iter().filter(|path| std::fs::File::open(path).is_ok()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::profile::{SettingLayers, profile_names, resolve_profile};
+
+    const SYSTEM: &str = r#"
+        encrypt_to = "keys.txt"
+        timeout = "9s"
+        store = { region = "top" }
+        [profiles.prod]
+        backups = "s3://one/prod"
+        backups_also = ["s3://two/prod", "copies"]
+        labels = { key = "text" }
+        store = { region = "prod" }
+        [profiles.both]
+        endpoints = "system:1"
+    "#;
+    const USER: &str = r#"
+        [stores."s3://one/special"]
+        region = "special"
+        [profiles.both]
+        endpoints = "user:1"
+        store = { region = "both" }
+    "#;
+
+    fn write_files(home: &Path, user: &str) -> CallerDirs {
+        let places = CallerDirs::from_env(home.to_owned(), |_| None);
+        let places = CallerDirs { system_config: home.join("system.toml"), ..places };
+        std::fs::create_dir_all(&places.config).unwrap();
+        std::fs::write(places.config_file(), user).unwrap();
+        std::fs::write(&places.system_config, SYSTEM).unwrap();
+        places
+    }
+
+    fn resolve(name: Option<&str>, places: &CallerDirs) -> Result<Profile> {
+        let flags = name.map(|name| ("profile", Value::from(name))).into_iter().collect();
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, places)
+    }
+
+    #[test]
+    fn file_of_the_system_is_the_lowest_layer() {
+        let home = tempfile::tempdir().unwrap();
+        let places = write_files(home.path(), USER);
+        assert_eq!(profile_names(None, &places).unwrap(), ["both", "prod"]);
+        assert_eq!(resolve(None, &places).unwrap().timeout.as_secs(), 9);
+        assert!(resolve(Some("both"), &places).unwrap().endpoints[0].to_string().contains("user:1"));
+        let prod = resolve(Some("prod"), &places).unwrap();
+        assert_eq!(prod.backups.unwrap().to_str(), Some("s3://one/prod"));
+        assert_eq!(prod.backups_also, [PathBuf::from("s3://two/prod"), home.path().join("copies")]);
+        assert_eq!(prod.encrypt_to, [home.path().join("keys.txt").display().to_string()]);
+        assert_eq!(prod.labels["key"], "text");
+        assert_eq!(resolve(None, &write_files(home.path(), "timeout = \"1s\"")).unwrap().timeout.as_secs(), 1);
+    }
+
+    #[test]
+    fn store_is_found_by_its_address() {
+        let home = tempfile::tempdir().unwrap();
+        let places = write_files(home.path(), USER);
+        let region = |address: &str, profile: Option<&str>| {
+            let profile = resolve(profile, &places).unwrap();
+            find_store_settings(address.as_ref(), Some(&profile), &places).unwrap().region.unwrap()
+        };
+        assert_eq!(region("s3://one/prod/a.db", None), "prod");
+        assert_eq!(region("s3://one/special/a.db", Some("prod")), "special");
+        assert_eq!(region("s3://one/specialist", Some("both")), "both");
+        assert_eq!(region("s3://two/prod", Some("prod")), "top");
+    }
+
+    #[rstest::rstest]
+    #[case("store = { secret_access_key = \"SECRET\" }")]
+    #[case("store = { proxy = \"http://ann:SECRET@proxy\" }")]
+    #[case("encrypt_to = \"AGE-SECRET-KEY-1\"")]
+    #[case("identity = \"AGE-SECRET-KEY-1\"")]
+    #[case("labels = [\"SECRET\"]")]
+    fn secrets_in_settings_are_refused_without_being_shown(#[case] line: &str) {
+        let home = tempfile::tempdir().unwrap();
+        let error = resolve(None, &write_files(home.path(), line)).unwrap_err();
+        assert_eq!(error.code(), "invalid_config");
+        assert!(!format!("{error:?}").contains("SECRET"), "{error:?}");
+    }
+}

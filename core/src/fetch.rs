@@ -1,0 +1,176 @@
+//! Local copies of objects in a store. A database is read in the order of its tree, so it is fetched whole, as it is stored: an
+//! encrypted one stays encrypted. The copy serves later calls while the store shows the same object.
+
+use std::fs::{DirBuilder, File, FileTimes, OpenOptions};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use aws_lc_rs::digest::{SHA256, digest};
+
+use crate::caller_dirs::split_store_address;
+use crate::context::CallContext;
+use crate::error::{ErrorInfo, Result};
+use crate::event::OperationEvent;
+use crate::file::{FileWriteError, check_free_space, random_suffix, to_hex};
+use crate::format::archive::{DatabaseFile, MIN_FREE_SPACE};
+use crate::location::{Location, StoredFile};
+use crate::units::ByteSize;
+use crate::wait;
+
+/// The interval of progress events.
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The time after its last use for which a copy is kept.
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+/// The size of all copies above which the least recently used are removed.
+const MAX_TOTAL_SIZE: u64 = 4 << 30;
+
+/// Returns a file with the bytes of a path or an object. A copy stays while the result lives.
+///
+/// # Errors
+/// The object does not exist or cannot be fetched, or the disk is full.
+pub(crate) async fn fetch_file(ctx: &CallContext<'_>, address: &Path) -> Result<DatabaseFile> {
+    let Some((_, _, key)) = split_store_address(address) else { return Ok(DatabaseFile::from(&address)) };
+    let whole = ctx.open_location(address)?;
+    let (Some(folder), Some(name)) = (whole.parent(), key.trim_end_matches('/').rsplit('/').next()) else {
+        return Err(report_missing(&whole).await?.into());
+    };
+    match ctx.run_cancellable(folder.find(name)).await? {
+        Some(object) => fetch_object(ctx, &folder, &object).await,
+        None => Err(ctx.run_cancellable(report_missing(&whole)).await?.into()),
+    }
+}
+
+/// Like [`fetch_file`], for a file that a location has shown.
+///
+/// # Errors
+/// The object cannot be fetched, or the disk is full.
+pub(crate) async fn fetch_object(
+    ctx: &CallContext<'_>,
+    location: &Location,
+    object: &StoredFile,
+) -> Result<DatabaseFile> {
+    let (address, folder) = (location.address().join(&object.name), ctx.caller_dirs().state.join("fetched"));
+    if !location.is_remote() {
+        return Ok(DatabaseFile::from(&address));
+    }
+    let identity = format!("{} {} {}", address.display(), object.size, object.version);
+    let path = folder.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
+    // The lock keeps other calls from removing the copy. They may have done so just before.
+    if let Ok(file) = File::open(&path)
+        && (file.lock_shared().is_err() || path.exists())
+    {
+        let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
+        return Ok(DatabaseFile::from_copy(&address, path, file));
+    }
+    let failed = |source| FileWriteError::from_io("write to", &folder, source);
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(failed)?;
+    remove_old_copies(&folder, MAX_TOTAL_SIZE.saturating_sub(object.size));
+    let part = PartFile(folder.join(format!("{}.part", random_suffix())));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part.0).map_err(failed)?;
+    let _ = file.lock_shared();
+    let needed = object.size.saturating_add(MIN_FREE_SPACE.min(object.size));
+    if check_free_space(&file, &folder, needed).is_err() {
+        remove_old_copies(&folder, 0);
+        let help = "an object is fetched to that folder; it may be a link to a folder on another disk";
+        check_free_space(&file, &folder, needed).map_err(|error| error.with_help(help))?;
+    }
+    ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
+    file.sync_all().and_then(|()| std::fs::rename(&part.0, &path)).map_err(failed)?;
+    Ok(DatabaseFile::from_copy(&address, path, file))
+}
+
+async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFile, file: &mut File) -> Result<()> {
+    let (done, what) = (AtomicU64::new(0), format!("fetching {}", object.name));
+    let record = |bytes| done.store(bytes, Ordering::Relaxed);
+    let mut work = pin!(location.download(&object.name, file, &record));
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut work => return result,
+            () = wait::sleep(PROGRESS_INTERVAL) => {
+                let (done, total) = (ByteSize::new(done.load(Ordering::Relaxed)), Some(ByteSize::new(object.size)));
+                ctx.send_event(&OperationEvent::Progress { what: what.clone(), done, total });
+            }
+        }
+    }
+}
+
+/// An unfinished copy, which is removed when it is dropped.
+struct PartFile(PathBuf);
+
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Removes copies that are not in use: old ones, unfinished ones, and those beyond a total size.
+fn remove_old_copies(folder: &Path, max_total: u64) {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut copies: Vec<_> = entries.filter_map(|entry| Some((entry.metadata().ok()?, entry.path()))).collect();
+    copies.sort_by_key(|(meta, _)| std::cmp::Reverse(meta.accessed().ok()));
+    let mut total = 0_u64;
+    for (meta, path) in copies {
+        total = total.saturating_add(meta.len());
+        let is_old = meta.accessed().is_ok_and(|time| time.elapsed().is_ok_and(|age| age > MAX_AGE));
+        // An empty part may not have its lock yet.
+        let is_unwanted = meta.len() > 0 && (total > max_total || path.extension().is_some());
+        if (is_old || is_unwanted)
+            && let Ok(file) = File::open(&path)
+            && file.try_lock().is_ok()
+        {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+/// Explains an address that is no object. It may be a prefix with backups.
+async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
+    let files = location.list().await?.files;
+    let is_backup = |file: &&StoredFile| {
+        let stem = file.name.trim_end_matches(".age").strip_suffix(".db");
+        stem.is_some_and(|stem| files.iter().any(|note| note.name.starts_with(stem) && note.name.ends_with(".json")))
+    };
+    let newest = files.iter().filter(is_backup).max_by_key(|file| (file.modified, &file.name));
+    let path = location.address().to_owned();
+    Ok(ObjectNotFound { newest: newest.map(|file| path.join(&file.name)), path })
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the store has no object {}", path.display())]
+#[info(code = "object_not_found")]
+#[help(if let Some(newest) = newest, "pass a backup under that prefix, such as the newest: {}", newest.display())]
+#[help("`backup list` shows the backups under a prefix")]
+struct ObjectNotFound {
+    path: PathBuf,
+    newest: Option<PathBuf>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_removed_by_age_and_size_unless_they_are_in_use() {
+        let folder = tempfile::tempdir().unwrap();
+        let create = |name: &str, hours: u64| {
+            std::fs::write(folder.path().join(name), [0; 10]).unwrap();
+            let file = File::open(folder.path().join(name)).unwrap();
+            file.set_times(FileTimes::new().set_accessed(SystemTime::now() - Duration::from_secs(hours * 3600)))
+                .unwrap();
+            file
+        };
+        let names = [("new", 0), ("recent", 1), ("killed.part", 2), ("beyond", 3), ("old", 30), ("used", 40)];
+        let files = names.map(|(name, hours)| create(name, hours));
+        files[5].lock_shared().unwrap();
+        let left = |max_total| {
+            remove_old_copies(folder.path(), max_total);
+            names.iter().map(|(name, _)| *name).filter(|name| folder.path().join(name).exists()).collect::<Vec<_>>()
+        };
+        assert_eq!(left(1000), ["new", "recent", "beyond", "used"]);
+        assert_eq!(left(20), ["new", "recent", "used"]);
+    }
+}

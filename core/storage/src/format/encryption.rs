@@ -1,0 +1,368 @@
+//! Encrypted backups, in the format of the tool `age`. Only this file uses its library. Public keys are called recipients there, and
+//! private keys identities.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use age::armor::ArmoredReader;
+use age::stream::{StreamReader, StreamWriter};
+use age::{DecryptError, Decryptor, Encryptor};
+use zeroize::Zeroizing;
+
+use crate::error::{ErrorInfo, Result};
+use crate::text_file::read_text;
+
+/// The first bytes of an encrypted file.
+const MAGIC: &[u8] = b"age-encryption.org/";
+/// The first bytes of one that `age --armor` wrote as text.
+const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
+/// The number of first bytes that identify an encrypted file.
+pub const HEAD_SIZE: usize = ARMOR_MAGIC.len();
+/// Each key makes the header of each file longer.
+const MAX_RECIPIENTS: usize = 100;
+const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+
+/// Returns true if a file with these first bytes is encrypted.
+pub fn is_encrypted(head: &[u8]) -> bool {
+    head.starts_with(MAGIC) || head.starts_with(ARMOR_MAGIC)
+}
+
+/// Returns true if the file can be decrypted from any position on.
+pub(super) fn has_random_access(head: &[u8]) -> bool {
+    head.starts_with(MAGIC)
+}
+
+/// Returns true if a value of `encrypt_to` is meant as a key, not as the path of a file with keys.
+pub fn is_key(text: &str) -> bool {
+    let is_word = || text.trim().bytes().all(|byte| byte.is_ascii_alphanumeric());
+    text.starts_with("age1") && is_word() || text.starts_with("ssh-") && text.contains(' ') || text.starts_with("AGE-")
+}
+
+/// Returns the lines of a file of keys that are neither blank nor comments, with their numbers.
+fn list_key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// The public keys to which a backup is encrypted.
+#[derive(Clone, Default)]
+pub struct Recipients(Vec<(String, Arc<dyn age::Recipient + Send + Sync>)>);
+
+impl Recipients {
+    /// Reads keys, each given as itself or in a file with one key on each line.
+    ///
+    /// # Errors
+    /// A key is invalid, or a file is unreadable or has none.
+    pub fn parse(given: &[impl AsRef<str>]) -> Result<Self> {
+        let mut recipients = Recipients::default();
+        for (number, entry) in (1..).zip(given.iter().map(AsRef::as_ref)) {
+            if is_key(entry) {
+                recipients.add_key(entry.trim(), &format!("key {number} to encrypt to"))?;
+                continue;
+            }
+            let text = read_text(entry.as_ref());
+            let text =
+                Zeroizing::new(text.map_err(|source| RecipientError::Unreadable { path: entry.into(), source })?);
+            list_key_lines(&text).next().ok_or_else(|| RecipientError::Empty { path: entry.into() })?;
+            for (line, key) in list_key_lines(&text) {
+                recipients.add_key(key, &format!("line {line} of {entry}"))?;
+            }
+        }
+        if !recipients.is_empty() {
+            recipients.start_encryption().map_err(|_| RecipientError::Mixed)?;
+        }
+        Ok(recipients)
+    }
+
+    #[expect(deprecated, reason = "the library prefers post-quantum keys, but age-keygen makes the others by default")]
+    fn add_key(&mut self, key: &str, place: &str) -> Result<(), RecipientError> {
+        let invalid = |problem| RecipientError::Invalid { place: place.to_owned(), problem };
+        let parsed: Arc<dyn age::Recipient + Send + Sync> =
+            match (key.parse::<age::x25519::Recipient>(), key.parse::<age::pq::Recipient>()) {
+                (Ok(classic), _) => Arc::new(classic),
+                (_, Ok(post_quantum)) => Arc::new(post_quantum),
+                _ if key.starts_with(PRIVATE_KEY_PREFIX) => {
+                    return Err(invalid("is a private key, which does not belong on the machine that backs up"));
+                }
+                _ if key.starts_with("ssh-") => return Err(invalid("is a key of ssh, which is not supported")),
+                _ => return Err(invalid("is no public key of age: it is mistyped, cut off, or needs a plugin")),
+            };
+        if self.0.iter().all(|(known, _)| known != key) {
+            self.0.push((key.to_owned(), parsed));
+        }
+        if self.0.len() > MAX_RECIPIENTS { Err(RecipientError::TooMany) } else { Ok(()) }
+    }
+
+    /// Returns true if there is no key, so that nothing is encrypted.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the keys as text.
+    pub fn list_keys(&self) -> Vec<String> {
+        self.0.iter().map(|(text, _)| text.clone()).collect()
+    }
+
+    fn start_encryption(&self) -> Result<Encryptor, age::EncryptError> {
+        Encryptor::with_recipients(self.0.iter().map(|(_, key)| &**key as &dyn age::Recipient))
+    }
+
+    /// Starts an encrypted file.
+    ///
+    /// # Errors
+    /// There is no key, or the header cannot be written.
+    pub fn encrypt<W: Write>(&self, output: W) -> io::Result<EncryptingWriter<W>> {
+        Ok(EncryptingWriter(self.start_encryption().map_err(io::Error::other)?.wrap_output(output)?))
+    }
+}
+
+/// Encrypts what is written to it. The file is valid only after [`EncryptingWriter::finish`].
+pub struct EncryptingWriter<W>(StreamWriter<W>);
+
+impl<W: Write> EncryptingWriter<W> {
+    /// Writes the end of the file, and returns the output.
+    ///
+    /// # Errors
+    /// The output failed.
+    pub fn finish(self) -> io::Result<W> {
+        self.0.finish()
+    }
+}
+
+impl<W: Write> Write for EncryptingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// The private keys that a call may use.
+#[derive(Clone, Default)]
+pub struct Identities(Vec<Arc<dyn age::Identity + Send + Sync>>);
+
+impl std::fmt::Debug for Identities {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} private keys", self.0.len())
+    }
+}
+
+impl Identities {
+    /// Reads files as `age-keygen` writes them.
+    ///
+    /// # Errors
+    /// A file is unreadable, has no key, or has other lines. No error shows a line.
+    pub fn read_files(paths: &[PathBuf]) -> Result<Self> {
+        let mut identities = Identities::default();
+        for path in paths {
+            let invalid = |problem: String| DecryptionError::InvalidIdentity { path: path.clone(), problem };
+            let text = Zeroizing::new(read_text(path).map_err(|error| invalid(format!("it cannot be read: {error}")))?);
+            list_key_lines(&text).next().ok_or_else(|| invalid("it has no key".to_owned()))?;
+            for (line, key) in list_key_lines(&text) {
+                identities.0.push(match (key.parse::<age::x25519::Identity>(), key.parse::<age::pq::Identity>()) {
+                    (Ok(classic), _) => Arc::new(classic),
+                    (_, Ok(post_quantum)) => Arc::new(post_quantum),
+                    _ if key.starts_with("age1") => return Err(invalid(format!("line {line} is a public key")).into()),
+                    _ => return Err(invalid(format!("line {line} is no private key of age")).into()),
+                });
+            }
+        }
+        Ok(identities)
+    }
+
+    /// Returns true if there is no key.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Decrypts a file from front to back. A changed byte is an error of the read that reaches it.
+    ///
+    /// # Errors
+    /// No key fits, or the header is damaged.
+    pub fn decrypt<R: BufRead>(&self, shown_path: &Path, input: R) -> Result<impl Read + use<R>> {
+        Ok(self.open_stream(ArmoredReader::new(input)).map_err(|error| self.explain_error(shown_path, error))?)
+    }
+
+    fn open_stream<R: BufRead>(&self, input: R) -> Result<StreamReader<R>, DecryptError> {
+        Decryptor::new_buffered(input)?.decrypt(self.0.iter().map(|key| &**key as &dyn age::Identity))
+    }
+
+    fn explain_error(&self, path: &Path, error: DecryptError) -> DecryptionError {
+        let path = path.to_owned();
+        match error {
+            DecryptError::NoMatchingKeys if self.is_empty() => DecryptionError::IdentityMissing { path },
+            DecryptError::NoMatchingKeys => DecryptionError::IdentityWrong { path },
+            _ => DecryptionError::Damaged { path },
+        }
+    }
+}
+
+/// Returns true if a read of an encrypted file failed because of its content.
+pub(super) fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// An encrypted file that is read in place: each piece of 64 KiB is decrypted and checked when it is needed.
+pub(super) struct DecryptedFile(Mutex<StreamReader<BufReader<File>>>);
+
+impl std::fmt::Debug for DecryptedFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DecryptedFile")
+    }
+}
+
+impl DecryptedFile {
+    /// Returns the file and the length of its content. The last piece proves that length.
+    pub(super) fn open(shown_path: &Path, file: File, identities: &Identities) -> Result<(Self, u64), DecryptionError> {
+        let stream = identities.open_stream(BufReader::new(file));
+        let mut stream = stream.map_err(|error| identities.explain_error(shown_path, error))?;
+        let length = stream.seek(SeekFrom::End(0)).map_err(|_| DecryptionError::Damaged { path: shown_path.into() })?;
+        Ok((DecryptedFile(Mutex::new(stream)), length))
+    }
+
+    pub(super) fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        stream.seek(SeekFrom::Start(offset))?;
+        stream.read_exact(buffer)
+    }
+}
+
+/// The help for a damaged encrypted file.
+pub(super) const DAMAGE_HELP: &str = "use another backup, or another copy of this one";
+
+/// An encrypted file cannot be read.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+pub(super) enum DecryptionError {
+    #[error("{} is encrypted, and no private key is given", path.display())]
+    #[info(code = "identity_missing", argument = "identity")]
+    #[help("pass the file that age-keygen wrote as `--identity`, or name it in ETCDSH_IDENTITY")]
+    IdentityMissing { path: PathBuf },
+    #[error("{} is encrypted to other keys than the given ones, or its header is damaged", path.display())]
+    #[info(code = "identity_wrong", argument = "identity")]
+    #[help("pass another private key as `--identity`; the note of a backup lists its public keys")]
+    IdentityWrong { path: PathBuf },
+    #[error("{} is no file of private keys: {problem}", path.display())]
+    #[info(code = "identity_invalid", argument = "identity")]
+    #[help("pass the file that age-keygen wrote; keys of ssh, plugins and passphrases are not supported")]
+    InvalidIdentity { path: PathBuf, problem: String },
+    #[error("{} cannot be decrypted: it was changed or cut off", path.display())]
+    #[info(code = "encryption_damaged")]
+    #[help("{DAMAGE_HELP}")]
+    Damaged { path: PathBuf },
+}
+
+/// A key to encrypt to cannot be used. No message shows it, since it may be a private one.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_argument", argument = "encrypt_to")]
+#[help("pass a public key that begins with age1, or a file with such keys; age-keygen makes a pair")]
+enum RecipientError {
+    #[error("{place} {problem}")]
+    Invalid { place: String, problem: &'static str },
+    #[error("cannot read the public keys in {}", path.display())]
+    Unreadable { path: PathBuf, source: io::Error },
+    #[error("{} has no public key", path.display())]
+    Empty { path: PathBuf },
+    #[error("post-quantum keys cannot be mixed with others, which would undo their protection")]
+    Mixed,
+    #[error("there are more than {MAX_RECIPIENTS} keys to encrypt to, which is the limit")]
+    TooMany,
+}
+
+#[cfg(test)]
+#[expect(deprecated, reason = "these are the keys that age-keygen makes by default")]
+mod tests {
+    use age::secrecy::ExposeSecret;
+
+    use super::*;
+    use crate::format::archive::DatabaseFile;
+    use crate::format::bolt::fixture;
+    use crate::format::read_ahead::ReadControl;
+    use crate::format::snapshot_stats::read_snapshot_stats;
+    use crate::format::store::open_store;
+
+    fn create_keys(folder: &Path, name: &str) -> (Recipients, Identities) {
+        let (key, path) = (age::x25519::Identity::generate(), folder.join(name));
+        std::fs::write(&path, format!("\u{feff}# made today\r\n\r\n {} \r\n", key.to_string().expose_secret()))
+            .unwrap();
+        (Recipients::parse(&[key.to_public().to_string()]).unwrap(), Identities::read_files(&[path]).unwrap())
+    }
+
+    fn encrypt(recipients: &Recipients, content: &[u8]) -> Vec<u8> {
+        let mut writer = recipients.encrypt(Vec::new()).unwrap();
+        writer.write_all(content).unwrap();
+        writer.finish().unwrap()
+    }
+
+    /// Returns the SHA-256 of an encrypted snapshot's data, or the code of the error.
+    fn read(folder: &Path, bytes: &[u8], identities: &Identities) -> std::result::Result<String, &'static str> {
+        let path = folder.join("backup.db.age");
+        std::fs::write(&path, bytes).unwrap();
+        let file =
+            DatabaseFile::from(&path).unwrap_content(identities, &folder.join("unpacked"), &ReadControl::default());
+        let image = open_store(file.map_err(|error| error.code())?, Arc::default()).map_err(|error| error.code())?;
+        assert!(!folder.join("unpacked").exists());
+        read_snapshot_stats(&image).map(|(figures, _)| figures.sha256).map_err(|error| error.code())
+    }
+
+    fn create_snapshot() -> Vec<u8> {
+        let large = (0..40).map(|number| (vec![number], vec![number; 3000])).collect();
+        fixture::with_hash(fixture::database_file(&[("key", vec![]), ("meta", vec![]), ("other", large)]))
+    }
+
+    #[test]
+    fn snapshot_is_read_with_its_key_only_and_without_a_copy_on_disk() {
+        let (home, snapshot) = (tempfile::tempdir().unwrap(), create_snapshot());
+        let (home, (recipients, own)) = (home.path(), create_keys(home.path(), "own"));
+        let expected = Ok(crate::file::to_hex(&snapshot[snapshot.len() - 32..]));
+        let encrypted = encrypt(&recipients, &snapshot);
+        assert_eq!(read(home, &encrypted, &own), expected);
+        assert_eq!(read(home, &encrypted, &create_keys(home, "other").1), Err("identity_wrong"));
+        assert_eq!(read(home, &encrypted, &Identities::default()), Err("identity_missing"));
+
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(&snapshot).unwrap();
+        assert_eq!(read(home, &encrypt(&recipients, &gzip.finish().unwrap()), &own), expected);
+        let mut armor = age::armor::ArmoredWriter::wrap_output(Vec::new(), age::armor::Format::AsciiArmor).unwrap();
+        armor.write_all(&encrypted).unwrap();
+        assert_eq!(read(home, &armor.finish().unwrap(), &own), expected);
+    }
+
+    #[test]
+    fn each_changed_missing_or_added_byte_is_found() {
+        let home = tempfile::tempdir().unwrap();
+        let (home, (recipients, own)) = (home.path(), create_keys(home.path(), "own"));
+        let encrypted = encrypt(&recipients, &create_snapshot());
+        assert!(encrypted.len() > 1 << 16);
+        let length = encrypted.len();
+        for at in (0..400).chain((400..length).step_by(4999)).chain(length - 20..length) {
+            let mut changed = encrypted.clone();
+            changed[at] ^= 1;
+            let code = read(home, &changed, &own).unwrap_err();
+            assert!(code == "encryption_damaged" || at < 400, "{at}: {code}");
+            assert!(read(home, &encrypted[..at], &own).is_err(), "{at}");
+        }
+        assert_eq!(read(home, &[&encrypted[..], b"\n"].concat(), &own), Err("encryption_damaged"));
+    }
+
+    #[test]
+    fn unusable_keys_are_refused_without_being_shown() {
+        let home = tempfile::tempdir().unwrap();
+        let public = create_keys(home.path(), "own").0.list_keys().remove(0);
+        let [own, empty, list] = ["own", "empty", "list"].map(|name| home.path().join(name).display().to_string());
+        std::fs::write(&empty, "# none\n").unwrap();
+        std::fs::write(&list, format!("# ann\r\n{public}\r\n\r\n{public}")).unwrap();
+        assert_eq!(Recipients::parse(&[&list]).unwrap().list_keys(), [&*public]);
+        let private = age::x25519::Identity::generate().to_string().expose_secret().to_owned();
+        for wrong in [&private, &own, &empty, &public[..40], "ssh-ed25519 AAAA", "/missing"] {
+            let error = Recipients::parse(&[wrong]).map(drop).unwrap_err();
+            assert_eq!(error.argument_name(), Some("encrypt_to"));
+            assert!(!format!("{error:?}").contains(PRIVATE_KEY_PREFIX));
+        }
+        let post_quantum = age::pq::Identity::generate().to_public().to_string();
+        assert!(Recipients::parse(&[&post_quantum]).is_ok() && Recipients::parse(&[&post_quantum, &public]).is_err());
+        assert_eq!(Identities::read_files(&[list.into()]).unwrap_err().code(), "identity_invalid");
+    }
+}
