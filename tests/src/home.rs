@@ -66,7 +66,7 @@ impl TestHome {
     pub fn command(&self, program: PathBuf) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars() {
-            if name.starts_with("ETCD") || name.starts_with("XDG_") || name == "NO_COLOR" {
+            if ["ETCD", "XDG_", "AWS_"].iter().any(|start| name.starts_with(start)) || name == "NO_COLOR" {
                 command.env_remove(name);
             }
         }

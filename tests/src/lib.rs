@@ -22,6 +22,7 @@ pub mod programs;
 pub mod proxy;
 mod restored_cluster;
 mod rpc_calls;
+pub mod s3;
 mod tables;
 mod upgradable;
 mod versions;
