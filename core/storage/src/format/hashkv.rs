@@ -10,8 +10,8 @@
 //! it computed during a compaction, and reports it for the compacted revision until its next start. Rule 1 was then applied with the
 //! previous compaction, whose rows are gone from the file. Source: etcd's `server/storage/mvcc/hash.go`; rule 2 since 3.4.34 and 3.5.16.
 
-use super::bolt::{BoltFile, BoltRow};
-use super::mvcc::{self, BoundedKeyMap, RowError, RowKey, for_each_row};
+use super::bolt::BoltFile;
+use super::mvcc::{self, BoundedKeyMap, RowError, RowKey, StoredKeyValue, for_each_row};
 use super::read_ahead::{ReadGate, run_with_read_ahead};
 use super::snapshot_stats::read_compactions;
 use super::storage_error::{Result, StorageError};
@@ -38,7 +38,33 @@ pub struct FileHashKv {
 /// # Errors
 /// The revision was compacted or is a future revision, or the file is damaged.
 pub fn compute_hashkv(image: &BoltFile, revision: Option<i64>, compacted: Option<i64>) -> Result<FileHashKv> {
-    let refused = |flaw: RowError| Err(StorageError::new(image.file_location(), flaw));
+    hash_rows(image, revision, compacted, &mut walk_file(image))
+}
+
+/// Receives a row: its key and value as they are stored, and both decoded. Returns whether more rows are needed.
+pub(super) type RowTaker<'t> = &'t mut dyn FnMut(&[u8], &[u8], RowKey, StoredKeyValue<'_>) -> bool;
+/// Passes the rows of a store on, in the order of revisions, each time that it is called.
+type RowWalker<'w, E> = &'w mut dyn FnMut(RowTaker<'_>) -> Result<(), E>;
+
+/// Walks through the rows of a file. The first walk reads ahead, and checks the SHA-256.
+fn walk_file(image: &BoltFile) -> impl FnMut(RowTaker<'_>) -> Result<()> {
+    let mut is_first = true;
+    move |take| {
+        let mut walk = |gate: Option<&ReadGate>| {
+            for_each_row(image, gate, |row, change, pair| take(row.key, row.value, change, pair))
+        };
+        if std::mem::take(&mut is_first) { run_with_read_ahead(image, |gate| walk(Some(gate))) } else { walk(None) }
+    }
+}
+
+/// Like [`compute_hashkv`], for rows that begin with those of the file.
+pub(super) fn hash_rows<E: From<StorageError>>(
+    image: &BoltFile,
+    revision: Option<i64>,
+    compacted: Option<i64>,
+    walk: RowWalker<'_, E>,
+) -> Result<FileHashKv, E> {
+    let refused = |flaw: RowError| Err(StorageError::new(image.file_location(), flaw).into());
     let mut span = read_compactions(image)?;
     let compacted = span.compacted_revision().max(compacted);
     match revision.zip(compacted) {
@@ -46,28 +72,14 @@ pub fn compute_hashkv(image: &BoltFile, revision: Option<i64>, compacted: Option
         _ => {}
     }
     let upto = revision.unwrap_or(i64::MAX);
-    let kept = compacted
-        .map(|compacted| {
-            RetainedRows::find_newest_rows(
-                image,
-                upto,
-                compacted,
-                BoundedKeyMap::new(image.active_meta().data_length()),
-            )
-        })
-        .transpose()?;
+    let keys = || BoundedKeyMap::new(image.active_meta().data_length());
+    let kept = compacted.map(|compacted| RetainedRows::find_newest_rows(walk, upto, compacted, keys())).transpose()?;
     let mut hash = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
-    let mut walk = |gate: Option<&ReadGate>| {
-        for_each_row(image, gate, |row, change, _| {
-            span.add_row(change.rev);
-            hash.add_row(row, change);
-            true
-        })
-    };
-    match &kept {
-        Some(_) => walk(None)?,
-        None => run_with_read_ahead(image, |gate| walk(Some(gate)))?,
-    }
+    walk(&mut |key, value, change, _| {
+        span.add_row(change.rev);
+        hash.add_row(key, value, change);
+        true
+    })?;
     let (newest, hash) = (span.newest_revision(), hash.crc);
     match (revision, compacted) {
         (Some(asked), _) if asked > newest => refused(RowError::FutureRevision { asked, newest }),
@@ -80,7 +92,7 @@ pub fn compute_hashkv(image: &BoltFile, revision: Option<i64>, compacted: Option
 }
 
 /// Rows up to the compacted revision that a compaction would keep, one bit for each row.
-struct RetainedRows {
+pub(super) struct RetainedRows {
     compacted: i64,
     rows: Vec<u64>,
     any_lives: bool,
@@ -89,24 +101,33 @@ struct RetainedRows {
 impl RetainedRows {
     /// Finds the newest row of each key that exists at a revision. This takes a bit for each row up to the compacted revision, and bounded
     /// memory for the keys: the file is read once for every two million of them.
-    fn find_newest_rows(image: &BoltFile, upto: i64, compacted: i64, mut keys: BoundedKeyMap<u64>) -> Result<Self> {
+    pub(super) fn find_newest_rows<E>(
+        walk: RowWalker<'_, E>,
+        upto: i64,
+        compacted: i64,
+        mut keys: BoundedKeyMap<u64>,
+    ) -> Result<Self, E> {
         let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: false };
-        run_with_read_ahead(image, |gate| kept.mark_rows(image, Some(gate), upto, &mut keys))?;
+        kept.mark_rows(walk, upto, &mut keys)?;
         while keys.select_next_share() {
-            kept.mark_rows(image, None, upto, &mut keys)?;
+            kept.mark_rows(walk, upto, &mut keys)?;
         }
         Ok(kept)
     }
 
-    fn mark_rows(
-        &mut self,
-        image: &BoltFile,
-        gate: Option<&ReadGate>,
-        upto: i64,
-        keys: &mut BoundedKeyMap<u64>,
-    ) -> Result<()> {
+    pub(super) fn compacted_revision(&self) -> i64 {
+        self.compacted
+    }
+
+    /// Returns whether a compaction keeps the row with this number. It keeps the deletions of its own revision, for watchers.
+    pub(super) fn survives(&self, ordinal: u64, change: RowKey) -> bool {
+        let main = change.rev.main;
+        main > self.compacted || self.contains(ordinal) || main == self.compacted && change.is_tombstone
+    }
+
+    fn mark_rows<E>(&mut self, walk: RowWalker<'_, E>, upto: i64, keys: &mut BoundedKeyMap<u64>) -> Result<(), E> {
         let mut ordinal = 0;
-        for_each_row(image, gate, |_, change, pair| {
+        walk(&mut |_, _, change, pair| {
             let main = change.rev.main;
             let mark = if main <= self.compacted { ordinal } else { ABOVE_COMPACTED };
             ordinal += 1;
@@ -147,7 +168,7 @@ struct HashKvHasher<'k> {
 }
 
 impl HashKvHasher<'_> {
-    fn add_row(&mut self, row: &BoltRow<'_>, change: RowKey) {
+    fn add_row(&mut self, key: &[u8], value: &[u8], change: RowKey) {
         let (ordinal, main) = (self.ordinal, change.rev.main);
         self.ordinal += 1;
         let left_out = self.kept.is_some_and(|kept| {
@@ -155,7 +176,7 @@ impl HashKvHasher<'_> {
             by_compaction || main == kept.compacted && change.is_tombstone
         });
         if main <= self.upto && !left_out {
-            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, row.key), row.value);
+            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
         }
     }
 }
@@ -166,7 +187,6 @@ mod tests {
     use crate::fixtures::write_temp_database;
     use crate::fixtures::{row_key, row_value};
     use crate::format::bolt::fixture;
-    use crate::format::mvcc::StoredKeyValue;
 
     /// A change: main revision, sub-revision, key and version. The version 0 is a deletion.
     type HistoryChange = (i64, i64, &'static str, i64);
@@ -242,7 +262,9 @@ mod tests {
         let image = BoltFile::open(&file.path).unwrap();
         for at in [2, 30, 45, 61] {
             let find = |keys| {
-                RetainedRows::find_newest_rows(&image, 61, at, keys).map(|kept| (kept.rows, kept.any_lives)).unwrap()
+                RetainedRows::find_newest_rows(&mut walk_file(&image), 61, at, keys)
+                    .map(|kept| (kept.rows, kept.any_lives))
+                    .unwrap()
             };
             // One table has room for six keys, the other for all.
             assert_eq!(find(BoundedKeyMap::with_room(0, 128)), find(BoundedKeyMap::new(1 << 20)), "{at}");

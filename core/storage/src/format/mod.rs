@@ -7,13 +7,15 @@
 //! the hash that a member reports ([`hashkv`]), the keys in order ([`view`]), the disk usage of keys
 //! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]), the WAL ([`wal`]),
 //! the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]). Compressed files are unpacked first
-//! ([`archive`]), and encrypted ones are read in place ([`encryption`]).
+//! ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot and the changes after it make another snapshot
+//! ([`changes`]).
 //!
 //! Memory is bounded, however large the file is: about 4 MB for the data being read, a bit for each page, 20 MB for counting keys (up to 60
 //! MB for [`hashkv`], [`view`], [`usage`], [`leases`] and [`diff`]), and the size of the largest page, which grows with the largest value.
 
 pub mod archive;
 pub mod bolt;
+pub mod changes;
 pub mod check;
 pub mod copy;
 pub mod diff;

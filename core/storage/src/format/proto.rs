@@ -157,6 +157,11 @@ pub(super) fn split_varint(bytes: &[u8]) -> Result<(u64, &[u8]), ProtobufError> 
 pub struct MessageWriter(Vec<u8>);
 
 impl MessageWriter {
+    /// Continues a message.
+    pub(crate) fn after_fields(fields: Vec<u8>) -> Self {
+        MessageWriter(fields)
+    }
+
     /// Appends a number field.
     #[must_use]
     pub(crate) fn with_number(mut self, field: u32, number: u64) -> Self {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::encryption::DAMAGE_HELP;
-use super::{bolt, mvcc, proto, schema, snap, trailer, wal};
+use super::{bolt, changes, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
 /// Help for damage that affects only some pages, rows or records, so that the rest may still be useful.
@@ -95,6 +95,8 @@ pub enum StorageErrorKind {
     Wal(#[from] wal::WalError),
     #[error(transparent)]
     Snap(#[from] snap::SnapFileError),
+    #[error(transparent)]
+    Segment(#[from] changes::SegmentError),
     /// A protobuf message is damaged.
     #[error(transparent)]
     #[info(code = "protobuf_damaged")]

@@ -449,6 +449,52 @@ pub fn rewrite_database<W: Write + Seek>(
     out.finish(root, image.active_meta().transaction)
 }
 
+/// Receives the next row of a bucket: its key and its value.
+type RowPusher<'p> = &'p mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+
+/// Rewrites a database in which some buckets get other rows, any number of them.
+pub(in crate::format) struct DatabaseRewriter<'i, W> {
+    image: &'i BoltFile,
+    out: BoltWriter<W>,
+    /// The rows of the root: the buckets that were written.
+    entries: BucketRows,
+}
+
+impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
+    pub(in crate::format) fn new(image: &'i BoltFile, out: BoltWriter<W>) -> Self {
+        DatabaseRewriter { image, out, entries: BucketRows::new() }
+    }
+
+    /// Writes a bucket with the rows that `fill` pushes, in the order of their keys.
+    pub(in crate::format) fn write_bucket<T, E: From<StorageError>>(
+        &mut self,
+        name: &[u8],
+        fill: impl FnOnce(RowPusher<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut tree = TreeWriter::new();
+        let result = fill(&mut |key, value| tree.push_row(&mut self.out, key, value, false))?;
+        self.entries.insert(name.to_vec(), tree.finish_bucket(&mut self.out)?.encode_entry());
+        Ok(result)
+    }
+
+    /// Copies the other buckets, and completes the file.
+    pub(in crate::format) fn finish(self) -> Result<W> {
+        let DatabaseRewriter { image, mut out, mut entries } = self;
+        let mut visited = PageSet::new(image.active_meta().pages);
+        for bucket in image.read_buckets()? {
+            if !entries.contains_key(&*bucket.name) {
+                let mut tree = TreeWriter::new();
+                copy_bucket(image, None, &bucket, &mut visited, &mut tree, &mut out)?;
+                entries.insert(bucket.name.to_vec(), tree.finish_bucket(&mut out)?.encode_entry());
+            }
+        }
+        let mut root = TreeWriter::new();
+        entries.iter().try_for_each(|(name, entry)| root.push_row(&mut out, name, entry, true))?;
+        let root = root.finish_pages(&mut out)?;
+        out.finish(root, image.active_meta().transaction)
+    }
+}
+
 /// Writes a bucket with these rows.
 pub(super) fn write_bucket<W: Write + Seek>(rows: &BucketRows, out: &mut BoltWriter<W>) -> Result<BucketRoot> {
     let mut tree = TreeWriter::new();

@@ -23,6 +23,7 @@ pub use bolt_file::BoltError;
 pub use bolt_file::{BoltFile, FileStamp};
 pub use bolt_file::{MetaPage, MetaPageError, MetaPages};
 pub use bolt_writer::BoltWriter;
+pub(in crate::format) use bolt_writer::DatabaseRewriter;
 pub use bolt_writer::{AppendedRow, BoltChanges, BucketRows, rewrite_database};
 pub use bolt_writer::{RightmostPath, patch_database};
 pub use page::PageSet;

@@ -1,0 +1,238 @@
+//! The content of a segment: the changes of a cluster as a watch delivered them, with the time of each.
+//!
+//! A segment is one protobuf message `Segment` of `docs/segment.proto`. It has only the repeated field 1, so records can be appended,
+//! and two segments in a row are one segment.
+//!
+//! | field of a record | type | |
+//! | ----------------- | ---- | --- |
+//! | 1 | int64 | time of receipt, in nanoseconds since 1970 |
+//! | 2 | int64 | revision; missing in a record without events |
+//! | 3 | repeated message | etcd's `Event`: 1 is the type, 2 the key and value as they came |
+//! | 4 | bool | the next record has more events of this revision |
+//! | 5 | int64 | number of this revision's events in earlier records |
+//! | 6 | message | an answer about a lease: 1 ID, 2 granted TTL, 3 the revision that caused the question |
+//! | 15 | fixed32 | CRC-32C of the record's bytes before this field, which is the last |
+//!
+//! In reading order: writing ([`ChangeWriter`]), reading ([`SegmentFile`], [`ChangeReader`]), and a base with the changes after it
+//! ([`PastStore`]).
+
+mod past_store;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Write};
+
+use super::mvcc::StoredKeyValue;
+use super::proto::{MessageWriter, ProtobufError};
+use crate::error::ErrorInfo;
+use crate::units::UtcTimestamp;
+
+pub use past_store::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore};
+pub use reader::{ChangeReader, ChangeRecord, SegmentFile, SegmentSummary};
+
+/// The tag of a record in a segment: field 1, with a length.
+const RECORD_TAG: u8 = 0x0a;
+const TIME_FIELD: u32 = 1;
+const REVISION_FIELD: u32 = 2;
+const EVENT_FIELD: u32 = 3;
+const FRAGMENT_FIELD: u32 = 4;
+const EARLIER_EVENTS_FIELD: u32 = 5;
+const LEASE_FIELD: u32 = 6;
+/// The tag of the checksum: field 15, with four bytes.
+const CHECKSUM_TAG: u8 = 0x7d;
+/// The size in bytes from which a revision continues in another record. It bounds the memory of writers and readers.
+const RECORD_SIZE: usize = 1 << 20;
+
+/// One change of one key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChangeEvent<'e> {
+    pub is_deletion: bool,
+    /// The bytes of etcd's `Event.kv`. For a put, they are the value of its row in the database.
+    pub kv: &'e [u8],
+}
+
+impl<'e> ChangeEvent<'e> {
+    /// Decodes key, value and lease. A reader has checked its events; other bytes that are no message give an empty key.
+    pub fn parse(&self) -> StoredKeyValue<'e> {
+        StoredKeyValue::parse(self.kv).unwrap_or_default()
+    }
+}
+
+/// The cluster's answer about a lease. No event has the TTL of a lease.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LeaseAnswer {
+    pub id: i64,
+    /// Granted TTL in seconds; 0 or less if the lease had ended.
+    pub ttl: i64,
+    /// Revision of the put that caused the question. The answer applies from there on.
+    pub revision: i64,
+}
+
+/// Error in a segment, or in a sequence of them.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[non_exhaustive]
+#[info(code = "segment_damaged")]
+#[help("use a copy of this file, or a time before its changes; `backup list` shows the other backups")]
+pub enum SegmentError {
+    #[error("the segment ends within a record or a revision")]
+    Torn,
+    #[error("no record of a segment begins here")]
+    NoRecord,
+    #[error("the checksum of the record is wrong: the segment was damaged or changed")]
+    Checksum,
+    #[error("the record cannot be decoded")]
+    Message(#[from] ProtobufError),
+    #[error("the record has events that do not belong to revision {0}")]
+    Events(i64),
+    #[error("the segment cannot be unpacked or decrypted")]
+    Unpack(#[source] io::Error),
+    #[error("the SHA-256 of the segment is {found}, but its note says {expected}: the segment was damaged or changed")]
+    Sha256 { expected: String, found: String },
+    #[error("revision {found} follows revision {last}")]
+    #[info(code = "segment_missing")]
+    Hole { last: i64, found: i64 },
+    #[error("the changes end at revision {last}, before revision {asked}")]
+    #[info(code = "segment_missing")]
+    EndsEarly { last: i64, asked: i64 },
+    #[error("the base has revision {base}, which is after revision {asked}")]
+    #[info(code = "not_restorable")]
+    #[help("use an older base")]
+    BeforeBase { base: i64, asked: i64 },
+}
+
+/// A revision that is being written.
+#[derive(Debug)]
+struct OpenRevision {
+    time: UtcTimestamp,
+    revision: i64,
+    /// Number of events in records that were written.
+    earlier_events: u64,
+    /// The events that were not written yet, and their number.
+    fields: Vec<u8>,
+    events: u64,
+}
+
+/// Appends records to a segment. After an error, call [`ChangeWriter::abandon_revision`] and cut the output.
+#[derive(Debug)]
+pub struct ChangeWriter<W> {
+    to: W,
+    length: u64,
+    whole_length: u64,
+    open: Option<OpenRevision>,
+    /// Answers that came within a revision.
+    held: Vec<(UtcTimestamp, LeaseAnswer)>,
+}
+
+impl<W: Write> ChangeWriter<W> {
+    pub fn new(to: W) -> Self {
+        ChangeWriter { to, length: 0, whole_length: 0, open: None, held: Vec::new() }
+    }
+
+    /// Adds an event. A new revision ends the one before it. A revision has the time of its first event.
+    ///
+    /// # Errors
+    /// The output cannot be written.
+    pub fn write_event(&mut self, time: UtcTimestamp, revision: i64, event: ChangeEvent<'_>) -> io::Result<()> {
+        match &self.open {
+            Some(open) if open.revision != revision => self.end_revision()?,
+            Some(open) if open.fields.len() >= RECORD_SIZE => self.write_events(true)?,
+            _ => {}
+        }
+        let new = || OpenRevision { time, revision, earlier_events: 0, fields: Vec::new(), events: 0 };
+        let open = self.open.get_or_insert_with(new);
+        let kind =
+            if event.is_deletion { MessageWriter::default().with_number(1, 1) } else { MessageWriter::default() };
+        let fields = MessageWriter::after_fields(std::mem::take(&mut open.fields));
+        open.fields = fields.with_bytes(EVENT_FIELD, &kind.with_bytes(2, event.kv).into_bytes()).into_bytes();
+        open.events += 1;
+        Ok(())
+    }
+
+    /// Marks the current revision as whole, if there is one.
+    ///
+    /// # Errors
+    /// The output cannot be written.
+    pub fn end_revision(&mut self) -> io::Result<()> {
+        self.write_events(false)?;
+        (self.open, self.whole_length) = (None, self.length);
+        while let Some((time, LeaseAnswer { id, ttl, revision })) = self.held.first().copied() {
+            let numbers = [(1, id), (2, ttl.max(0)), (3, revision)].into_iter();
+            let answer = numbers.fold(MessageWriter::default(), |message, (field, number)| {
+                message.with_number(field, number.cast_unsigned())
+            });
+            self.write_whole_record(&start_record(time).with_bytes(LEASE_FIELD, &answer.into_bytes()).into_bytes())?;
+            self.held.remove(0);
+        }
+        Ok(())
+    }
+
+    /// Adds an answer about a lease. Within a revision, it is written after that.
+    ///
+    /// # Errors
+    /// The output cannot be written.
+    pub fn write_lease(&mut self, time: UtcTimestamp, answer: LeaseAnswer) -> io::Result<()> {
+        self.held.push((time, answer));
+        if self.open.is_some() { Ok(()) } else { self.end_revision() }
+    }
+
+    /// Records that the cluster had no further change up to this time. Within a revision, it does nothing.
+    ///
+    /// # Errors
+    /// The output cannot be written.
+    pub fn write_mark(&mut self, time: UtcTimestamp) -> io::Result<()> {
+        if self.open.is_some() { Ok(()) } else { self.write_whole_record(&start_record(time).into_bytes()) }
+    }
+
+    /// Returns the number of bytes written up to the end of the last whole revision, answer or mark.
+    pub fn whole_length(&self) -> u64 {
+        self.whole_length
+    }
+
+    /// Forgets the unfinished revision, and returns [`ChangeWriter::whole_length`]. The caller cuts the output there.
+    pub fn abandon_revision(&mut self) -> u64 {
+        (self.open, self.length) = (None, self.whole_length);
+        self.whole_length
+    }
+
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.to
+    }
+
+    /// Returns the output. It lacks the end of an unfinished revision.
+    pub fn into_inner(self) -> W {
+        self.to
+    }
+
+    fn write_events(&mut self, is_fragment: bool) -> io::Result<()> {
+        let Some(open) = &mut self.open else { return Ok(()) };
+        let mut head = start_record(open.time).with_number(REVISION_FIELD, open.revision.cast_unsigned());
+        for (field, number) in [(FRAGMENT_FIELD, u64::from(is_fragment)), (EARLIER_EVENTS_FIELD, open.earlier_events)] {
+            if number != 0 {
+                head = head.with_number(field, number);
+            }
+        }
+        open.earlier_events += std::mem::take(&mut open.events);
+        let fields = std::mem::take(&mut open.fields);
+        self.write_record(&head.into_bytes(), &fields)
+    }
+
+    fn write_whole_record(&mut self, fields: &[u8]) -> io::Result<()> {
+        self.write_record(fields, &[])?;
+        self.whole_length = self.length;
+        Ok(())
+    }
+
+    fn write_record(&mut self, head: &[u8], events: &[u8]) -> io::Result<()> {
+        let checksum = crc32c::crc32c_append(crc32c::crc32c(head), events).to_le_bytes();
+        let record = [head, events, &[CHECKSUM_TAG], &checksum].concat();
+        let bytes = MessageWriter::default().with_bytes(1, &record).into_bytes();
+        self.to.write_all(&bytes)?;
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+fn start_record(time: UtcTimestamp) -> MessageWriter {
+    MessageWriter::default().with_number(TIME_FIELD, time.0.cast_unsigned())
+}

@@ -1,0 +1,422 @@
+//! The store at a past revision: the rows of a base, and then one row for each event. Event *i* of revision *R* is the row (*R*, *i*).
+//!
+//! Memory: that of a [`BoundedKeyMap`], a bit for each row if the result is compacted, and about 60 bytes for each lease.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufWriter};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context as Digest, SHA256};
+
+use super::{ChangeRecord, LeaseAnswer, SegmentError, SegmentFile};
+use crate::error::{Error, Result};
+use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseRewriter, PageSet, TreeWalk};
+use crate::format::hashkv::{FileHashKv, RetainedRows, RowTaker, hash_rows};
+use crate::format::mvcc::{BoundedKeyMap, KEY_BUCKET, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
+use crate::format::proto::MessageWriter;
+use crate::format::read_ahead::run_with_read_ahead;
+use crate::format::schema::LeaseRecord;
+use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
+use crate::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
+use crate::format::trailer::to_hex;
+use crate::units::UtcTimestamp;
+
+/// The TTL in seconds of a lease that had ended before the follower could ask for it. Without a lease, its keys would never expire.
+pub const GUESSED_LEASE_TTL: i64 = 60;
+const BUFFER_SIZE: usize = 256 << 10;
+
+/// The last change to apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PastLimit {
+    /// This revision, which the segments must reach.
+    Revision(i64),
+    /// The revision before the first one that was received after this time.
+    Time(UtcTimestamp),
+    /// The last revision of the segments.
+    End,
+}
+
+/// The history that a new snapshot keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PastCompaction {
+    /// All that the base and the segments have.
+    Keep,
+    /// From this revision on.
+    At(i64),
+    /// Only the newest revision.
+    All,
+}
+
+/// A snapshot that was made of a base and changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PastSnapshot {
+    pub base_revision: i64,
+    pub revision: i64,
+    /// The time at which that revision was received, if the segments have it.
+    pub time: Option<UtcTimestamp>,
+    /// Number of events that were applied.
+    pub changes: u64,
+    /// Size of the file in bytes.
+    pub size: u64,
+    /// SHA-256 of the data, in hex; the file has it at its end.
+    pub sha256: String,
+    /// Number of leases with keys that got [`GUESSED_LEASE_TTL`].
+    pub guessed_leases: u64,
+    /// Number of leases that are kept from the base, where they had no keys. They may have ended since.
+    pub keyless_leases: u64,
+}
+
+/// A base with the changes after it.
+#[derive(Debug, Clone, Copy)]
+pub struct PastStore<'p> {
+    pub base: &'p BoltFile,
+    /// In the order of their revisions. Revisions that the base or an earlier segment has are skipped. Segments after the limit only
+    /// provide answers about leases, so damage in them is no error.
+    pub segments: &'p [SegmentFile],
+    pub until: PastLimit,
+}
+
+/// The position of one pass through the segments.
+struct ChangeCursor<'c> {
+    until: PastLimit,
+    reached: PastSnapshot,
+    /// The limit was reached.
+    is_done: bool,
+    /// The rest of the pass is not needed.
+    is_stopped: bool,
+    take: RowTaker<'c>,
+    take_answer: &'c mut dyn FnMut(LeaseAnswer),
+}
+
+impl PastStore<'_> {
+    /// Computes the hash that a member reports at the limit, if it was compacted at that revision. No file is written.
+    ///
+    /// # Errors
+    /// The base or a segment is damaged, or a revision is missing.
+    pub fn compute_hashkv(&self, compacted: Option<i64>) -> Result<FileHashKv> {
+        hash_rows(self.base, None, compacted, &mut |take| self.walk_rows(take, &mut |_| ()).map(drop))
+    }
+
+    /// Writes a snapshot with its SHA-256 into an empty file that is open for reading and writing. The caller syncs it. The base's
+    /// [`BoltFile::read_control`] stops the work.
+    ///
+    /// # Errors
+    /// The base or a segment is damaged, a revision is missing, or the file cannot be written.
+    pub fn write_snapshot(&self, to: &File, path: &Path, compaction: PastCompaction) -> Result<PastSnapshot> {
+        let retained = self.find_retained_rows(compaction)?;
+        let out = BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, to), path, self.base.active_meta().page_size)?;
+        let mut database = DatabaseRewriter::new(self.base, out);
+        let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
+        let (mut answers, mut ordinal) = (Vec::new(), 0);
+        let reached = database.write_bucket(KEY_BUCKET, |push| {
+            let mut written = Ok(());
+            let take: RowTaker<'_> = &mut |key, value, change, pair| {
+                leases.add_row(change, &pair);
+                if retained.as_ref().is_none_or(|retained| retained.survives(ordinal, change)) {
+                    written = push(key, value);
+                }
+                ordinal += 1;
+                written.is_ok()
+            };
+            let reached = self.walk_rows(take, &mut |answer| add_answer(&mut answers, answer));
+            written?;
+            reached
+        })?;
+        while leases.finish_pass() {
+            let take: RowTaker<'_> = &mut |_, _, change, pair| {
+                leases.add_row(change, &pair);
+                true
+            };
+            self.walk_rows(take, &mut |_| ())?;
+        }
+        leases.apply_answers(&answers, reached.revision);
+        let mut snapshot = reached;
+        database.write_bucket(LeaseRecord::BUCKET, |push| leases.write_rows(push, &mut snapshot))?;
+        if let Some(retained) = &retained {
+            let rows = self.read_compacted_meta(retained.compacted_revision())?;
+            database.write_bucket(b"meta", |push| rows.iter().try_for_each(|(key, value)| push(key, value)))?;
+        }
+        drop(database.finish()?);
+        self.base.check_unchanged_content()?;
+        (snapshot.size, snapshot.sha256) = self.append_hash(to, path)?;
+        Ok(snapshot)
+    }
+
+    fn read_base_revision(&self) -> storage_error::Result<i64> {
+        Ok(read_revision_range(self.base, &read_applied_state(self.base)?)?.newest_revision())
+    }
+
+    /// Finds the rows that a compaction keeps. Returns `None` if there is nothing to compact.
+    fn find_retained_rows(&self, compaction: PastCompaction) -> Result<Option<RetainedRows>> {
+        let at = match (compaction, self.until) {
+            (PastCompaction::Keep, _) => return Ok(None),
+            (PastCompaction::At(at), PastLimit::Revision(last)) => at.min(last),
+            (PastCompaction::All, PastLimit::Revision(last)) => last,
+            (PastCompaction::At(at), _) => at.min(self.find_last_revision()?),
+            (PastCompaction::All, _) => self.find_last_revision()?,
+        };
+        if at <= read_applied_state(self.base)?.compacted_range().compacted_revision().unwrap_or(1) {
+            return Ok(None);
+        }
+        let keys = BoundedKeyMap::new(self.base.active_meta().data_length());
+        RetainedRows::find_newest_rows(&mut |take| self.walk_rows(take, &mut |_| ()).map(drop), at, at, keys).map(Some)
+    }
+
+    fn find_last_revision(&self) -> Result<i64> {
+        Ok(self.walk_changes(&mut |_, _, _, _| true, &mut |_| ())?.revision)
+    }
+
+    /// Passes all rows up to the limit to `take`, until it returns `false`.
+    fn walk_rows(&self, take: RowTaker<'_>, take_answer: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+        let mut goes_on = true;
+        run_with_read_ahead(self.base, |gate| {
+            for_each_row(self.base, Some(gate), |row, change, pair| {
+                goes_on = take(row.key, row.value, change, pair);
+                goes_on
+            })
+        })?;
+        if goes_on { self.walk_changes(take, take_answer) } else { Ok(PastSnapshot::default()) }
+    }
+
+    fn walk_changes(&self, take: RowTaker<'_>, take_answer: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+        let (base, until) = (self.read_base_revision()?, self.until);
+        let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
+        let is_done = until == PastLimit::Revision(base);
+        let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_answer };
+        if let PastLimit::Revision(asked) = until
+            && asked < base
+        {
+            return Err(StorageError::new(self.base.file_location(), SegmentError::BeforeBase { base, asked }).into());
+        }
+        for segment in self.segments {
+            let is_needed = !cursor.is_done;
+            match self.read_segment(segment, &mut cursor) {
+                Err(error) if is_needed || error.code() == "interrupted" => return Err(error),
+                _ if cursor.is_stopped => return Ok(cursor.reached),
+                _ => {}
+            }
+        }
+        match until {
+            PastLimit::Revision(asked) if !cursor.is_done => {
+                let path = self.segments.last().map_or(self.base.path(), |segment| &segment.shown_path);
+                let flaw = SegmentError::EndsEarly { last: cursor.reached.revision, asked };
+                Err(StorageError::new(FileLocation::for_file(path), flaw).into())
+            }
+            _ => Ok(cursor.reached),
+        }
+    }
+
+    /// Reads a segment to its end, also beyond the limit: only there its SHA-256 is known.
+    fn read_segment(&self, segment: &SegmentFile, cursor: &mut ChangeCursor<'_>) -> Result<()> {
+        let place = || FileLocation::for_file(&segment.shown_path);
+        let mut reader = segment.open()?;
+        while let Some(record) = reader.next_record()?.filter(|_| !cursor.is_stopped) {
+            if self.base.read_control().is_stopped() {
+                return Err(StorageError::new(place(), StorageFileError::Stopped).into());
+            }
+            cursor.add_record(&record, &place)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the rows of the bucket `meta` after a compaction.
+    fn read_compacted_meta(&self, compacted: i64) -> storage_error::Result<BucketRows> {
+        let mut rows = BucketRows::new();
+        for_each_record(self.base, b"meta", |key, value| {
+            rows.insert(key.to_vec(), value.to_vec());
+            Ok(())
+        })?;
+        for name in ["scheduledCompactRev", "finishedCompactRev"] {
+            rows.insert(name.into(), MvccRevision { main: compacted, sub: 0 }.to_row_key());
+        }
+        Ok(rows)
+    }
+
+    /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so the file is read
+    /// again.
+    fn append_hash(&self, file: &File, path: &Path) -> Result<(u64, String)> {
+        let wrong = |flaw: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), flaw));
+        let failed = |error: io::Error| wrong(StorageFileError::Write(error));
+        let (mut digest, mut buffer, mut size) = (Digest::new(&SHA256), vec![0; BUFFER_SIZE], 0);
+        while let read @ 1.. = file.read_at(&mut buffer, size).map_err(failed)? {
+            if self.base.read_control().is_stopped() {
+                return Err(wrong(StorageFileError::Stopped));
+            }
+            digest.update(buffer.get(..read).unwrap_or_default());
+            size += read as u64;
+        }
+        let sum = digest.finish();
+        file.write_all_at(sum.as_ref(), size).map_err(failed)?;
+        Ok((size + sum.as_ref().len() as u64, to_hex(sum.as_ref())))
+    }
+}
+
+impl ChangeCursor<'_> {
+    fn add_record(&mut self, record: &ChangeRecord<'_>, place: &dyn Fn() -> FileLocation) -> storage_error::Result<()> {
+        record.lease.into_iter().for_each(&mut self.take_answer);
+        let (Some(main), last) = (record.revision, self.reached.revision) else { return Ok(()) };
+        if main == last {
+            self.reached.time.get_or_insert(record.time);
+        }
+        if self.is_done || main <= last {
+            return Ok(());
+        }
+        // A hole comes first: the missing revisions may have been received before the limit.
+        if main - 1 != last {
+            return Err(StorageError::new(place(), SegmentError::Hole { last, found: main }));
+        }
+        if record.earlier_events == 0 && matches!(self.until, PastLimit::Time(time) if record.time > time) {
+            self.is_done = true;
+            return Ok(());
+        }
+        for (sub, event) in (record.earlier_events.cast_signed()..).zip(record.events()) {
+            let change = RowKey { rev: MvccRevision { main, sub }, is_tombstone: event.is_deletion };
+            let (mut key, tombstone) = (change.rev.to_row_key(), event.is_deletion.then(|| encode_tombstone(event.kv)));
+            key.extend(event.is_deletion.then_some(b't'));
+            let value = tombstone.as_deref().unwrap_or(event.kv);
+            let pair = change.parse_value(value).map_err(|flaw: RowError| StorageError::new(place(), flaw))?;
+            self.reached.changes += 1;
+            if !(self.take)(&key, value, change, pair) {
+                self.is_stopped = true;
+                return Ok(());
+            }
+        }
+        if !record.is_fragment {
+            (self.reached.revision, self.reached.time) = (main, Some(record.time));
+            self.is_done = self.until == PastLimit::Revision(main);
+        }
+        Ok(())
+    }
+}
+
+/// The row of a deletion has only the key, while its event has the revision too.
+fn encode_tombstone(kv: &[u8]) -> Vec<u8> {
+    match StoredKeyValue::parse(kv).unwrap_or_default().key {
+        [] => Vec::new(),
+        key => MessageWriter::default().with_bytes(1, key).into_bytes(),
+    }
+}
+
+fn for_each_record(
+    image: &BoltFile,
+    bucket: &[u8],
+    mut take: impl FnMut(&[u8], &[u8]) -> storage_error::Result<()>,
+) -> storage_error::Result<()> {
+    let Some(bucket) = image.find_bucket(bucket)? else { return Ok(()) };
+    let mut visited = PageSet::new(image.active_meta().pages);
+    let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
+    while let Some(row) = walk.next_row()? {
+        take(row.key, row.value)?;
+    }
+    Ok(())
+}
+
+/// Collects an answer. When the list is full, it drops those that repeat the TTL before them, so it grows with the leases only.
+fn add_answer(answers: &mut Vec<LeaseAnswer>, answer: LeaseAnswer) {
+    if answers.len() == answers.capacity() {
+        answers.sort_by_key(|answer| (answer.id, answer.revision));
+        answers.dedup_by_key(|answer| (answer.id, answer.ttl));
+        answers.reserve(answers.len() / 2);
+    }
+    answers.push(answer);
+}
+
+// Leases. No event says that a lease was granted or has ended, so their keys decide.
+//
+// | lease | in the snapshot |
+// | ----- | --- |
+// | has keys at the limit | yes, with the TTL of the last question up to the limit, or else of the base, or else of the next question |
+// | had keys in the base or after it, and has none at the limit | no: most leases lose their keys by ending |
+// | is in the base, and has had no keys | yes, as in the base |
+
+#[derive(Debug, Clone, Copy, Default)]
+struct PastLease {
+    /// Granted and remaining TTL, if they are known.
+    ttl: i64,
+    remaining: i64,
+    /// The revision of the answer that gave the TTL; 0 for the base.
+    since: Option<i64>,
+    had_keys: bool,
+    has_keys: bool,
+}
+
+struct PastLeases {
+    /// Ordered as in the database.
+    leases: BTreeMap<u64, PastLease>,
+    /// The lease of each key that has one.
+    keys: BoundedKeyMap<i64>,
+    base_revision: i64,
+    is_after_base: bool,
+}
+
+impl PastLeases {
+    fn new(base: &BoltFile, base_revision: i64) -> storage_error::Result<Self> {
+        let mut leases = BTreeMap::new();
+        for_each_record(base, LeaseRecord::BUCKET, |key, value| {
+            let place = |flaw| StorageError::new(base.file_location().in_bucket(LeaseRecord::BUCKET), flaw);
+            let LeaseRecord { id, ttl, remaining } = LeaseRecord::parse(key, value).map_err(place)?;
+            leases.insert(id.0, PastLease { ttl, remaining, since: Some(0), ..PastLease::default() });
+            Ok(())
+        })?;
+        Ok(PastLeases { leases, keys: BoundedKeyMap::new(0), base_revision, is_after_base: false })
+    }
+
+    fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {
+        if change.rev.main > self.base_revision && !std::mem::replace(&mut self.is_after_base, true) {
+            for id in self.keys.iter_facts() {
+                self.leases.entry(id.cast_unsigned()).and_modify(|lease| lease.had_keys = true);
+            }
+        }
+        if pair.lease == 0 {
+            return self.keys.remove(pair.key);
+        }
+        self.keys.insert(pair.key, pair.lease);
+        if self.is_after_base {
+            self.leases.entry(pair.lease.cast_unsigned()).and_modify(|lease| lease.had_keys = true);
+        }
+    }
+
+    /// Marks the leases that have keys. Returns `true` if the rows are needed again, for more keys.
+    fn finish_pass(&mut self) -> bool {
+        for id in self.keys.iter_facts() {
+            self.leases.entry(id.cast_unsigned()).or_default().has_keys = true;
+        }
+        self.is_after_base = false;
+        self.keys.select_next_share()
+    }
+
+    fn apply_answers(&mut self, answers: &[LeaseAnswer], limit: i64) {
+        for answer in answers {
+            let Some(lease) = self.leases.get_mut(&answer.id.cast_unsigned()) else { continue };
+            let is_better = match lease.since {
+                None => true,
+                Some(since) if since > limit => answer.revision < since,
+                // The base knows more than an answer about an earlier put.
+                Some(since) => answer.revision <= limit && answer.revision > since.max(self.base_revision),
+            };
+            if is_better && lease.has_keys {
+                (lease.ttl, lease.remaining, lease.since) = (answer.ttl, 0, Some(answer.revision));
+            }
+        }
+    }
+
+    fn write_rows(
+        &self,
+        push: &mut dyn FnMut(&[u8], &[u8]) -> storage_error::Result<()>,
+        snapshot: &mut PastSnapshot,
+    ) -> storage_error::Result<()> {
+        for (id, lease) in self.leases.iter().filter(|(_, lease)| lease.has_keys || !lease.had_keys) {
+            snapshot.guessed_leases += u64::from(lease.ttl <= 0);
+            snapshot.keyless_leases += u64::from(!lease.has_keys);
+            let ttl = if lease.ttl > 0 { lease.ttl } else { GUESSED_LEASE_TTL };
+            let mut row = MessageWriter::default().with_number(1, *id).with_number(2, ttl.cast_unsigned());
+            if lease.remaining != 0 {
+                row = row.with_number(3, lease.remaining.cast_unsigned());
+            }
+            push(&id.to_be_bytes(), &row.into_bytes())?;
+        }
+        Ok(())
+    }
+}
