@@ -87,6 +87,21 @@ impl NewFile {
         Ok(new)
     }
 
+    /// Writes to an open file without a name in `folder`. It ends with the process, so it is not synced.
+    pub fn for_unnamed(file: &File, folder: &Path) -> Result<Self> {
+        let file = file.try_clone().map_err(|source| FileWriteError::from_io("write to", folder, source))?;
+        Ok(NewFile::from_open(file, folder, PathBuf::new(), false))
+    }
+
+    /// Returns the path under which the file gets its name.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn has_part_file(&self) -> bool {
+        !self.part.as_os_str().is_empty()
+    }
+
     fn from_open(file: File, path: &Path, part: PathBuf, force: bool) -> Self {
         NewFile {
             path: path.to_owned(),
@@ -129,7 +144,8 @@ impl NewFile {
             let free = held.len().saturating_sub(TRAILER_LEN + usize::from(self.size.is_multiple_of(2)));
             self.file.write_all(held.drain(..free).as_slice()).map_err(OutputFailed)?;
         } else {
-            self.file.write_all(bytes).map_err(|source| FileWriteError::from_io("write", &self.part, source))?;
+            let (doing, path) = if self.has_part_file() { ("write", &self.part) } else { ("write to", &self.path) };
+            self.file.write_all(bytes).map_err(|source| FileWriteError::from_io(doing, path, source))?;
         }
         self.whole.update(bytes);
         // The last bytes may be the trailer, which is not part of the data's digest.
@@ -157,7 +173,7 @@ impl NewFile {
         }
         if let Some(held) = &self.held {
             self.file.write_all(held).map_err(OutputFailed)?;
-        } else {
+        } else if self.has_part_file() {
             self.finish()?;
         }
         let whole = std::mem::replace(&mut self.whole, Digest::new(&SHA256)).finish();

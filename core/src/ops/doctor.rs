@@ -90,7 +90,8 @@ impl Operation for DoctorOperation {
         let ctx = &ctx.with_cluster(cluster);
         crate::change::unreachable_cluster::find_other_members(ctx).await?;
         let cluster = ctx.require_cluster()?;
-        let read_own_backups = |view: &ClusterView| read_backups(cluster.profile().backups.as_deref(), view);
+        let read_own_backups =
+            async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
         let (findings, members) = match facts::gather_facts(ctx, sample, read_own_backups).await {
             Ok(facts) => judge_and_record(ctx, facts).await?,
             Err(error) if is_no_answer(&error) => {
@@ -139,9 +140,13 @@ async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Res
     Ok((checks::run_checks(&facts), facts.members.len()))
 }
 
-pub(super) fn read_backups(folder: Option<&std::path::Path>, view: &ClusterView) -> BackupFacts {
+pub(super) async fn read_backups(
+    ctx: &CallContext<'_>,
+    folder: Option<&std::path::Path>,
+    view: &ClusterView,
+) -> BackupFacts {
     let Some(folder) = folder else { return BackupFacts::NoFolder };
-    match list_sound_backups(folder, view.cluster_id) {
+    match list_sound_backups(ctx, folder, view.cluster_id).await {
         Ok(sound) => BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound },
         Err(error) => BackupFacts::Unreadable(error.to_single_line()),
     }

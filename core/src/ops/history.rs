@@ -395,7 +395,7 @@ async fn stream_changes(
         .await?
         .filter(|compacted| *compacted > from);
     if let Some(compacted) = compacted {
-        ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted));
+        ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted).await);
     }
     let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
     // The puts of one key are few, and tell the causes of its deletions.
@@ -423,7 +423,7 @@ fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) ->
     }
 }
 
-fn warn_compacted(
+async fn warn_compacted(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     filter: &ChangeFilter,
@@ -431,7 +431,7 @@ fn warn_compacted(
 ) -> OperationEvent {
     let time = find_time_of(ctx.caller_dirs(), view.cluster_id, compacted);
     let before = filter.since.or(time).unwrap_or(UtcTimestamp::now());
-    let backup = suggest_backup_before(ctx, view.cluster_id, before);
+    let backup = suggest_backup_before(ctx, view.cluster_id, before).await;
     OperationEvent::Warning { message: describe_compacted(&filter.keys, compacted, time, backup.as_deref()) }
 }
 

@@ -85,7 +85,8 @@ impl Operation for RecordOperation {
         }
         let mut file = NewFile::create(&path, true)?;
         let folder = backups.or_else(|| profile.backups.clone());
-        let mut facts = gather_facts(ctx, sample, |view| read_backups(folder.as_deref(), view)).await?;
+        let mut facts =
+            gather_facts(ctx, sample, async |view| read_backups(ctx, folder.as_deref(), view).await).await?;
         remove_secrets(&mut facts);
         let mut recording = Recording {
             form: RECORDING_FORMAT,
@@ -95,7 +96,7 @@ impl Operation for RecordOperation {
             answers: Default::default(),
             former: Vec::new(),
         };
-        record_backups(&mut recording, folder);
+        record_backups(ctx, &mut recording, folder).await;
         record_plan_inputs(ctx, &mut recording).await;
         let text = serde_json::to_string_pretty(&recording).map_err(Error::internal)? + "\n";
         file.write(text.as_bytes())?;

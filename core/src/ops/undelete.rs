@@ -67,7 +67,7 @@ impl ClusterChange for UndeleteOperation {
         refuse_kubernetes_key(&keys, &observed, Some("--revision REVISION".to_owned()))?;
         match (args.at.take(), &args.snapshot) {
             (Some(at), _) => args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0),
-            (None, Some(file)) => warn_of_other_cluster(ctx, view, file),
+            (None, Some(file)) => warn_of_other_cluster(ctx, view, file).await,
             (None, None) if args.revision.is_none() => {
                 args.revision = Some(find_last_deletion(ctx, view, &keys, observed.revision).await?.0 - 1);
             }
@@ -76,10 +76,10 @@ impl ClusterChange for UndeleteOperation {
         let mut kubernetes = observed.kubernetes;
         let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
         let missing = count_missing_keys(ctx, &keys, &choose_source(&args)?, NAMED_KEYS, check).await;
-        let missing = missing.map_err(|error| match error.code() {
-            "compacted" => HistoryCompacted { keys: keys.clone(), backup: suggest_backup(ctx, view.cluster_id) }.into(),
-            _ => crate::rpc::name_revision_argument(error),
-        })?;
+        if missing.as_ref().is_err_and(|error| error.code() == "compacted") {
+            return Err(HistoryCompacted { keys, backup: suggest_backup(ctx, view.cluster_id).await }.into());
+        }
+        let missing = missing.map_err(crate::rpc::name_revision_argument)?;
         view.inputs.keys = Some(ObservedKeys {
             revision: find_planned_start(ctx).unwrap_or(observed.revision),
             count: missing.count,
@@ -154,7 +154,7 @@ async fn find_last_deletion(
     // The state before a deletion at the compacted revision is gone.
     let readable = deletions.revisions.filter(|(_, last)| compacted.is_none_or(|compacted| *last > compacted));
     let Some((first, last)) = readable else {
-        let (keys, backup) = (keys.clone(), suggest_backup(ctx, view.cluster_id));
+        let (keys, backup) = (keys.clone(), suggest_backup(ctx, view.cluster_id).await);
         return Err(NoDeletionFound { keys, compacted, backup }.into());
     };
     if first < last && matches!(keys, KeySelection::Prefix(_)) {
@@ -169,8 +169,10 @@ async fn find_last_deletion(
 }
 
 /// Warns if a snapshot is the backup of another cluster.
-fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: &Path) {
-    if let Some(other) = find_backup(file).map(|backup| backup.cluster_id).filter(|id| *id != view.cluster_id) {
+async fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: &Path) {
+    if let Some(other) =
+        find_backup(ctx, file).await.map(|backup| backup.cluster_id).filter(|id| *id != view.cluster_id)
+    {
         let message = format!("{} is a backup of cluster {other}, not of {}", file.display(), view.cluster_id);
         ctx.send_event(&OperationEvent::Warning { message });
     }

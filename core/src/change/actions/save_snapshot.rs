@@ -143,12 +143,12 @@ pub(crate) async fn save_snapshot(
 pub(crate) async fn save_from_member(
     ctx: &CallContext<'_>,
     view: &ClusterView,
-    path: &Path,
+    file: NewFile,
     wanted: Option<&MemberRef>,
 ) -> Result<SavedSnapshot> {
-    let start = Instant::now();
+    let (start, path) = (Instant::now(), file.path().to_owned());
     let chosen = choose_member(view, wanted, None)?;
-    save_to_file(ctx, NewFile::create(path, false)?, path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
+    save_to_file(ctx, file, &path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
 }
 
 /// The default time for which a member may send nothing.

@@ -338,14 +338,14 @@ pub(crate) async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) 
 pub(crate) async fn gather_facts(
     ctx: &CallContext<'_>,
     sample: Duration,
-    read_backups: impl FnOnce(&ClusterView) -> BackupFacts,
+    read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
 ) -> Result<ClusterFacts> {
     let (start, cluster) = (Instant::now(), ctx.require_cluster()?);
     let seeds = join_all(cluster.seed_endpoints().iter().map(|endpoint| ask_seed(cluster, endpoint)));
     let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
-    let (backups, noted_revision) = (read_backups(&view), find_last_sample(ctx.caller_dirs(), view.cluster_id));
+    let (backups, noted_revision) = (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| look_first(ctx, cluster, &view, member)));
     let (mut looks, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;

@@ -6,6 +6,8 @@
 //! One run at a time holds the lock of a cluster. Many network shares lock only within one machine, so a `.maker` file identifies the
 //! machine that saves a backup. It is created first and reserves the name. Unfinished backups of other machines are removed only if they
 //! have not changed for an hour.
+//!
+//! Encrypted backups have a random tag in their names, like those in a store. Versions without encryption ignore such names.
 
 #[cfg(test)]
 mod tests;
@@ -23,29 +25,84 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::args::BadArgument;
+use crate::caller_dirs::is_store_address;
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result};
 use crate::file::{LockedFile, io_error_code, is_abandoned, sync_folder};
+use crate::format::history_digest::HistoryDigest;
 use crate::id::{ClusterId, MemberId, Revision};
+use crate::random::random_number;
 use crate::text_file::decode_text;
 
 /// The time format in backup names, in UTC.
 const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
+/// The length of the random tag in a name.
+const TAG_DIGITS: usize = 8;
+
 /// An invalid backup: it has a backup's name, but is incomplete or unreadable. It is never deleted.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct InvalidBackup {
-    pub(super) path: PathBuf,
+pub(crate) struct InvalidBackup {
+    pub(crate) path: PathBuf,
     /// The cluster ID in its name.
-    pub(super) cluster_id: Option<ClusterId>,
-    pub(super) problem: String,
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) problem: String,
 }
 
 /// The contents of a backup folder, newest backups first.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct FolderContents {
-    pub(super) backups: Vec<BackupFile>,
-    pub(super) invalid: Vec<InvalidBackup>,
+pub(crate) struct FolderContents {
+    pub(crate) backups: Vec<BackupFile>,
+    pub(crate) invalid: Vec<InvalidBackup>,
+    #[serde(skip)]
+    pub(super) unnoted: Vec<UnnotedFile>,
+}
+
+/// A snapshot in a store whose note is not written yet, or is deleted already.
+#[derive(Debug)]
+pub(super) struct UnnotedFile {
+    pub(super) path: PathBuf,
+    /// True if no run works on it any more. It is also among the invalid backups then.
+    pub(super) is_abandoned: bool,
+}
+
+impl FolderContents {
+    pub(super) fn sort(mut self) -> Self {
+        let order = |backup: &BackupFile| (backup.note.time, backup_number(&backup.path));
+        self.backups.sort_by(|a, b| (order(b), &b.path).cmp(&(order(a), &a.path)));
+        self.invalid.sort_by(|a, b| b.path.cmp(&a.path));
+        self
+    }
+}
+
+/// Reads the backups of a folder or a store.
+///
+/// # Errors
+/// They cannot be listed.
+pub(crate) async fn read_backups(ctx: &CallContext<'_>, address: &Path) -> Result<FolderContents> {
+    if is_store_address(address) {
+        super::bucket::read_bucket(ctx, address).await.map_err(|error| error.for_argument("folder"))
+    } else {
+        read_folder(address)
+    }
+}
+
+/// Like [`read_backups`], for a folder that may not exist yet.
+pub(super) async fn read_backups_if_any(ctx: &CallContext<'_>, address: &Path) -> Result<FolderContents> {
+    if !is_store_address(address) && is_gone(address) {
+        Ok(FolderContents::default())
+    } else {
+        read_backups(ctx, address).await
+    }
+}
+
+/// Returns true if a file ends like the snapshot of a backup.
+pub(super) fn is_snapshot_name(path: &Path) -> bool {
+    strip_age(path).extension().is_some_and(|end| end == "db")
+}
+
+fn strip_age(path: &Path) -> PathBuf {
+    if path.extension().is_some_and(|end| end == "age") { path.with_extension("") } else { path.to_owned() }
 }
 
 /// Reads a folder. Unrelated files are ignored.
@@ -63,16 +120,18 @@ pub(super) fn read_folder(folder: &Path) -> Result<FolderContents> {
             contents.invalid.extend(find_orphaned_note(&path));
         }
         // A link such as `latest.db` is a second name, not a second backup.
-        if end != "db" || path.is_symlink() && !has_backup_name(&path) {
+        if !is_snapshot_name(&path) || path.is_symlink() && !has_backup_name(&path) {
             continue;
         }
         match path.metadata() {
-            Ok(meta) if meta.is_file() => match read_backup(&path) {
-                Ok(backup) => contents.backups.extend(backup),
-                // Another run has just deleted it.
-                Err(_) if is_gone(&path) => {}
-                Err(invalid) => contents.invalid.push(invalid),
-            },
+            Ok(meta) if meta.is_file() => {
+                match judge_backup(&path, read_note(&path), path.metadata().map(|meta| meta.len())) {
+                    Ok(backup) => contents.backups.extend(backup),
+                    // Another run has just deleted it.
+                    Err(_) if is_gone(&path) => {}
+                    Err(invalid) => contents.invalid.push(invalid),
+                }
+            }
             Ok(meta) => {
                 let kind = if meta.is_dir() { "it is a folder" } else { "it is not a regular file" };
                 contents.invalid.extend(find_invalid_name(&path, kind));
@@ -86,14 +145,11 @@ pub(super) fn read_folder(folder: &Path) -> Result<FolderContents> {
             Err(error) => contents.invalid.extend(find_invalid_name(&path, &format!("it cannot be read: {error}"))),
         }
     }
-    let order = |backup: &BackupFile| (backup.note.time, backup_number(&backup.path));
-    contents.backups.sort_by(|a, b| (order(b), &b.path).cmp(&(order(a), &a.path)));
-    contents.invalid.sort_by(|a, b| b.path.cmp(&a.path));
-    Ok(contents)
+    Ok(contents.sort())
 }
 
 /// Reports a file with a backup's name that is no backup.
-fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
+pub(super) fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
     let name = BackupFileName::from_path(path)?;
     Some(InvalidBackup { path: path.to_owned(), cluster_id: Some(name.cluster_id), problem: problem.to_owned() })
 }
@@ -101,8 +157,10 @@ fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
 /// Reports a note without its snapshot. While a backup is added or deleted, its snapshot has one of two names. On deletion, the note is
 /// removed before the second name.
 fn find_orphaned_note(note: &Path) -> Option<InvalidBackup> {
-    let path = note.with_extension("db");
-    let has_one = !is_gone(&unfinished_path(&path)) || !is_gone(&path) || !is_gone(&unfinished_path(&path));
+    let ends: &[&str] = if BackupFileName::from_path(note)?.is_tagged { &["db", "db.age"] } else { &["db"] };
+    let exists =
+        |path: PathBuf| !is_gone(&unfinished_path(&path)) || !is_gone(&path) || !is_gone(&unfinished_path(&path));
+    let has_one = ends.iter().map(|end| note.with_extension(end)).any(exists);
     find_invalid_name(note, "its snapshot is missing").filter(|_| !has_one && !is_gone(note))
 }
 
@@ -111,11 +169,22 @@ pub(super) fn is_gone(path: &Path) -> bool {
     matches!(path.symlink_metadata(), Err(error) if error.kind() == io::ErrorKind::NotFound)
 }
 
-fn read_backup(path: &Path) -> Result<Option<BackupFile>, InvalidBackup> {
-    let name = BackupFileName::from_path(path);
+/// Holds a snapshot's name and size against its note. It returns none for a file of another tool.
+pub(super) fn judge_backup(
+    path: &Path,
+    note: Result<BackupNote, NoteError>,
+    size: io::Result<u64>,
+) -> Result<Option<BackupFile>, InvalidBackup> {
+    let is_encrypted = strip_age(path) != path;
+    // A user may have encrypted a plain backup beside it.
+    let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || !is_encrypted);
     let cluster_id = name.map(|name| name.cluster_id);
     let invalid = |problem: String| InvalidBackup { path: path.to_owned(), cluster_id, problem };
-    let note = match (read_note(path), cluster_id) {
+    let note = match (note, cluster_id) {
+        (Ok(note), None) if note.is_encrypted() != is_encrypted => return Ok(None),
+        (Ok(note), Some(_)) if note.is_encrypted() != is_encrypted => {
+            return Err(invalid("its note describes another file".to_owned()));
+        }
         (Ok(note), _) => note,
         (Err(NoteError::Newer(form)), _) => {
             return Err(invalid(format!("its note has format {form}, but this etcdsh supports only {}", NOTE_FORMAT)));
@@ -127,7 +196,7 @@ fn read_backup(path: &Path) -> Result<Option<BackupFile>, InvalidBackup> {
             return Err(invalid(format!("its note cannot be read: {reason}")));
         }
     };
-    match path.metadata().map(|meta| meta.len()) {
+    match size {
         Ok(size) if i64::try_from(size) != Ok(note.size) => {
             Err(invalid(format!("it has {size} bytes, but its note says {}", note.size)))
         }
@@ -136,36 +205,44 @@ fn read_backup(path: &Path) -> Result<Option<BackupFile>, InvalidBackup> {
     }
 }
 
-/// The parsed name of a backup's file: cluster ID, time, a number if a second has several backups, and the extension.
+/// The parsed name of a backup's file: cluster ID, time, a tag or a number if a second has several backups, and the extension.
 #[derive(Clone, Copy)]
-struct BackupFileName<'n> {
-    cluster_id: ClusterId,
+pub(super) struct BackupFileName<'n> {
+    pub(super) cluster_id: ClusterId,
+    pub(super) time: DateTime<Utc>,
+    pub(super) is_tagged: bool,
     stem: &'n str,
     /// Its number within the second, from 1.
     number: u32,
-    end: &'n str,
+    pub(super) end: &'n str,
 }
 
 impl<'n> BackupFileName<'n> {
-    fn from_path(path: &'n Path) -> Option<Self> {
+    pub(super) fn from_path(path: &'n Path) -> Option<Self> {
         Self::parse(path.file_name()?.to_str()?)
     }
 
-    fn parse(name: &'n str) -> Option<Self> {
+    pub(super) fn parse(name: &'n str) -> Option<Self> {
         let (stem, end) = name.split_once('.')?;
         let (cluster, when) = stem.split_once('-')?;
-        let (time, number) = when.split_once('_').unwrap_or((when, "1"));
-        let is_hex = cluster.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        let cluster_id = u64::from_str_radix(cluster, 16).ok().filter(|_| is_hex)?;
-        NaiveDateTime::parse_from_str(time, NAME_TIME_FORMAT).ok()?;
-        let number = number.parse().ok()?;
-        Some(BackupFileName { cluster_id: ClusterId(cluster_id), stem, number, end })
+        let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let tagged = when.split_once('-').filter(|(_, tag)| tag.len() == TAG_DIGITS && is_hex(tag));
+        let (time, number) = tagged.map(|(time, _)| (time, "1")).or(when.split_once('_')).unwrap_or((when, "1"));
+        let cluster_id = ClusterId(u64::from_str_radix(cluster, 16).ok().filter(|_| is_hex(cluster))?);
+        let time = NaiveDateTime::parse_from_str(time, NAME_TIME_FORMAT).ok()?.and_utc();
+        Some(BackupFileName { cluster_id, time, is_tagged: tagged.is_some(), stem, number: number.parse().ok()?, end })
+    }
+
+    /// Returns the extension of the snapshot that this file belongs to.
+    fn snapshot_end(&self) -> &'static str {
+        if self.end.starts_with("db.age") { "db.age" } else { "db" }
     }
 
     /// Returns true for files of a backup that is being saved or deleted.
     fn is_begun(&self) -> bool {
-        self.end == "db.maker"
-            || self.end.strip_prefix("db.unfinished").is_some_and(|rest| rest.is_empty() || rest.ends_with(".part"))
+        let end = self.end.strip_prefix(self.snapshot_end()).unwrap_or_default();
+        end == ".maker"
+            || end.strip_prefix(".unfinished").is_some_and(|rest| rest.is_empty() || rest.ends_with(".part"))
     }
 }
 
@@ -179,6 +256,11 @@ fn backup_number(path: &Path) -> u32 {
     BackupFileName::from_path(path).map_or(1, |name| name.number)
 }
 
+/// Returns a name that no other run chooses.
+pub(super) fn choose_tagged_name(cluster_id: ClusterId, time: DateTime<Utc>, end: &str) -> String {
+    format!("{cluster_id}-{}-{:0TAG_DIGITS$x}.{end}", time.format(NAME_TIME_FORMAT), random_number() >> 32)
+}
+
 /// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a folder. Its number is higher than
 /// all others of that second, even if earlier backups were deleted.
 fn reserve_path(folder: &Path, cluster_id: ClusterId, time: DateTime<Utc>, maker: &str) -> io::Result<PathBuf> {
@@ -186,31 +268,37 @@ fn reserve_path(folder: &Path, cluster_id: ClusterId, time: DateTime<Utc>, maker
     let mut last = 0;
     for file in std::fs::read_dir(folder)? {
         let name = file?.file_name();
-        let name = name.to_str().and_then(BackupFileName::parse).filter(|name| name.stem.starts_with(&first));
+        let name = name
+            .to_str()
+            .and_then(BackupFileName::parse)
+            .filter(|name| name.stem.starts_with(&first) && !name.is_tagged);
         last = last.max(name.map_or(0, |name| name.number));
     }
     loop {
         let number = if last == 0 { String::new() } else { format!("_{}", u64::from(last) + 1) };
         let path = folder.join(format!("{first}{number}.db"));
-        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(maker_path(&path)) {
+        match write_maker(&path, maker) {
             // Another machine has just reserved it.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => last = last.saturating_add(1),
-            made => {
-                // A full disk is reported later, with details. Without its content, the file counts as another machine's.
-                let _ = made?.write_all(maker.as_bytes());
-                return Ok(path);
-            }
+            made => return made.map(|()| path),
         }
     }
 }
 
+fn write_maker(path: &Path, maker: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(maker_path(path))?;
+    // A full disk is reported later, with details. Without its content, the file counts as another machine's.
+    let _ = file.write_all(maker.as_bytes());
+    Ok(())
+}
+
 fn unfinished_path(path: &Path) -> PathBuf {
-    path.with_extension("db.unfinished")
+    path.with_added_extension("unfinished")
 }
 
 /// Returns the path of the file that identifies the machine.
 fn maker_path(path: &Path) -> PathBuf {
-    path.with_extension("db.maker")
+    path.with_added_extension("maker")
 }
 
 /// Identifies the scope of a file lock: the machine, and the device of the mounted disk or share.
@@ -222,8 +310,8 @@ fn lock_scope(folder: &Path) -> String {
 }
 
 /// The lock on a cluster's backups in a folder, held until it is dropped.
-pub(super) struct BackupFolderLock<'f> {
-    folder: &'f Path,
+pub(super) struct BackupFolderLock {
+    folder: PathBuf,
     cluster_id: ClusterId,
     /// False if the file system does not support locks.
     locked: bool,
@@ -231,12 +319,12 @@ pub(super) struct BackupFolderLock<'f> {
     _file: LockedFile,
 }
 
-impl<'f> BackupFolderLock<'f> {
+impl BackupFolderLock {
     /// Creates the folder if necessary, and locks it.
     ///
     /// # Errors
     /// Another run holds the lock, or the folder cannot be created or written.
-    pub(super) fn acquire(folder: &'f Path, cluster_id: ClusterId) -> Result<Self> {
+    pub(super) fn acquire(folder: &Path, cluster_id: ClusterId) -> Result<Self> {
         BackupFolderError::check_folder(folder)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.map_err(|source| BackupFolderError::from_io("create", folder, source))?;
@@ -250,7 +338,7 @@ impl<'f> BackupFolderLock<'f> {
             }
             Err(TryLockError::Error(_)) => false,
         };
-        Ok(BackupFolderLock { folder, cluster_id, locked, scope: lock_scope(folder), _file: LockedFile(file) })
+        Ok(BackupFolderLock { folder: folder.to_owned(), cluster_id, locked, scope: lock_scope(folder), _file: LockedFile(file) })
     }
 
     /// Returns true if the lock is effective.
@@ -264,16 +352,16 @@ impl<'f> BackupFolderLock<'f> {
     /// The folder cannot be read.
     pub(super) fn remove_leftovers(&self) -> Result<Vec<(String, Result<()>)>> {
         let (mut leftovers, mut results) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
-        let failed = |source| BackupFolderError::from_io("read", self.folder, source);
-        for file in std::fs::read_dir(self.folder).map_err(failed)? {
+        let failed = |source| BackupFolderError::from_io("read", &self.folder, source);
+        for file in std::fs::read_dir(&self.folder).map_err(failed)? {
             let name = file.map_err(failed)?.file_name();
             let name = name.to_str().and_then(BackupFileName::parse).filter(|name| name.cluster_id == self.cluster_id);
-            if let Some(BackupFileName { stem, end, .. }) = name.filter(|name| name.is_begun()) {
-                leftovers.entry(stem.to_owned()).or_default().push(format!("{stem}.{end}"));
+            if let Some(name @ BackupFileName { stem, end, .. }) = name.filter(|name| name.is_begun()) {
+                leftovers.entry(format!("{stem}.{}", name.snapshot_end())).or_default().push(format!("{stem}.{end}"));
             }
         }
-        for (stem, names) in leftovers {
-            let path = self.folder.join(format!("{stem}.db"));
+        for (snapshot, names) in leftovers {
+            let path = self.folder.join(snapshot);
             if !self.is_abandoned(&path, &names) {
                 continue;
             }
@@ -303,8 +391,19 @@ impl<'f> BackupFolderLock<'f> {
     /// # Errors
     /// The folder cannot be read or written.
     pub(super) fn start_backup(&self, time: DateTime<Utc>) -> Result<PendingBackup> {
-        let path = reserve_path(self.folder, self.cluster_id, time, &self.scope);
-        let path = path.map_err(|source| BackupFolderError::from_io("write to", self.folder, source))?;
+        let path = reserve_path(&self.folder, self.cluster_id, time, &self.scope);
+        let path = path.map_err(|source| BackupFolderError::from_io("write to", &self.folder, source))?;
+        Ok(PendingBackup { unfinished: unfinished_path(&path), path, done: false })
+    }
+
+    /// Starts a new backup with a tagged name.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub(super) fn start_named_backup(&self, name: &str) -> Result<PendingBackup> {
+        let path = self.folder.join(name);
+        write_maker(&path, &self.scope)
+            .map_err(|source| BackupFolderError::from_io("write to", &self.folder, source))?;
         Ok(PendingBackup { unfinished: unfinished_path(&path), path, done: false })
     }
 
@@ -332,7 +431,7 @@ impl<'f> BackupFolderLock<'f> {
     /// # Errors
     /// The disk reports an error.
     fn flush_folder_entries(&self) -> Result<()> {
-        Ok(sync_folder(self.folder).map_err(|source| BackupFolderError::from_io("flush", self.folder, source))?)
+        Ok(sync_folder(&self.folder).map_err(|source| BackupFolderError::from_io("flush", &self.folder, source))?)
     }
 }
 
@@ -371,7 +470,7 @@ impl PendingBackup {
     ///
     /// # Errors
     /// The disk is full or reports an error.
-    pub(super) fn commit(mut self, lock: &BackupFolderLock<'_>, note: BackupNote) -> Result<BackupFile> {
+    pub(super) fn commit(mut self, lock: &BackupFolderLock, note: BackupNote) -> Result<BackupFile> {
         let path = self.path.clone();
         write_note(&path, &note).map_err(|source| BackupFolderError::from_io("write", &note_path(&path), source))?;
         lock.flush_folder_entries()?;
@@ -395,45 +494,51 @@ impl Drop for PendingBackup {
 }
 
 pub(super) const NOTE_FORMAT: u32 = 1;
-/// The maximum size of a note. Usual ones have some hundred bytes.
-const MAX_NOTE_SIZE: u64 = 1 << 16;
+/// The maximum size of a note. Usual ones have at most a few thousand bytes.
+pub(super) const MAX_NOTE_SIZE: u64 = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BackupNote {
-    pub(super) form: u32,
+pub(crate) struct BackupNote {
+    pub(crate) form: u32,
     /// The time at which the snapshot was received. It has no newer data.
     #[serde(serialize_with = "write_time", deserialize_with = "read_time")]
-    pub(super) time: DateTime<Utc>,
-    pub(super) cluster_id: ClusterId,
-    pub(super) member_id: MemberId,
-    pub(super) member: String,
+    pub(crate) time: DateTime<Utc>,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
+    pub(crate) member: String,
     /// The etcd version of the member that it was read from.
-    pub(super) etcd: String,
+    pub(crate) etcd: String,
     /// The etcd version that the data is for.
-    pub(super) version: String,
+    pub(crate) version: String,
     /// The newest revision in it.
-    pub(super) revision: Revision,
+    pub(crate) revision: Revision,
     /// The raft index of the last applied entry.
-    pub(super) raft_index: Option<u64>,
-    pub(super) size: i64,
+    pub(crate) raft_index: Option<u64>,
+    pub(crate) size: i64,
     /// The SHA-256 of the whole file.
-    pub(super) sha256: String,
+    pub(crate) sha256: String,
     /// The CRC-32C of its content, as in `etcdutl snapshot status`.
-    pub(super) hash: u32,
-    pub(super) total_keys: u64,
+    pub(crate) hash: u32,
+    pub(crate) total_keys: u64,
     /// True if it was valid when it was saved.
-    pub(super) verified: bool,
+    pub(crate) verified: bool,
+    /// For an encrypted file, the SHA-256 of the snapshot in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) plain_sha256: Option<String>,
+    /// Stands in for a snapshot that later runs cannot read in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<HistoryDigest>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct BackupFile {
-    pub(super) path: PathBuf,
-    pub(super) note: BackupNote,
+pub(crate) struct BackupFile {
+    pub(crate) path: PathBuf,
+    pub(crate) note: BackupNote,
 }
 
 /// The reasons why a note cannot be used.
 #[derive(Debug)]
-enum NoteError {
+pub(super) enum NoteError {
     Missing,
     /// The file is damaged, or not a note.
     Invalid(String),
@@ -443,7 +548,7 @@ enum NoteError {
 
 impl BackupNote {
     /// Returns an empty note for a planned backup.
-    pub(super) fn for_planned_backup(cluster_id: ClusterId, time: DateTime<Utc>) -> Self {
+    pub(crate) fn for_planned_backup(cluster_id: ClusterId, time: DateTime<Utc>) -> Self {
         BackupNote {
             form: NOTE_FORMAT,
             time,
@@ -459,7 +564,17 @@ impl BackupNote {
             hash: 0,
             total_keys: 0,
             verified: true,
+            plain_sha256: None,
+            history: None,
         }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.plain_sha256.is_some()
+    }
+
+    pub(super) fn to_text(&self) -> serde_json::Result<String> {
+        Ok(serde_json::to_string_pretty(self)? + "\n")
     }
 }
 
@@ -474,18 +589,18 @@ fn read_time<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<DateTi
 }
 
 pub(super) fn note_path(path: &Path) -> PathBuf {
-    path.with_extension("json")
+    strip_age(path).with_extension("json")
 }
 
 /// Returns the path of a note while it is written.
 fn partial_note_path(path: &Path) -> PathBuf {
-    path.with_extension("json.part")
+    note_path(path).with_added_extension("part")
 }
 
 /// Writes the note of a backup atomically.
 pub(super) fn write_note(path: &Path, note: &BackupNote) -> io::Result<()> {
     let part = partial_note_path(path);
-    let text = serde_json::to_string_pretty(note)? + "\n";
+    let text = note.to_text()?;
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
@@ -493,10 +608,6 @@ pub(super) fn write_note(path: &Path, note: &BackupNote) -> io::Result<()> {
 }
 
 fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
-    #[derive(Deserialize)]
-    struct NoteFormat {
-        form: u32,
-    }
     let to_invalid = |error: &dyn std::fmt::Display| NoteError::Invalid(error.to_string());
     let mut text = Vec::new();
     // Opening a named pipe would wait for a writer.
@@ -508,7 +619,16 @@ fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
         return Err(NoteError::Invalid("it is not a file".to_owned()));
     }
     file.take(MAX_NOTE_SIZE).read_to_end(&mut text).map_err(|error| to_invalid(&error))?;
-    let text = decode_text(&text).map_err(|error| to_invalid(&error))?;
+    parse_note(&text)
+}
+
+pub(super) fn parse_note(bytes: &[u8]) -> Result<BackupNote, NoteError> {
+    #[derive(Deserialize)]
+    struct NoteFormat {
+        form: u32,
+    }
+    let to_invalid = |error: &dyn std::fmt::Display| NoteError::Invalid(error.to_string());
+    let text = decode_text(bytes).map_err(|error| to_invalid(&error))?;
     match serde_json::from_str::<NoteFormat>(&text) {
         Ok(NoteFormat { form }) if form > NOTE_FORMAT => Err(NoteError::Newer(form)),
         Ok(_) => serde_json::from_str(&text).map_err(|error| to_invalid(&error)),
@@ -517,7 +637,7 @@ fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
 }
 
 /// Returns the given folder, or the one in the profile.
-pub(super) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
+pub(crate) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(replay) = ctx.replay() {
         return replay.choose_backup_folder(given.as_deref());
     }

@@ -1,15 +1,21 @@
-//! `backup list`: lists the backups in a folder, or finds the one for a point in time.
+//! `backup list`: lists the backups in a folder or a store, or finds the one for a point in time.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 
+use aws_lc_rs::digest::{Context as Digest, SHA256};
 use chrono::{DateTime, Utc};
 
-use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_folder};
-use super::run::{warn_future_times, warn_lost_revisions};
+use super::bucket::{find_object, find_snapshot_objects, forget_copy};
+use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_backups};
+use super::retention::{warn_future_times, warn_lost_revisions};
+use crate::caller_dirs::is_store_address;
 use crate::context::CallContext;
 use crate::context::NotRecorded;
 use crate::error::Result;
-use crate::file_source::{find_snapshots, modified_time, suggest_file};
+use crate::fetch::fetch_file;
+use crate::file::to_hex;
+use crate::file_source::{StopOnDrop, find_snapshots, modified_time, suggest_file};
 use crate::format::archive::ArchiveKind;
 use crate::format::check::check_file;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
@@ -19,7 +25,7 @@ use crate::units::escape_text;
 args! {
     /// Parameters of `backup list`.
     pub struct Args(
-        /// The folder; by default `backups` of the profile.
+        /// The folder or s3://BUCKET/PREFIX; by default `backups` of the profile.
         folder: Option<PathBuf>,
     ) {
         /// List only the newest valid backup of each cluster at this time.
@@ -66,6 +72,8 @@ record! {
         sha256: Option<String>,
         /// The CRC-32C of its content, as in `etcdutl snapshot status`.
         hash: Option<u32>,
+        /// True if the file is encrypted with age.
+        encrypted: bool,
     }
 }
 
@@ -74,12 +82,13 @@ pub(crate) struct BackupList;
 impl Operation for BackupList {
     const CARD: OperationCard = OperationCard {
         name: "backup list",
-        summary: "List the backups in a folder, newest first.",
+        summary: "List the backups in a folder or S3, newest first.",
         details: "The list comes from the notes that `backup run` saves with each backup. The backups themselves are read only with \
                   `--check`. With `--at`, it shows the backup to restore for that time. Backups with a time more than a minute in the \
                   future are listed after all others, with an error, and ignored by `--at`: a clock was wrong. Damaged or incomplete \
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
-                  are listed too, from the folder and its direct subfolders.",
+                  are listed too, from the folder and its direct subfolders. Without its key, an encrypted backup is checked by its \
+                  SHA-256.",
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
@@ -92,6 +101,7 @@ impl Operation for BackupList {
             ),
             example!("Check all backups for damage", folder = "/backup/etcd", check = true),
         ],
+        reads_backup: true,
         ..READS
     };
     type Args = Args;
@@ -108,13 +118,14 @@ impl Operation for BackupList {
                 return Err(NotRecorded("a recording has no files of backups to read".to_owned()).into());
             }
             Some(replay) => replay.read_backups()?,
-            None => (read_folder(&folder)?, Utc::now()),
+            None => (read_backups(ctx, &folder).await?, Utc::now()),
         };
         let others = if others {
             list_others(ctx, &folder, &contents, check).await?
         } else {
-            let warning = ctx.replay().is_none().then(|| warn_only_others(&folder, &contents));
-            warning.flatten().iter().for_each(|warning| ctx.send_event(warning));
+            if ctx.replay().is_none() {
+                warn_only_others(ctx, &folder, &contents).await;
+            }
             Vec::new()
         };
         let first_past = contents.backups.partition_point(|backup| is_in_future(backup, now));
@@ -133,6 +144,9 @@ impl Operation for BackupList {
             warn_lost_revisions(of_cluster).iter().for_each(|warning| ctx.send_event(warning));
         }
         contents.invalid.iter().for_each(|invalid| ctx.send_event(&warn_unusable(&invalid.path, &invalid.problem)));
+        for file in contents.unnoted.iter().filter(|file| !file.is_abandoned) {
+            ctx.send_event(&warn_unusable(&file.path, "it has no note yet; a run is at work, or was killed"));
+        }
         if at.is_some() {
             return find_newest(ctx, &contents.backups, check).await;
         }
@@ -141,7 +155,7 @@ impl Operation for BackupList {
         for (backup, remark) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
             let wrong = if check { find_problem(ctx, backup).await? } else { None };
             // A `backup run` may delete some while all are read.
-            if wrong.is_some() && is_gone(&backup.path) {
+            if wrong.is_some() && is_backup_gone(ctx, &backup.path).await {
                 continue;
             }
             let problem = wrong.as_deref().or((!backup.note.verified).then_some(SAVED_DAMAGED));
@@ -167,7 +181,7 @@ async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool)
             true => None,
         };
         match wrong {
-            Some(_) if is_gone(&backup.path) => {}
+            Some(_) if is_backup_gone(ctx, &backup.path).await => {}
             Some(problem) => ctx.send_event(&warn_unusable(&backup.path, &problem)),
             None => {
                 clusters.insert(backup.note.cluster_id);
@@ -184,7 +198,7 @@ fn warn_unusable(path: &Path, problem: &str) -> OperationEvent {
 }
 
 /// The problem of a backup that was already damaged when it was saved.
-const SAVED_DAMAGED: &str = "it was already damaged when it was saved";
+pub(super) const SAVED_DAMAGED: &str = "it was already damaged when it was saved";
 
 /// The problem of a backup with a time in the future.
 const IN_FUTURE: &str = "its time is in the future: a clock was wrong";
@@ -194,10 +208,75 @@ fn is_in_future(backup: &BackupFile, now: DateTime<Utc>) -> bool {
     backup.note.time > now + chrono::Duration::minutes(1)
 }
 
+/// Returns true if a backup no longer exists. After an error, it counts as existing.
+pub(super) async fn is_backup_gone(ctx: &CallContext<'_>, path: &Path) -> bool {
+    if is_store_address(path) {
+        matches!(ctx.run_cancellable(find_object(ctx, path)).await, Ok(None))
+    } else {
+        is_gone(path)
+    }
+}
+
+/// Computes the SHA-256 of a file, in hex.
+async fn hash_file(path: &Path) -> std::io::Result<String> {
+    let (mut file, stopping) = (std::fs::File::open(path)?, StopOnDrop::default());
+    let control = stopping.read_control();
+    let hash = move || {
+        let (mut sum, mut chunk) = (Digest::new(&SHA256), vec![0; 1 << 20]);
+        while let length @ 1.. = file.read(&mut chunk)?
+            && !control.is_stopped()
+        {
+            sum.update(chunk.get(..length).unwrap_or_default());
+        }
+        Ok(to_hex(sum.finish().as_ref()))
+    };
+    tokio::task::spawn_blocking(hash).await?
+}
+
 /// Reads a backup, and returns its problem, if any.
-async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupFile) -> Result<Option<String>> {
+///
+/// # Errors
+/// The backup cannot be fetched. That is no damage, and must not make an older one pass for the newest.
+async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<String>> {
+    let mut problem = None;
+    // A damaged object is fetched once more, in case that the damage happened on its way here.
+    for _ in 0..if is_store_address(&backup.path) { 2 } else { 1 } {
+        let fetched = match fetch_file(ctx, &backup.path).await {
+            Err(error) if is_backup_gone(ctx, &backup.path).await => return Ok(Some(error.to_single_line())),
+            fetched => fetched?,
+        };
+        problem = check_backup(ctx, backup, fetched.data_path()).await?;
+        if problem.is_none() {
+            break;
+        }
+        forget_copy(&fetched);
+    }
+    Ok(problem)
+}
+
+/// Returns the problem of a backup whose stored bytes are in the file `local`.
+async fn check_backup(
+    ctx: &CallContext<'_>,
+    BackupFile { path, note }: &BackupFile,
+    local: &Path,
+) -> Result<Option<String>> {
+    if note.is_encrypted() {
+        match hash_file(local).await {
+            Ok(sum) if sum == note.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
+            Ok(sum) if sum == note.sha256 => {}
+            Ok(_) => return Ok(Some("it is damaged: its SHA-256 is not that of its note".to_owned())),
+            Err(error) => return Ok(Some(format!("it cannot be read: {error}"))),
+        }
+    }
     let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
-        Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
+        Err(error) if ctx.cancel_token().is_cancelled() || error.is_retryable() || error.code() == "store_denied" => {
+            return Err(error);
+        }
+        Err(error) if error.code() == "identity_wrong" => {
+            let message = format!("{} is unchanged, but needs another key", path.display());
+            ctx.send_event(&OperationEvent::Warning { message });
+            return Ok(None);
+        }
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
@@ -229,6 +308,7 @@ pub(super) fn build_row(BackupFile { path, note }: &BackupFile) -> BackupRow {
         sha256: Some(escape_word(&note.sha256)),
         hash: Some(note.hash),
         error: None,
+        encrypted: note.is_encrypted(),
     }
 }
 
@@ -241,23 +321,44 @@ pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem }: &In
     }
 }
 
-/// Finds the snapshots of other tools, newest first. Files with a note are backups of `backup run`, whatever their name.
-fn find_others(folder: &Path, contents: &FolderContents) -> impl Iterator<Item = PathBuf> {
-    let known: Vec<PathBuf> = contents.backups.iter().map(|backup| backup.path.clone()).collect();
-    find_snapshots(folder).filter(move |path| !has_backup_name(path) && !known.contains(path))
+/// Finds at most `limit` snapshots of other tools, newest first. Files with a note are backups of `backup run`, whatever their name.
+async fn find_others(
+    ctx: &CallContext<'_>,
+    folder: &Path,
+    contents: &FolderContents,
+    limit: usize,
+) -> Result<Vec<BackupRow>> {
+    let is_other =
+        |path: &PathBuf| !has_backup_name(path) && contents.backups.iter().all(|backup| backup.path != *path);
+    if !is_store_address(folder) {
+        return Ok(find_snapshots(folder).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
+    }
+    let objects = find_snapshot_objects(ctx, folder).await?.into_iter().filter(|(path, _)| is_other(path));
+    let rows = objects.take(limit).map(|(path, file)| BackupRow {
+        time: Some(file.modified),
+        size: Some(ByteSize::new(file.size)),
+        encrypted: file.name.ends_with(".age"),
+        path: path.to_string_lossy().into_owned(),
+        ..BackupRow::default()
+    });
+    Ok(rows.collect())
 }
 
-/// Returns a warning if a folder has only snapshots of other tools, with the name of the newest one.
-fn warn_only_others(folder: &Path, contents: &FolderContents) -> Option<OperationEvent> {
-    let snapshot = if contents.backups.is_empty() { find_others(folder, contents).next() } else { None }?;
-    let message = format!("{} has no backups from `backup run`; {}", folder.display(), suggest_file(&snapshot));
-    Some(OperationEvent::Warning { message })
+/// Warns if a folder has only snapshots of other tools, with the name of the newest one.
+async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &FolderContents) {
+    if contents.backups.is_empty()
+        && let Ok([snapshot]) = find_others(ctx, folder, contents, 1).await.as_deref()
+    {
+        let advice = suggest_file(snapshot.path.as_ref());
+        let message = format!("{} has no backups from `backup run`; {advice}", folder.display());
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
 }
 
 /// Lists the snapshots of other tools.
 ///
 /// # Errors
-/// The user pressed Ctrl-C.
+/// The store cannot be listed, or the user pressed Ctrl-C.
 async fn list_others(
     ctx: &CallContext<'_>,
     folder: &Path,
@@ -265,11 +366,15 @@ async fn list_others(
     checks: bool,
 ) -> Result<Vec<BackupRow>> {
     let mut rows = Vec::new();
-    for path in find_others(folder, contents) {
-        let read = if checks { read_checked_row(ctx, &path).await } else { read_quick_row(ctx, &path).await };
+    for unread in find_others(ctx, folder, contents, usize::MAX).await? {
+        let read = if checks {
+            read_checked_row(ctx, unread.clone()).await
+        } else {
+            read_quick_row(ctx, unread.clone()).await
+        };
         rows.push(match read {
             Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
-            Err(error) => BackupRow { error: Some(error.to_single_line()), ..build_unread_row(&path) },
+            Err(error) => BackupRow { error: Some(error.to_single_line()), ..unread },
             Ok(row) => row,
         });
     }
@@ -285,17 +390,18 @@ fn build_unread_row(path: &Path) -> BackupRow {
 }
 
 /// Builds a row from the parts of a file that are quick to read.
-async fn read_quick_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow> {
-    if ArchiveKind::detect_format(path).is_some() {
-        return Ok(build_unread_row(path));
+async fn read_quick_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
+    let path = Path::new(&unread.path);
+    if is_store_address(path) || ArchiveKind::detect_format(path).is_some() {
+        return Ok(unread);
     }
     let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
     let span = file_source::read_file(ctx, "folder", path, read).await?;
-    Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..build_unread_row(path) })
+    Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..unread })
 }
 
-async fn read_checked_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRow> {
-    let checked = file_source::read_file(ctx, "folder", path, check_file).await?;
+async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
+    let checked = file_source::read_file(ctx, "folder", unread.path.as_ref(), check_file).await?;
     let is_sound = checked.is_sound();
     let applied = &checked.records.applied;
     Ok(BackupRow {
@@ -307,6 +413,6 @@ async fn read_checked_row(ctx: &CallContext<'_>, path: &Path) -> Result<BackupRo
         version: Some(escape_word(applied.detect_storage_version())),
         hash: checked.figures.as_ref().map(|figures| figures.hash),
         sha256: Some(checked.file_sha256),
-        ..build_unread_row(path)
+        ..unread
     })
 }

@@ -1,24 +1,52 @@
-//! Backups: snapshots in a folder, each with a note that describes it. This file finds them for other operations.
+//! Backups: snapshots in a folder or a store, each with a note that describes it. This file finds them for other operations.
 //!
 //! This machine knows the folders of `backup run`, and the snapshots that changes saved first. Messages name them where etcd's history does
 //! not reach back far enough.
 
-mod folder;
+mod bucket;
+pub mod copy;
+pub(crate) mod folder;
 pub mod list;
 pub(crate) mod recorded;
+pub(crate) mod retention;
 pub mod run;
+pub(crate) mod target;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::caller_dirs::CallerDirs;
+use futures_util::future::join_all;
+
+use crate::caller_dirs::{CallerDirs, is_store_address};
 use crate::change::actions::save_snapshot::list_saved_snapshots;
 use crate::change::judge::facts::SoundBackup;
 use crate::context::CallContext;
-use crate::error::Result;
+use crate::error::{ErrorInfo, Result};
+use crate::event::OperationEvent;
 use crate::id::{ClusterId, Revision};
 use crate::line_file::LineFile;
-use crate::units::UtcTimestamp;
-use folder::{BackupFile, has_backup_name, note_path, read_folder};
+use crate::units::{ElapsedTime, UtcTimestamp};
+use folder::{BackupFile, FolderContents, has_backup_name, note_path, read_backups};
+
+/// The time for which a hint waits for a store.
+const HINT_TIME: Duration = Duration::from_secs(3);
+/// The time for which a check of the cluster waits for a store.
+const CHECK_TIME: Duration = Duration::from_secs(20);
+
+/// Reads the backups for a caller that has other work to do.
+async fn read_backups_within(ctx: &CallContext<'_>, address: &Path, time: Duration) -> Result<FolderContents> {
+    let read = tokio::time::timeout(time, ctx.run_cancellable(read_backups(ctx, address))).await;
+    read.map_err(|_| ListingTimedOut { address: address.to_owned(), time: time.into() })?
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the store did not list {} within {}", address.display(), time.to_words())]
+#[info(code = "timeout", retryable)]
+#[help("`backup list` waits longer, and shows the cause")]
+struct ListingTimedOut {
+    address: PathBuf,
+    time: ElapsedTime,
+}
 
 fn folders_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.backups.txt"))
@@ -37,13 +65,17 @@ fn record_folder(dirs: &CallerDirs, cluster: ClusterId, folder: &Path) {
 }
 
 /// Returns the newest known backup of a cluster.
-pub(crate) fn suggest_backup(ctx: &CallContext<'_>, cluster: ClusterId) -> Option<PathBuf> {
-    suggest_backup_before(ctx, cluster, UtcTimestamp(i64::MAX))
+pub(crate) async fn suggest_backup(ctx: &CallContext<'_>, cluster: ClusterId) -> Option<PathBuf> {
+    suggest_backup_before(ctx, cluster, UtcTimestamp(i64::MAX)).await
 }
 
 /// Returns the newest known backup of a cluster from before a time, or else the oldest one.
-pub(crate) fn suggest_backup_before(ctx: &CallContext<'_>, cluster: ClusterId, time: UtcTimestamp) -> Option<PathBuf> {
-    select_backup(list_backups(ctx.caller_dirs(), cluster), time)
+pub(crate) async fn suggest_backup_before(
+    ctx: &CallContext<'_>,
+    cluster: ClusterId,
+    time: UtcTimestamp,
+) -> Option<PathBuf> {
+    select_backup(list_backups(ctx, cluster).await, time)
 }
 
 fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<PathBuf> {
@@ -54,11 +86,14 @@ fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<Pat
 }
 
 /// Lists the valid backups of a cluster, each with its time.
-fn list_backups(dirs: &CallerDirs, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
-    let folders = read_folders(dirs, cluster).into_iter().filter_map(|folder| read_folder(&folder).ok());
-    let backups = folders
+async fn list_backups(ctx: &CallContext<'_>, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
+    let (dirs, folders) = (ctx.caller_dirs(), read_folders(ctx.caller_dirs(), cluster));
+    let backups = join_all(folders.iter().map(|folder| read_backups_within(ctx, folder, HINT_TIME)))
+        .await
+        .into_iter()
+        .flatten()
         .flat_map(|contents| contents.backups)
-        .filter(|backup| backup.note.cluster_id == cluster && backup.note.verified && backup.path.exists());
+        .filter(|backup| backup.note.cluster_id == cluster && backup.note.verified);
     let backups = backups.map(|backup| (backup.note.time.timestamp_nanos_opt().unwrap_or_default(), backup.path));
     backups.chain(list_saved_snapshots(&dirs.state, cluster)).collect()
 }
@@ -73,12 +108,26 @@ pub(crate) struct BackupLineage {
 }
 
 /// Looks up a file by its note. It returns none for files that `backup run` did not save.
-pub(crate) fn find_backup(file: &Path) -> Option<BackupLineage> {
+pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<BackupLineage> {
     // A link with another name, such as `latest.db`, has no note.
-    let file = if has_backup_name(file) { file.to_owned() } else { file.canonicalize().ok()? };
+    let file =
+        if has_backup_name(file) || is_store_address(file) { file.to_owned() } else { file.canonicalize().ok()? };
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let all = read_folder(folder).ok()?.backups;
-    let own = all.iter().find(|backup| note_path(&backup.path).file_name() == note_path(&file).file_name())?;
+    let all = ctx.run_cancellable(read_backups(ctx, folder)).await.inspect_err(|error| {
+        if is_store_address(folder) && !ctx.cancel_token().is_cancelled() {
+            let message = format!(
+                "the cluster and the newer backups of {} are unknown: {}",
+                file.display(),
+                error.to_single_line()
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+    });
+    find_lineage(&all.ok()?.backups, &file)
+}
+
+fn find_lineage(all: &[BackupFile], file: &Path) -> Option<BackupLineage> {
+    let own = all.iter().find(|backup| note_path(&backup.path).file_name() == note_path(file).file_name())?;
     let of_cluster = all.iter().filter(|backup| backup.note.cluster_id == own.note.cluster_id);
     let newest = of_cluster.max_by_key(|backup| backup.note.revision)?;
     let to_timestamp =
@@ -94,8 +143,12 @@ pub(crate) fn find_backup(file: &Path) -> Option<BackupLineage> {
 ///
 /// # Errors
 /// The folder cannot be read.
-pub(crate) fn list_sound_backups(folder: &Path, cluster: ClusterId) -> Result<Vec<SoundBackup>> {
-    Ok(select_sound_backups(&read_folder(folder)?.backups, cluster, chrono::Utc::now()))
+pub(crate) async fn list_sound_backups(
+    ctx: &CallContext<'_>,
+    folder: &Path,
+    cluster: ClusterId,
+) -> Result<Vec<SoundBackup>> {
+    Ok(select_sound_backups(&read_backups_within(ctx, folder, CHECK_TIME).await?.backups, cluster, chrono::Utc::now()))
 }
 
 fn select_sound_backups(
@@ -139,14 +192,16 @@ mod tests {
         assert_eq!(read_folders(&dirs, ClusterId(1)), [PathBuf::from("/a"), PathBuf::from("/b c")]);
     }
 
-    #[test]
-    fn a_link_to_the_latest_backup_is_that_backup() {
+    #[tokio::test]
+    async fn a_link_to_the_latest_backup_is_that_backup() {
         let folder = tempfile::tempdir().unwrap();
         let [file, latest] = ["abc-20261127T123001Z.db", "latest.db"].map(|name| folder.path().join(name));
         std::fs::write(&file, b"").unwrap();
         write_note(&file, &BackupNote::for_planned_backup(ClusterId(0xabc), Utc::now())).unwrap();
         std::os::unix::fs::symlink(file.file_name().unwrap(), &latest).unwrap();
-        assert_eq!(find_backup(&latest).unwrap().cluster_id, ClusterId(0xabc));
-        assert_eq!(find_backup(&latest), find_backup(&file));
+        let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
+        let ctx = CallContext::without_cluster(&dirs, &|_| {}, &Default::default());
+        assert_eq!(find_backup(&ctx, &latest).await.unwrap().cluster_id, ClusterId(0xabc));
+        assert_eq!(find_backup(&ctx, &latest).await, find_backup(&ctx, &file).await);
     }
 }

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::folder::{BackupFile, BackupNote, FolderContents, read_folder};
+use super::folder::{BackupFile, BackupNote, FolderContents, read_backups};
 use super::select_sound_backups;
 use crate::change::judge::facts::BackupFacts;
 use crate::change::replay::{Recording, Replay};
@@ -12,9 +12,9 @@ use crate::ops::prelude::*;
 const FOLDER: &str = "folder of backups";
 const CONTENTS: &str = "list of backups";
 
-pub(crate) fn record_backups(recording: &mut Recording, folder: Option<PathBuf>) {
+pub(crate) async fn record_backups(ctx: &CallContext<'_>, recording: &mut Recording, folder: Option<PathBuf>) {
     let Some(folder) = folder else { return };
-    recording.store(CONTENTS, read_folder(&folder));
+    recording.store(CONTENTS, read_backups(ctx, &folder).await);
     recording.store(FOLDER, Ok(folder));
 }
 

@@ -22,6 +22,7 @@ pub mod diff;
 pub mod encryption;
 pub(crate) mod go_json;
 pub mod hashkv;
+pub mod history_digest;
 pub mod leases;
 pub mod mvcc;
 pub mod prefix;

@@ -16,7 +16,7 @@ fn save_backup_at(folder: &Path, second: u32) -> BackupFile {
 }
 
 /// Removes leftovers, and returns their names.
-fn remove_leftovers(lock: &BackupFolderLock<'_>) -> Vec<String> {
+fn remove_leftovers(lock: &BackupFolderLock) -> Vec<String> {
     let removed = |(name, removed): (String, Result<()>)| removed.map(|()| name).unwrap();
     lock.remove_leftovers().unwrap().into_iter().map(removed).collect()
 }

@@ -307,8 +307,9 @@ impl PlannedRestore {
         let sha256 = figures.ok_or_else(|| RestoreRefusal::SnapshotDamaged { path: args.file.clone() })?.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
-        let origins = list_origin_names(&args.file, &sha256);
-        let mut recommended = recommend_for_snapshot(ctx, &args.file, Revision(snapshot), &origins, old.as_ref());
+        let backup = crate::ops::backup::find_backup(ctx, &args.file).await;
+        let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
+        let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot), &origins, old.as_ref());
         let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
         let initial_cluster = match &old {
             _ if !named_members.is_empty() => named_members,

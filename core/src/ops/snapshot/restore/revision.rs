@@ -19,7 +19,7 @@ use crate::file_source;
 use crate::format::trailer::to_hex;
 use crate::host::{DataOwner, read_wal_owner};
 use crate::id::Revision;
-use crate::ops::backup::find_backup;
+use crate::ops::backup::BackupLineage;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
 
@@ -101,8 +101,8 @@ fn recommend_bump(
 
 /// Returns the names under which a snapshot's origin is recorded: its cluster ID, if a backup note or the WAL has it, and the SHA-256 of
 /// its data.
-pub(super) fn list_origin_names(file: &Path, sha256: &str) -> Vec<String> {
-    let from_note = find_backup(file).map(|backup| backup.cluster_id);
+pub(super) fn list_origin_names(file: &Path, backup: Option<&BackupLineage>, sha256: &str) -> Vec<String> {
+    let from_note = backup.map(|backup| backup.cluster_id);
     let from_wal = || match read_wal_owner(&file_source::find_wal(&file_source::find_database(file).ok()?)?) {
         DataOwner::Member { cluster, .. } => Some(cluster),
         _ => None,
@@ -122,12 +122,12 @@ pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
 /// Recommends a bump from all that this machine knows about the revisions of a snapshot's cluster.
 pub(super) fn recommend_for_snapshot(
     ctx: &CallContext<'_>,
-    file: &Path,
+    backup: Option<BackupLineage>,
     snapshot: Revision,
     origins: &[String],
     old: Option<&ClusterView>,
 ) -> RevisionBump {
-    let (now, backup, mut known) = (UtcTimestamp::now(), find_backup(file), Vec::new());
+    let (now, mut known) = (UtcTimestamp::now(), Vec::new());
     let origins = origins.iter().cloned().chain(old.map(|view| view.cluster_id.to_string())).collect();
     if let Some((time, revision)) = revision_samples::find_newest_revision(ctx.caller_dirs(), origins) {
         known.push(KnownRevision { revision, time, by: "recorded by etcdsh".to_owned() });

@@ -1,0 +1,183 @@
+//! A digest of a store's history. It shows whether a later snapshot continues that history, when the store itself cannot be read.
+//!
+//! The rows are divided into spans of revisions, with a count and a hash for each. A later store of the same history has the same rows in
+//! each span, or fewer after a compaction. Spans are short at both ends: the oldest rows tend to survive compactions, and the newest ones
+//! are compacted last. A hash covers many rows, so that no single key or value can be guessed from it.
+
+use aws_lc_rs::digest::{Context as Digest, SHA256};
+use serde::{Deserialize, Serialize};
+
+use super::bolt::BoltFile;
+use super::mvcc::{StoreRevisionRange, for_each_row};
+use super::snapshot_stats::{read_applied_state, read_revision_range};
+use super::storage_error::Result;
+use super::trailer::to_hex;
+
+/// The fewest rows of a span, unless the whole store has fewer.
+const MIN_SPAN_ROWS: u64 = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryDigest {
+    /// The compacted revision, or 0.
+    compacted: i64,
+    /// The spans in order, each as `LAST_REVISION:ROWS:HASH`.
+    spans: Vec<String>,
+}
+
+/// The rows of a span. Tombstones are left out, because servers differ in which of them a compaction keeps.
+#[derive(Clone)]
+struct RowSpan {
+    last: i64,
+    rows: u64,
+    hash: Digest,
+}
+
+impl RowSpan {
+    fn new(last: i64) -> Self {
+        RowSpan { last, rows: 0, hash: Digest::new(&SHA256) }
+    }
+
+    fn add_row(&mut self, revision: i64, sum: u32) {
+        self.rows += 1;
+        self.hash.update(&revision.to_be_bytes());
+        self.hash.update(&sum.to_be_bytes());
+    }
+
+    fn to_text(&self) -> String {
+        format!(
+            "{}:{}:{}",
+            self.last,
+            self.rows,
+            to_hex(self.hash.clone().finish().as_ref().get(..6).unwrap_or_default())
+        )
+    }
+}
+
+fn read_range(image: &BoltFile) -> Result<StoreRevisionRange> {
+    read_revision_range(image, &read_applied_state(image)?)
+}
+
+/// Passes the revision and the checksum of each put to `take`.
+fn for_each_put(image: &BoltFile, mut take: impl FnMut(i64, u32)) -> Result<()> {
+    for_each_row(image, None, |row, change, _| {
+        if !change.is_tombstone {
+            take(change.rev.main, crc32c::crc32c_append(crc32c::crc32c(row.key), row.value));
+        }
+        true
+    })
+}
+
+impl HistoryDigest {
+    /// Reads the digest of a store. It has at most about 110 spans.
+    ///
+    /// # Errors
+    /// The file is damaged.
+    pub fn read(image: &BoltFile) -> Result<Self> {
+        let range = read_range(image)?;
+        let (newest, mut spans, mut earlier_rows) = (range.newest_revision(), Vec::<RowSpan>::new(), 0);
+        // `joined` continues the span before `open`, and replaces both if `open` stays too short.
+        let (mut open, mut joined) = (RowSpan::new(0), RowSpan::new(0));
+        for_each_put(image, |revision, sum| {
+            let width = open.last - spans.last().map_or(0, |span| span.last);
+            let is_full = open.rows >= MIN_SPAN_ROWS && (open.rows * 2 >= earlier_rows || width >= newest - open.last);
+            if is_full && revision > open.last {
+                earlier_rows += open.rows;
+                joined = std::mem::replace(&mut open, RowSpan::new(0));
+                spans.push(joined.clone());
+            }
+            open.last = revision;
+            open.add_row(revision, sum);
+            if !spans.is_empty() && open.rows < MIN_SPAN_ROWS {
+                joined.add_row(revision, sum);
+            }
+        })?;
+        let last = if open.rows < MIN_SPAN_ROWS && spans.pop().is_some() { joined } else { open };
+        spans.push(RowSpan { last: newest, ..last });
+        let compacted = range.compacted_revision().unwrap_or(0);
+        Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect() })
+    }
+
+    /// Returns whether a store has all revisions of this history, and nothing in them differs. A digest that cannot be read has no
+    /// continuation.
+    ///
+    /// # Errors
+    /// The file is damaged.
+    pub fn is_continued_by(&self, image: &BoltFile) -> Result<bool> {
+        let parse = |text: &String| {
+            let mut parts = text.split(':');
+            Some((parts.next()?.parse::<i64>().ok()?, parts.next()?.parse::<u64>().ok()?))
+        };
+        let own: Vec<_> = self.spans.iter().map(parse).collect::<Option<_>>().unwrap_or_default();
+        let range = read_range(image)?;
+        if own.last().is_none_or(|(last, _)| *last > range.newest_revision()) {
+            return Ok(false);
+        }
+        let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
+        for_each_put(image, |revision, sum| {
+            let at = later.partition_point(|span| span.last < revision);
+            later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
+        })?;
+        let compacted = range.compacted_revision().unwrap_or(0);
+        // A member that has not finished the same compaction still has rows that this history lacks.
+        let is_subset = range.finished.unwrap_or(0) >= self.compacted;
+        let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
+        Ok(firsts.zip(&own).zip(later.iter().zip(&self.spans)).all(|((first, (_, rows)), (span, text))| {
+            (!is_subset && first <= self.compacted)
+                || (first <= compacted && span.rows < *rows)
+                || span.to_text() == *text
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{row_key, row_value, write_temp_database};
+    use crate::format::bolt::fixture;
+    use crate::format::mvcc::StoredKeyValue;
+
+    /// Runs work on a store with a put at each of these revisions. From `fork` on, they have another value.
+    fn with_store<T>(revisions: &[i64], fork: i64, compacted: i64, work: impl Fn(&BoltFile) -> Result<T>) -> T {
+        let row = |main: &i64| {
+            let (key, value) = (main.to_string(), if *main < fork { b"a" } else { b"b" });
+            let pair =
+                StoredKeyValue { key: key.as_bytes(), created: *main, modified: *main, version: 1, value, lease: 0 };
+            (row_key(*main, 0, false), row_value(&pair))
+        };
+        let meta = (compacted > 0).then(|| (b"finishedCompactRev".to_vec(), row_key(compacted, 0, false)));
+        let rows = [("key", revisions.iter().map(row).collect()), ("meta", meta.into_iter().collect())];
+        work(&BoltFile::open(&write_temp_database(&fixture::database_file(&rows)).path).unwrap()).unwrap()
+    }
+
+    fn list_until(last: i64) -> Vec<i64> {
+        (2..=last).collect()
+    }
+
+    #[test]
+    fn any_changed_revision_is_found_and_spans_hide_single_rows() {
+        for last in [2, 17, 18, 33, 34, 150] {
+            let old = with_store(&list_until(last), i64::MAX, 0, HistoryDigest::read);
+            let counts: Vec<i64> =
+                old.spans.iter().map(|span| span.split(':').nth(1).unwrap().parse().unwrap()).collect();
+            assert!(counts.iter().sum::<i64>() == last - 1 && counts.iter().all(|rows| *rows >= 16.min(last - 1)));
+            let is_continued = |upto, fork| with_store(&list_until(upto), fork, 0, |new| old.is_continued_by(new));
+            assert!(is_continued(last, i64::MAX) && is_continued(last + 9, last + 1), "{old:?}");
+            assert!(!is_continued(last - 1, i64::MAX) && (2..=last).all(|fork| !is_continued(last + 9, fork)));
+        }
+    }
+
+    #[test]
+    fn compactions_are_no_other_history() {
+        let compact = |last, upto| list_until(last).into_iter().filter(|main| *main < 40 || *main > upto).collect();
+        let store = |last, upto| -> (Vec<i64>, i64) { (compact(last, upto), upto) };
+        let old = with_store(&store(150, 60).0, i64::MAX, 60, HistoryDigest::read);
+        let is_continued =
+            |(rows, upto): (Vec<i64>, i64), fork| with_store(&rows, fork, upto, |new| old.is_continued_by(new));
+        assert!([0, 50, 60, 100, 190].iter().all(|upto| is_continued(store(200, *upto), i64::MAX)));
+        assert!(!is_continued(store(200, 190), 2) && !is_continued(store(200, 100), 145));
+        // The same compaction kept rows that the old store lacks.
+        assert!(!is_continued((list_until(200), 60), i64::MAX));
+        let unreadable = HistoryDigest { compacted: 0, spans: vec!["x".to_owned()] };
+        assert!(!with_store(&list_until(9), 0, 0, |new| unreadable.is_continued_by(new)));
+    }
+}
