@@ -9,7 +9,7 @@
 # If all --keep options are 0, no backup is deleted.
 
 def main [
-    folder: path # Backup folder; created if missing.
+    folder: path # Backup folder, created if missing; or s3://BUCKET/PREFIX.
     --keep-last: int = 3 # Keep this many of the newest backups.
     --keep-hourly: int = 24 # Keep one backup per hour, for this many hours.
     --keep-daily: int = 7 # Keep one backup per day, for this many days.

@@ -1,5 +1,5 @@
 #!/usr/bin/env -S etcdsh run --allow snapshot
-//! Saves a verified snapshot to a folder and deletes expired backups.
+//! Saves a verified snapshot to a folder or to s3://BUCKET/PREFIX, and deletes expired backups.
 //!
 //! When: on a schedule, for example every hour, and before every manual change of a cluster. Copy the folder to another machine
 //! afterwards, and test a restore regularly (scripts/drill.rhai).

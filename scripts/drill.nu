@@ -8,14 +8,20 @@
 #   for each member. No existing cluster is contacted, so the script can run on another machine, on a copy of the folder.
 # The temporary cluster is always removed.
 
+# Tells a snapshot from a folder of backups, also in a store.
+def is-file [place: string]: nothing -> bool {
+    if $place !~ '^s3:/' { return (($place | path expand | path type) == file) }
+    try { etcd backup list $place; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+}
+
 def main [
-    folder: path # Backup folder of scripts/backup.nu, or a snapshot file.
+    folder: path # Backup folder or s3:// address of scripts/backup.nu, or a snapshot file.
     --etcd: string # etcd version such as 3.6, or a path; by default the minor version of the backup.
     --members: int = 1 # Number of members in the temporary cluster.
     --wait: duration = 2min # Time limit for the members to start serving.
     --dry-run # Show which backup would be tested; start nothing.
 ]: nothing -> nothing {
-    let newest = if ($folder | path expand | path type) == file {
+    let newest = if (is-file $folder) {
         [{path: $folder}]
     } else {
         # The list begins with the newest.

@@ -5,7 +5,7 @@
 //! When: on a schedule, for example every night after a backup. Before an upgrade, run it with --etcd and the new version.
 //! Only a restore proves a backup. The printed time is how long a recovery takes on this machine.
 //! Use: etcdsh run --allow sandbox scripts/drill.rhai FOLDER [--etcd 3.6] [--members 1] [--wait 2min] [--dry-run]
-//! FOLDER is a backup folder of scripts/backup.rhai, or a snapshot file.
+//! FOLDER is a backup folder or s3:// address of scripts/backup.rhai, or a snapshot file.
 //! The script needs the etcd binary on this machine (ETCDSH_ETCD_DIR, or `cargo xtask setup`), and disk space for a copy of the data
 //! for each member. No existing cluster is contacted, so it can run on another machine, on a copy of the folder. The temporary
 //! cluster is always removed.

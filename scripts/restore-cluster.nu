@@ -7,8 +7,14 @@
 # Needs: the plugin, and `hosts` in the profile, to reach the members' machines (docs/hosts.md).
 # To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first with drill.nu.
 
+# Tells a snapshot from a folder of backups, also in a store.
+def is-file [place: string]: nothing -> bool {
+    if $place !~ '^s3:/' { return (($place | path expand | path type) == file) }
+    try { etcd backup list $place; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+}
+
 def main [
-    backup: path # Snapshot file or backup folder. From a folder, the newest undamaged backup is restored.
+    backup: path # Snapshot file or backup folder, also as an s3:// address. From a folder, the newest undamaged backup is restored.
     --at: datetime # Restore the newest backup in the folder from this time or earlier.
     --cluster: string # ID of the cluster to restore, if the folder has backups of several.
     --initial-cluster: string # Members as NAME=URL,NAME=URL, if they differ from those of the backup. Leave out lost machines.
@@ -22,7 +28,7 @@ def main [
     --dry-run # Run all checks and show the plan; change nothing.
 ]: nothing -> nothing {
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let file = if $skip_hash_check or ($backup | path expand | path type) == file { $backup } else {
+    let file = if $skip_hash_check or (is-file $backup) { $backup } else {
         # The newest undamaged backup of each cluster. Without --at, a time in the far future includes all backups.
         let all = etcd backup list $backup --at ($at | default 2200-01-01) --check
         if ($all | is-empty) {

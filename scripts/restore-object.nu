@@ -8,13 +8,19 @@
 # Create namespaces and custom resource definitions first, then owners such as deployments, then the rest. The object has no status, no
 # owners and no IDs. It keeps its finalizers: remove those whose controller no longer runs.
 
+# Tells a snapshot from a folder of backups, also in a store.
+def is-file [place: string]: nothing -> bool {
+    if $place !~ '^s3:/' { return (($place | path expand | path type) == file) }
+    try { etcd backup list $place; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+}
+
 def main [
-    backup: path # Backup folder of scripts/backup.nu, or a snapshot file.
+    backup: path # Backup folder or s3:// address of scripts/backup.nu, or a snapshot file.
     kind: string # Kind, such as deployment, or databases.example.com for a custom resource.
     name: string # Name of the object.
     --namespace: string # Namespace; by default `default`.
 ]: nothing -> nothing {
-    let files = if ($backup | path expand | path type) == file {
+    let files = if (is-file $backup) {
         [$backup]
     } else {
         # The list begins with the newest.

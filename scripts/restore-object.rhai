@@ -5,7 +5,7 @@
 //! When: an object was deleted or overwritten, and no other manifest of it exists. Of a backup folder, the newest backup that has the
 //! object is used. Pass a file to choose another. To see first what the API server thinks of it, use `kubectl create --dry-run=server`.
 //! Use: etcdsh run scripts/restore-object.rhai BACKUP KIND NAME [--namespace NAMESPACE]
-//! BACKUP is a backup folder of scripts/backup.rhai, or a snapshot file. No cluster is contacted.
+//! BACKUP is a backup folder or s3:// address of scripts/backup.rhai, or a snapshot file. No cluster is contacted.
 //! Create namespaces and custom resource definitions first, then owners such as deployments, then the rest. The object has no status,
 //! no owners and no IDs. It keeps its finalizers: remove those whose controller no longer runs.
 

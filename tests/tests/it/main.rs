@@ -83,6 +83,8 @@ mod slow_disk;
 mod snapshot;
 mod snapshot_restore;
 mod space;
+mod store_backups;
+mod store_faults;
 mod stored_files;
 mod surface;
 mod terminal;

@@ -20,6 +20,7 @@ use super::folder::{
 };
 use crate::change::actions::save_snapshot::save_from_member;
 use crate::file::{FileWriteError, NewFile, io_error_code, random_suffix, to_hex};
+use crate::format::archive::DatabaseFile;
 use crate::format::check::check_file;
 use crate::format::encryption::{Recipients, is_key};
 use crate::format::history_digest::HistoryDigest;
@@ -71,13 +72,24 @@ pub(crate) fn find_handle_path(file: &File) -> PathBuf {
     Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" }).join(file.as_raw_fd().to_string())
 }
 
+/// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it after a kill.
+fn create_work_file(ctx: &CallContext<'_>) -> Result<(DatabaseFile, File)> {
+    let (unnamed, state) = (create_unnamed_file(ctx)?, &ctx.caller_dirs().state);
+    let work = match find_handle_path(&unnamed) {
+        path if path.exists() => DatabaseFile::from_copy(state, path, unnamed),
+        _ => DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?,
+    };
+    let file = OpenOptions::new().write(true).open(work.data_path());
+    Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
+}
+
 /// A local file with the note that describes it.
 pub(crate) struct CheckedSnapshot {
     pub(crate) note: BackupNote,
     path: PathBuf,
     /// The backup whose name its copies take, as far as they can.
     pub(super) origin: Option<PathBuf>,
-    _unnamed: Option<File>,
+    _work: Option<DatabaseFile>,
 }
 
 impl CheckedSnapshot {
@@ -106,13 +118,13 @@ impl CheckedSnapshot {
             history: None,
             ..origin
         };
-        Ok(CheckedSnapshot { note, path: path.to_owned(), origin: None, _unnamed: None })
+        Ok(CheckedSnapshot { note, path: path.to_owned(), origin: None, _work: None })
     }
 
     /// Takes an existing backup, with its bytes in a local file. They are held against the note while they are sent.
     pub(super) fn from_backup(backup: &BackupFile, path: &Path) -> Self {
         let (note, origin) = (backup.note.clone(), Some(backup.path.clone()));
-        CheckedSnapshot { note, path: path.to_owned(), origin, _unnamed: None }
+        CheckedSnapshot { note, path: path.to_owned(), origin, _work: None }
     }
 
     /// Returns the path of the local file, which is valid as long as this value.
@@ -185,8 +197,8 @@ impl BackupTarget {
         view: &ClusterView,
         member: Option<&MemberRef>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let file = create_unnamed_file(ctx)?;
-        let (path, (finished, is_finished)) = (find_handle_path(&file), std::sync::mpsc::channel());
+        let (work, file) = create_work_file(ctx)?;
+        let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
         let save = async {
             let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
             let origin =
@@ -200,7 +212,7 @@ impl BackupTarget {
         };
         let name = self.reserve_name(Utc::now(), None, !self.recipients.is_empty())?;
         let (backup, note) = self.send(ctx, name, (&path, is_finished), &self.recipients, save).await?;
-        Ok((backup, CheckedSnapshot { note, path, origin: None, _unnamed: Some(file) }))
+        Ok((backup, CheckedSnapshot { note, path, origin: None, _work: Some(work) }))
     }
 
     /// Adds a local file as a backup. One that is encrypted already stays as it is.
