@@ -325,7 +325,8 @@ pub(crate) async fn stream_rows<T: Row + Send + 'static>(
 }
 
 fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    let has_name = !path.starts_with("/proc/self/fd") && !path.starts_with("/dev/fd");
+    path.file_name().filter(|_| has_name).unwrap_or("the snapshot".as_ref()).to_string_lossy().into_owned()
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

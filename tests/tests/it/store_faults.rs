@@ -177,10 +177,11 @@ fn measure(command: &mut Command) -> (f64, f64) {
 
 /// The snapshot alone is a backup to a folder, and the upload alone a copy of that backup.
 #[test]
-#[ignore = "needs a release build and a quiet machine"]
+#[ignore = "takes minutes, and needs a quiet machine"]
 fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
     let setup = StoreSetup::start();
-    put_megabytes(&setup, std::env::var("ETCDSH_TEST_MEGABYTES").map_or(500, |text| text.parse().unwrap()));
+    let usual = if cfg!(debug_assertions) { 100 } else { 500 };
+    put_megabytes(&setup, std::env::var("ETCDSH_TEST_MEGABYTES").map_or(usual, |text| text.parse().unwrap()));
     let (key, mut misses) = (setup.create_key("key.txt"), Vec::new());
     for (rate, flags) in
         [(50, String::new()), (50, format!(" --encrypt-to {key}")), (200, String::new()), (0, String::new())]

@@ -338,7 +338,13 @@ impl BackupFolderLock {
             }
             Err(TryLockError::Error(_)) => false,
         };
-        Ok(BackupFolderLock { folder: folder.to_owned(), cluster_id, locked, scope: lock_scope(folder), _file: LockedFile(file) })
+        Ok(BackupFolderLock {
+            folder: folder.to_owned(),
+            cluster_id,
+            locked,
+            scope: lock_scope(folder),
+            _file: LockedFile(file),
+        })
     }
 
     /// Returns true if the lock is effective.

@@ -101,7 +101,6 @@ impl Operation for BackupList {
             ),
             example!("Check all backups for damage", folder = "/backup/etcd", check = true),
         ],
-        reads_backup: true,
         ..READS
     };
     type Args = Args;
