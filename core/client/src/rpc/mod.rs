@@ -11,6 +11,7 @@ mod cluster_choice;
 mod connection;
 mod dial;
 mod error;
+mod event_stream;
 mod keys;
 mod member_note;
 mod message_splitter;
@@ -51,6 +52,7 @@ pub use crate::format::schema::{Alarm, AlarmKind};
 pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError, read_certificate_file};
 pub use cluster_choice::StrayServer;
 pub use error::CLUSTER_MISMATCH;
+pub use event_stream::{EncodedEvent, EventBatch, EventStream};
 pub use keys::{
     KeySink, KeyValue, NO_RANGE_END, RangePage, RangeQuery, find_reader, list_next_level, name_revision_argument,
     prefix_end, read_keys,

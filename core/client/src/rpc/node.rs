@@ -446,6 +446,11 @@ impl Node {
         Ok((answer.ttl >= 0).then_some(answer.keys))
     }
 
+    /// Returns the granted TTL of a lease in seconds, or 0 if it does not exist.
+    pub async fn read_granted_ttl(&self, id: LeaseId, deadline: Instant) -> Result<i64> {
+        Ok(self.ask_lease(id, false, deadline).await?.granted_ttl)
+    }
+
     /// Returns whether a lease exists. This needs no permission for its keys.
     pub async fn has_lease(&self, id: LeaseId, deadline: Instant) -> Result<bool> {
         Ok(self.ask_lease(id, false, deadline).await?.ttl >= 0)

@@ -87,6 +87,46 @@ pub(crate) struct SoundBackup {
     pub(crate) revision: Revision,
 }
 
+/// The times to which the changes from `backup follow` can restore a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct RestorableTimes {
+    /// The first and last time of each span, oldest first. Between two of them is a gap.
+    pub(crate) spans: Vec<(UtcTimestamp, UtcTimestamp)>,
+    /// The follower was ended on purpose.
+    pub(crate) was_stopped: bool,
+}
+
+impl RestorableTimes {
+    /// Lists the last restorable time before each gap, and the first one after it.
+    pub(crate) fn list_gaps(&self) -> Vec<(UtcTimestamp, UtcTimestamp)> {
+        self.spans.iter().zip(self.spans.iter().skip(1)).map(|(before, after)| (before.1, after.0)).collect()
+    }
+
+    /// Describes a time by its whole seconds, in UTC. The first is rounded up, so that `--at` accepts both.
+    pub(crate) fn describe_span((from, to): (UtcTimestamp, UtcTimestamp)) -> String {
+        let convert = chrono::DateTime::from_timestamp_nanos;
+        let (first, last) = (convert(from.0.saturating_add(999_999_999)), convert(to.0));
+        let has_second = first.timestamp() <= last.timestamp();
+        let (first, time) = if has_second { (first, "%T") } else { (convert(from.0), "%T%.3f") };
+        let day = if first.date_naive() == last.date_naive() { String::new() } else { last.format("%F ").to_string() };
+        format!("from {} {} to {day}{} UTC", first.format("%F"), first.format(time), last.format(time))
+    }
+}
+
+impl std::fmt::Display for RestorableTimes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
+            return f.write_str("not restorable to any second: the changes have no base");
+        };
+        write!(f, "restorable {}, ", Self::describe_span((first.0, last.1)))?;
+        match self.list_gaps().as_slice() {
+            [] => f.write_str("no gap"),
+            [gap] => write!(f, "with a gap {}", Self::describe_span(*gap)),
+            gaps @ [.., gap] => write!(f, "with {} gaps, the last {}", gaps.len(), Self::describe_span(*gap)),
+        }
+    }
+}
+
 /// The answer at a peer URL.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]

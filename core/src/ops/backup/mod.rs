@@ -4,8 +4,12 @@
 //! not reach back far enough.
 
 mod bucket;
+#[allow(dead_code)]
+pub(crate) mod chain;
 pub mod copy;
 pub(crate) mod folder;
+#[allow(dead_code)]
+pub mod follow;
 pub mod list;
 pub(crate) mod recorded;
 pub(crate) mod retention;
