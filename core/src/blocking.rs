@@ -71,7 +71,7 @@ fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
     // After Ctrl-C the operation reports how far it came.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
-    entry.run(ctx, args).await
+    crate::ops::backup::moment::run_at_moment(entry, ctx, args).await
 }
 
 /// Runs operations for synchronous callers, and keeps connections between calls.

@@ -19,6 +19,8 @@ pub struct OperationCard {
     pub target: OperationTarget,
     /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
     pub reads_backup: bool,
+    /// Arguments that can be a past second of a followed cluster. `--at` applies to the first that is a folder.
+    pub read_at: &'static [&'static str],
     /// Example calls.
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.

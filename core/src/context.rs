@@ -12,13 +12,13 @@ use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::format::archive::DatabaseFile;
 use crate::format::encryption::Identities;
-use crate::id::ClusterId;
+use crate::id::{ClusterId, Revision};
 use crate::location::Location;
 use crate::profile::{Profile, SecretText, find_identity_files};
 use crate::report::Row;
 use crate::rpc::Cluster;
 use crate::stream::{PageSender, RowStream, StreamKind};
-use crate::units::ClosureId;
+use crate::units::{ClosureId, UtcTimestamp};
 use crate::value::{Value, to_value};
 use crate::wait::WaitingCall;
 
@@ -33,9 +33,26 @@ pub(crate) enum ReadSource<'c> {
     File(&'c Path),
 }
 
-/// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more.
+/// A past second of a followed cluster, as a temporary snapshot.
+#[derive(Debug, Clone)]
+pub(crate) struct PastMoment {
+    /// The snapshot. Its path is the name of the second.
+    pub(crate) file: DatabaseFile,
+    /// A name with the base, which gives the same bytes again.
+    pub(crate) pinned: PathBuf,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) time: UtcTimestamp,
+    pub(crate) revision: Revision,
+    /// The highest revision that a follower has seen at that address, and its last time.
+    pub(crate) newest: (Revision, UtcTimestamp),
+    /// Sentences about what the snapshot may not have exactly.
+    pub(crate) losses: Vec<String>,
+}
+
+/// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more. It keeps
+/// all past seconds.
 #[derive(Debug, Default)]
-pub(crate) struct UnpackedFiles(Mutex<Vec<DatabaseFile>>);
+pub(crate) struct UnpackedFiles(Mutex<Vec<DatabaseFile>>, Arc<Mutex<Vec<PastMoment>>>);
 
 impl UnpackedFiles {
     fn lock_files(&self) -> MutexGuard<'_, Vec<DatabaseFile>> {
@@ -43,7 +60,17 @@ impl UnpackedFiles {
     }
 
     pub(crate) fn find_file(&self, path: &Path) -> Option<DatabaseFile> {
-        self.lock_files().iter().find(|file| file.path() == path).cloned()
+        let moment = self.find_moment(path).map(|moment| moment.file);
+        moment.or_else(|| self.lock_files().iter().find(|file| file.path() == path).cloned())
+    }
+
+    fn find_moment(&self, name: &Path) -> Option<PastMoment> {
+        let moments = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        moments.iter().find(|moment| moment.file.path() == name).cloned()
+    }
+
+    pub(crate) fn add_moment(&self, moment: PastMoment) {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner).push(moment);
     }
 
     pub(crate) fn add_file(&self, file: DatabaseFile) {
@@ -200,6 +227,17 @@ impl CallContext<'_> {
         }
     }
 
+    /// Returns the past second that a name stands for.
+    pub(crate) fn find_moment(&self, name: &Path) -> Option<PastMoment> {
+        self.unpacked.find_moment(name)
+    }
+
+    /// Returns a context that reads a file. The settings of a cluster stay, for its store and its keys.
+    pub(crate) fn with_file(&self, file: DbFile) -> CallContext<'_> {
+        let settings = self.require_settings().ok().cloned().map(Arc::new);
+        CallContext { cluster: None, settings, file: Some(file), ..self.derive() }
+    }
+
     /// Returns a context with other folders.
     pub(crate) fn with_dirs<'d>(&'d self, places: &'d CallerDirs) -> CallContext<'d> {
         CallContext { places, ..self.derive() }
@@ -252,7 +290,7 @@ impl CallContext<'_> {
             secrets: self.secrets,
             new_password: OnceLock::new(),
             memory: None,
-            unpacked: UnpackedFiles::default(),
+            unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),
             identity: self.identity.clone(),
         }
     }

@@ -3,13 +3,14 @@
 //! Operations are not generic over the data source. A server returns keys in key order, a file in revision order. So both share the
 //! rows, but not the code that reads them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::args::{Args, BadArgument, Param, complete_args};
+use crate::args::{Args, BadArgument, Param, complete_args, from_value};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{OperationCard, OperationTarget};
 use crate::error::{ErrorInfo, Result};
 use crate::profile::{ConnectionSettings, Profile, SettingLayers, resolve_profile};
+use crate::units::{UtcTimestamp, format_rfc3339};
 use crate::value::{Record, Value};
 
 crate::args! {
@@ -49,6 +50,31 @@ pub struct DbFile {
     pub path: PathBuf,
     /// True if it is read even if its SHA-256 does not match.
     pub skip_hash_check: bool,
+}
+
+/// Returns the name of a past second: the folder of `backup follow` or a base in it, `@`, and the time.
+pub(crate) fn name_moment(address: &Path, time: UtcTimestamp) -> PathBuf {
+    format!("{}@{}", address.to_string_lossy().trim_end_matches('/'), format_rfc3339(time.0)).into()
+}
+
+/// Splits the name of a past second. An existing file keeps its name.
+pub(crate) fn split_moment(name: &Path) -> Option<(PathBuf, UtcTimestamp)> {
+    let (address, time) = name.to_str()?.rsplit_once('@').filter(|(_, time)| time.contains(':'))?;
+    let time = from_value(Value::from(time)).ok()?;
+    (!name.exists()).then(|| (address.into(), time))
+}
+
+/// Makes the setting `at` a part of the setting `db`, so that all calls read the same second.
+///
+/// # Errors
+/// It is no time.
+pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
+    let Some(at) = settings.remove("at").filter(|at| *at != Value::Null) else { return Ok(()) };
+    let time = from_value(at).map_err(|bad| bad.for_argument("at"))?;
+    let missing = || BadArgument::invalid("at", "needs a folder in `--db`", "pass the folder of `backup follow`");
+    let name = name_moment(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), time);
+    settings.insert("db", name.to_string_lossy().into_owned());
+    Ok(())
 }
 
 impl DataSource {

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use crate::args::{Args, DRY_RUN, Kind, Param, ParamList, complete_args};
+use crate::args::{Args, BadArgument, DRY_RUN, Kind, Param, ParamList, complete_args};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationCard, OperationEffect, OperationTarget};
 use crate::context::CallContext;
@@ -35,6 +35,32 @@ crate::args! {
     pub struct BackupOptions() {
         /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
         identity: Option<std::path::PathBuf>,
+        // This one stays last: `IdentityOption` has the other.
+        /// Read this second from the folder of `backup follow`: a date and time, a time of day in UTC such as 14:05, or a duration
+        /// before now.
+        at: Option<crate::units::UtcTimestamp>,
+    }
+}
+
+/// The same without `at`, for an operation that has its own or reads no past second.
+struct IdentityOption;
+
+impl Args for IdentityOption {
+    const PARAMS: &'static [Param] = BackupOptions::PARAMS.split_at(1).0;
+
+    fn read(record: Record) -> Result<Self, BadArgument> {
+        BackupOptions::read(record).map(|_| IdentityOption)
+    }
+
+    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
+        BackupOptions::fits(name, value)
+    }
+}
+
+const fn has_at_param(params: &[Param]) -> bool {
+    match params {
+        [] => false,
+        [first, rest @ ..] => matches!(first.name.as_bytes(), b"at") || has_at_param(rest),
     }
 }
 
@@ -64,6 +90,9 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
     CatalogueEntry {
         card: O::CARD,
         param_list: match O::CARD.reads_backup || matches!(O::CARD.target, OperationTarget::ClusterOrFile) {
+            true if O::CARD.read_at.is_empty() || has_at_param(O::Args::PARAMS) => {
+                ParamList::for_both::<O::Args, IdentityOption>()
+            }
             true => ParamList::for_both::<O::Args, BackupOptions>(),
             false => ParamList::for_args::<O::Args>(),
         },
@@ -94,6 +123,12 @@ impl CatalogueEntry {
     /// Returns true if the operation is a planned change, which has a dry run and can be resumed.
     pub fn is_change(&self) -> bool {
         self.param_list.params.last().is_some_and(|shared| shared.iter().any(|param| param.name == DRY_RUN))
+    }
+
+    /// Returns true if `at` has a meaning of its own for the operation, besides a past second in a backup.
+    pub(crate) fn has_own_at(&self) -> bool {
+        let [own, ..] = self.param_list.params;
+        has_at_param(own)
     }
 
     /// Returns true if the operation may ask the user for a secret.

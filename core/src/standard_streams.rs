@@ -44,6 +44,12 @@ impl StandardStreams {
                 }
                 let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "give a path").into());
                 match (entry.card.name, name) {
+                    // A single path is the file.
+                    ("backup extract", "folder" | "file") if name == "file" || given.get("file").is_none() => {
+                        streams.writes_output = true;
+                        given.insert(name, "/dev/stdout");
+                        continue;
+                    }
                     (_, "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
                         return refuse("is a folder, and - is standard input or output");
                     }

@@ -125,6 +125,12 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
     }
     let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
     call.connection = merge_settings(before.0, call.connection);
+    if let Some(at) = matches.get_one::<String>("db-at") {
+        if call.args.get("at").is_some() {
+            return Err(CommandLineError::Argument(BadArgument::invalid("at", "is given twice", "give it once")));
+        }
+        call.args.insert("at", at.clone());
+    }
     Ok(ParsedCommand::Operation(call))
 }
 
@@ -177,7 +183,9 @@ impl CommandRunner {
             );
         }
         let behind = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
-        let connection = merge_settings(cli.connection.0, behind);
+        let mut connection = merge_settings(cli.connection.0, behind);
+        cli.at.into_iter().for_each(|at| connection.insert("at", at));
+        etcdsh_core::data_source::move_time_into_db(&mut connection).map_err(|bad| bad.to_string())?;
         if connection.get("skip_hash_check").is_some() && connection.get("db").is_none() {
             return Err("--skip-hash-check needs --db, because it applies only to that file".to_owned());
         }

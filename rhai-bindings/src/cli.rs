@@ -23,6 +23,9 @@ pub struct CliArgs {
     /// Connection flags.
     #[command(flatten)]
     pub connection: ConnectionFlags,
+    /// With the folder of `backup follow` in --db: the second to read.
+    #[arg(long, value_name = "TIME", id = "db-at")]
+    pub at: Option<String>,
     /// Capabilities of a script.
     #[command(flatten)]
     pub allow: AllowFlag,

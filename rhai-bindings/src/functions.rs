@@ -34,6 +34,8 @@ etcdsh_core::args! {
     ) {
         /// Read the file even if its SHA-256 checksum does not match.
         skip_hash_check: bool,
+        /// Read this time from the folder of `backup follow`.
+        at: Option<etcdsh_core::units::UtcTimestamp>,
     }
 }
 
@@ -80,7 +82,8 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
             .with_params_info(params)
             .with_comments(["/// Returns a handle for a snapshot, or for the data dir of a stopped member. It has the same methods as a\n\
                              /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
-                             /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n///\n\
+                             /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
+                             /// Option: `at` opens a past second in the folder of `backup follow`.\n///\n\
                              /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
             .with_volatility(true)
     };
@@ -100,8 +103,9 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
 fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {
     let mut hooks = ArgumentClosures::default();
     let db = hooks.read_argument("db", db)?;
-    let settings =
+    let mut settings =
         ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], hooks.read_named_arguments(options)?)?;
+    etcdsh_core::data_source::move_time_into_db(&mut settings)?;
     Cluster::from_script(session, settings)
 }
 

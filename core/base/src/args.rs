@@ -343,6 +343,8 @@ pub enum ColumnRole {
     Verdict,
     /// Shown if the column before it is empty.
     Fallback,
+    /// A time that is shown to the second.
+    Exact,
     /// Not shown, because the summary or other columns say the same.
     Detail,
 }

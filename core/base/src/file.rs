@@ -117,6 +117,11 @@ impl NewFile {
         }
     }
 
+    /// Returns the part file, for a writer that does not write from front to back.
+    pub fn part_path(&self) -> &Path {
+        &self.part
+    }
+
     /// Returns a guard that deletes the part file when it is dropped.
     pub fn part_file_guard(&self) -> PartFileGuard {
         PartFileGuard(self.part.clone())

@@ -84,6 +84,23 @@ impl<T: Send + 'static> RowStream<T> {
     }
 }
 
+impl<T> RowStream<T> {
+    /// Returns the next page, or `None` at the end, for a producer that passes rows on.
+    ///
+    /// # Errors
+    /// The producer of this stream failed.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<T>>> {
+        let message = match self.first.take() {
+            Some(first) => first,
+            None => self.messages.recv().await.ok_or_else(missing_end_error)?,
+        };
+        match message {
+            StreamMessage::Page(rows) => Ok(Some(rows)),
+            StreamMessage::End(end) => end.map(|()| None),
+        }
+    }
+}
+
 impl<T: Serialize + Send + 'static> RowStream<T> {
     /// Converts the typed rows to values.
     pub(crate) fn into_value_stream(self) -> ValueStream {

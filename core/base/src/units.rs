@@ -120,6 +120,17 @@ pub fn format_minutes(nanoseconds: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(nanoseconds).format("%Y-%m-%d %H:%M UTC").to_string()
 }
 
+/// Formats a point in time for people, to the second: `2026-12-20 21:07:12 UTC`.
+pub fn format_seconds(nanoseconds: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(nanoseconds).format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+/// Formats a point in time in UTC, and in the time zone of this machine.
+pub fn format_with_local_time(nanoseconds: i64) -> String {
+    let local = chrono::DateTime::from_timestamp_nanos(nanoseconds).with_timezone(&chrono::Local);
+    format!("{} (local time {})", format_seconds(nanoseconds), local.format("%Y-%m-%d %H:%M:%S %:z"))
+}
+
 impl Serialize for KeyBytes {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match printable_text(&self.0) {

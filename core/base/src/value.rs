@@ -556,12 +556,24 @@ pub fn parse_time(value: &Value) -> Option<i64> {
     match value {
         Value::Time(nanoseconds) => Some(*nanoseconds),
         Value::Text(text) => {
+            // Messages write the zone as a word.
+            let text = text.strip_suffix(" UTC").unwrap_or(text);
             let whole = ["", "Z", ":00Z", "T00:00:00Z"].map(|end| format!("{text}{end}"));
             let time = whole.iter().find_map(|text| chrono::DateTime::parse_from_rfc3339(text).ok())?;
             time.timestamp_nanos_opt()
         }
         _ => None,
     }
+}
+
+/// Parses a time of day such as `14:05` or `14:05:30+02:00`, and returns the last such time up to `now`. The default zone is UTC.
+pub(crate) fn parse_time_of_day(text: &str, now: i64) -> Option<i64> {
+    const DAY: i64 = 86_400_000_000_000;
+    let (clock, zone) = text.trim().split_at(text.trim().find([' ', 'Z', '+', '-']).unwrap_or(text.trim().len()));
+    let zero = if clock.find(':') == Some(1) { "0" } else { "" };
+    let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
+    let first = parse_time(&Value::Text(format!("1970-01-01T{zero}{clock}{seconds}{zone}")))?;
+    now.checked_sub(now.checked_sub(first)?.rem_euclid(DAY))
 }
 
 fn split_unit(text: &str) -> Option<(f64, &str)> {
@@ -591,6 +603,15 @@ mod tests {
     #[serde(rename_all = "snake_case")]
     enum UnitWord {
         TwoWords,
+    }
+
+    #[test]
+    fn time_of_day_is_the_last_one_before_now() {
+        let at = |text: &str| parse_time(&text.into());
+        let parse = |text| parse_time_of_day(text, at("2026-11-27 14:05:10 UTC").unwrap());
+        assert_eq!(["14:05", "14:05Z", "14:05 UTC", "16:05+02:00"].map(parse), [at("2026-11-27T14:05"); 4]);
+        assert_eq!(["14:05:11", "9:30"].map(parse), [at("2026-11-26T14:05:11"), at("2026-11-27T09:30")]);
+        assert_eq!(["24:00", "14:60", "14:", ":", "14:05 CET", "2:05pm"].map(parse), [None; 6]);
     }
 
     #[test]

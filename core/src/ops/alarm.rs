@@ -27,6 +27,7 @@ impl Operation for AlarmList {
                   the members' status, which writes nothing and needs no quorum.",
         search: &["etcdctl", "nospace", "corrupt", "quota"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[example!("List the alarms"), example!("List the alarms in a snapshot", db = "backup.db")],
         ..READS
     };

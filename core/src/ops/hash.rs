@@ -11,7 +11,8 @@ args! {
         revision: Option<i64>,
         /// Time limit for each hash. A member reads its whole database for it.
         wait: ElapsedTime = "60s",
-        /// Time to hash at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to hash at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
     }
 }
@@ -32,6 +33,7 @@ impl Operation for HashOperation {
                   that has not restarted since then reports an earlier result.",
         search: &["etcdctl", "endpoint", "hashkv", "corruption", "consistency", "checksum", "divergence"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("Compare the data of all members"),
             example!("Compare the data at a certain revision", revision = 1200, wait = "5min"),

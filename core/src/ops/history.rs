@@ -1,8 +1,13 @@
 //! The operation `history`.
 
+mod segments;
+
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use self::segments::{HistoryOutput, StoredHistory};
+use super::backup::chain::ChainListing;
+use super::backup::moment::{MomentError, is_folder, list_profile_chains, warn_not_read};
 use super::backup::suggest_backup_before;
 use super::keys::check_limit;
 use super::prelude::*;
@@ -11,6 +16,7 @@ use crate::caller_dirs::CallerDirs;
 use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
+use crate::data_source::split_moment;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
@@ -42,8 +48,11 @@ args! {
         prefix: Option<KeyBytes>,
         /// Show deletions only.
         deleted: bool,
-        /// Show changes since this time, or since a duration before now, such as 1hr. It uses the revisions that this machine recorded.
+        /// Show changes since this time, or since a duration before now, such as 1hr. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         since: Option<UtcTimestamp>,
+        /// Show changes up to this time. It needs the changes of `backup follow`.
+        at: Option<UtcTimestamp>,
     }
 }
 
@@ -76,6 +85,9 @@ record! {
         key: KeyBytes,
         /// Type of the change: put or delete. A delete has no version, value, lease or size.
         change: KeyChangeKind,
+        /// Time at which `backup follow` received the change; null if no follower has stored it.
+        #[role(Exact)]
+        time: Option<UtcTimestamp>,
         /// Version of the key: 1 after its creation, and one more for each change.
         version: Option<i64>,
         /// Revision at which the key was created.
@@ -131,6 +143,7 @@ impl HistoryRow {
             revision,
             key,
             change,
+            time: None,
             version: None,
             create_revision: None,
             value: None,
@@ -180,7 +193,9 @@ impl Operation for HistoryOperation {
     const CARD: OperationCard = OperationCard {
         name: "history",
         summary: "Show all stored versions of a key, including deletions.",
-        details: "With `--prefix`, it shows the changes of all keys with that prefix, in order. If older changes are \
+        details: "If `backup follow` writes to `backups` of the profile, or to the folder in `--db`, the history goes on beyond the \
+                  compaction and has times. All its segments are read, unless you pass `--since` or `--limit`. \
+                  With `--prefix`, it shows the changes of all keys with that prefix, in order. If older changes are \
                   compacted, a warning says from when on the result is complete, and how to find the other missing \
                   keys with a backup. The oldest version comes first. After a compaction, only the last version before the compacted \
                   revision remains, if the key existed then. To find the changes of a key, a server scans the \
@@ -200,6 +215,12 @@ impl Operation for HistoryOperation {
             ),
             example!("Read the last five versions of a key", key = "/config/limit", limit = 5),
             example!("Read the history of a key from a snapshot", key = "/config/limit", db = "backup.db"),
+            example!(
+                "Show what was deleted and when, from the folder of `backup follow`",
+                prefix = "/config/",
+                deleted = true,
+                db = "/backup/etcd"
+            ),
             example!("Show what changed in a Kubernetes object", key = "/registry/deployments/prod/web", object = true),
         ],
         ..READS
@@ -208,55 +229,133 @@ impl Operation for HistoryOperation {
     type Report = RowStream<HistoryRow>;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<HistoryRow>> {
-        let limit = check_limit(args.limit)?;
-        let mut newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(limit, args.object) };
+        let newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(check_limit(args.limit)?, args.object) };
         let keys = select_keys(args.key, args.prefix)?;
-        let key = match keys {
-            KeySelection::Key(key) if !args.deleted && args.since.is_none() => key.0,
-            keys => {
-                let ReadSource::Cluster(cluster) = ctx.read_source()? else {
-                    let help = "pass only a key; `snapshot diff keys FILE --live` lists the keys that are missing in the cluster";
-                    return Err(BadArgument::invalid("db", "has the history of single keys only", help).into());
-                };
-                let filter = ChangeFilter { keys, deletions_only: args.deleted, since: args.since };
-                return stream_changes(ctx, cluster, filter, newest).await;
+        let mut filter = ChangeFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at };
+        if let Some(file) = &ctx.file {
+            let (address, until) =
+                split_moment(&file.path).map_or((file.path.clone(), None), |(it, at)| (it, Some(at)));
+            filter.until = filter.until.or(until);
+            if let Some(chains) = list_folder_chains(ctx, &address, &filter).await? {
+                let stored = StoredHistory::fetch(ctx, (&chains, None), &filter, newest.limit).await?;
+                return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::Plain(pages))).await;
             }
-        };
-        match ctx.read_source()? {
-            _ if limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
-            ReadSource::File(path) => {
-                file_source::stream_rows(ctx, "db", path, move |image, send_page| {
-                    let (mut wanted, mut live) = (true, None);
-                    let mut send_page = |mut page: Vec<HistoryRow>| {
-                        for row in &mut page {
-                            let Some(lease) = row.previous_lease else { continue };
-                            let live = live.get_or_insert_with(|| list_stored_leases(image));
-                            row.cause = live.as_ref().map(|live| DeletionCause::of_leased_key(live.contains(&lease)));
-                        }
-                        send_page(page)
-                    };
-                    read_key_history(image, &key, |change, pair| {
-                        newest.push(HistoryRow::from_file(change, &pair));
-                        if newest.bytes >= PAGE_BYTES {
-                            let page = newest.take_sendable();
-                            wanted = page.is_empty() || send_page(page);
-                        }
-                        wanted
-                    })?;
-                    if wanted {
-                        send_page(newest.into_rows());
+        } else if let Some((address, chains, cluster)) = list_profile_chains(ctx).await {
+            match StoredHistory::fetch(ctx, (&chains, Some(cluster)), &filter, newest.limit).await {
+                Ok(stored) => return merge_histories(ctx, stored, filter, newest).await,
+                Err(error) if filter.until.is_some() => return Err(error),
+                Err(error) => warn_not_read(ctx, &address, &error.to_single_line()),
+            }
+        }
+        if filter.until.is_some() {
+            let help = "pass the folder of `backup follow` as `--db`, or set `backups` in the profile";
+            return Err(BadArgument::invalid("at", "needs the backups of a followed cluster", help).into());
+        }
+        read_history(ctx, filter, newest, None).await
+    }
+}
+
+/// Lists the chains in `--db`. Returns `None` for a snapshot or a data dir.
+async fn list_folder_chains(
+    ctx: &CallContext<'_>,
+    address: &Path,
+    filter: &ChangeFilter,
+) -> Result<Option<ChainListing>> {
+    if !is_folder(address) || address.is_dir() && file_source::find_database(address).is_ok() {
+        return Ok(None);
+    }
+    match ChainListing::read_with_unsent(ctx, address).await? {
+        chains if !chains.spans.is_empty() => Ok(Some(chains)),
+        _ if filter.until.is_some() => Err(MomentError::NotFollowed { address: address.to_owned() }.into()),
+        _ => Ok(None),
+    }
+}
+
+/// Streams the stored changes together with those of the cluster.
+async fn merge_histories(
+    ctx: &CallContext<'_>,
+    stored: StoredHistory,
+    filter: ChangeFilter,
+    newest: RowBuffer,
+) -> Result<RowStream<HistoryRow>> {
+    let cluster = Arc::clone(ctx.require_cluster()?);
+    let node = find_reader(&cluster, ReadConsistency::Linearizable).await?;
+    // This read also checks that the user may read the keys.
+    let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
+    let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
+    let live = if filter.until.is_none() {
+        let compacted = node.compacted_revision(filter.keys.first_key(), cluster.call_deadline()).await?;
+        if let Some((last, compacted)) =
+            stored.last_revision().zip(compacted).filter(|(last, compacted)| compacted.0 - 1 > last.0)
+        {
+            let message = format!(
+                "the stored changes end at revision {last}, and the cluster is compacted up to {compacted}: changes in between are \
+                 missing. `backup list` shows when the follower stopped"
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        let rows = RowBuffer { limit: newest.limit, hides_puts: newest.hides_puts, ..RowBuffer::new(None, false) };
+        Some(read_history(ctx, filter, rows, Some(&stored)).await?)
+    } else {
+        None
+    };
+    let dirs = ctx.caller_dirs();
+    let output = |pages| HistoryOutput::Cluster(HistorySender::new(&cluster, dirs, now, pages));
+    ctx.stream_rows(|pages| stored.send_rows(live, newest, output(pages))).await
+}
+
+/// Streams the history that the cluster or file has.
+async fn read_history(
+    ctx: &CallContext<'_>,
+    filter: ChangeFilter,
+    mut newest: RowBuffer,
+    stored: Option<&StoredHistory>,
+) -> Result<RowStream<HistoryRow>> {
+    let key = match &filter.keys {
+        KeySelection::Key(key) if !filter.deletions_only && filter.since.is_none() => key.0.clone(),
+        _ => {
+            let ReadSource::Cluster(cluster) = ctx.read_source()? else {
+                let help =
+                    "pass only a key; `snapshot diff keys FILE --live` lists the keys that are missing in the cluster";
+                return Err(BadArgument::invalid("db", "has the history of single keys only", help).into());
+            };
+            return stream_changes(ctx, cluster, filter, newest, stored).await;
+        }
+    };
+    match ctx.read_source()? {
+        _ if newest.limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
+        ReadSource::File(path) => {
+            file_source::stream_rows(ctx, "db", path, move |image, send_page| {
+                let (mut wanted, mut live) = (true, None);
+                let mut send_page = |mut page: Vec<HistoryRow>| {
+                    for row in &mut page {
+                        let Some(lease) = row.previous_lease else { continue };
+                        let live = live.get_or_insert_with(|| list_stored_leases(image));
+                        row.cause = live.as_ref().map(|live| DeletionCause::of_leased_key(live.contains(&lease)));
                     }
-                    Ok(())
-                })
-                .await
-            }
-            ReadSource::Cluster(cluster) => {
-                let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
-                ctx.stream_rows(move |pages| async move {
-                    HistoryReader::open(cluster, &dirs, key, newest, pages).await?.read_all().await
-                })
-                .await
-            }
+                    send_page(page)
+                };
+                read_key_history(image, &key, |change, pair| {
+                    newest.push(HistoryRow::from_file(change, &pair));
+                    if newest.bytes >= PAGE_BYTES {
+                        let page = newest.take_sendable();
+                        wanted = page.is_empty() || send_page(page);
+                    }
+                    wanted
+                })?;
+                if wanted {
+                    send_page(newest.into_rows());
+                }
+                Ok(())
+            })
+            .await
+        }
+        ReadSource::Cluster(cluster) => {
+            let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
+            ctx.stream_rows(move |pages| async move {
+                HistoryReader::open(cluster, &dirs, key, newest, pages).await?.read_all().await
+            })
+            .await
         }
     }
 }
@@ -342,11 +441,16 @@ impl RowBuffer {
                 }
             }
         }
-        if self.limit == Some(self.rows.len()) {
-            self.rows.pop_front();
-        }
+        self.keep_row(row);
+    }
+
+    /// Keeps a row whose cause is known as far as it can be.
+    fn keep_row(&mut self, row: HistoryRow) {
         self.bytes += row.memory_size();
         self.rows.push_back(row);
+        if self.limit.is_some_and(|limit| self.rows.len() > limit) {
+            self.rows.pop_front();
+        }
     }
 
     /// Returns the rows that can be sent. With a limit, newer rows may still replace them.
@@ -372,10 +476,21 @@ impl RowBuffer {
 struct CompactedDuringRead;
 
 /// The changes to show.
+#[derive(Clone)]
 struct ChangeFilter {
     keys: KeySelection,
     deletions_only: bool,
     since: Option<UtcTimestamp>,
+    until: Option<UtcTimestamp>,
+}
+
+impl ChangeFilter {
+    /// Returns false if a row is known to be outside the times.
+    fn has_time(&self, row: &HistoryRow) -> bool {
+        row.time.is_none_or(|time| {
+            self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
+        })
+    }
 }
 
 /// Streams the changes. If older ones are compacted, a warning says from when on the result is complete.
@@ -384,17 +499,22 @@ async fn stream_changes(
     cluster: &Arc<Cluster>,
     filter: ChangeFilter,
     newest: RowBuffer,
+    stored: Option<&StoredHistory>,
 ) -> Result<RowStream<HistoryRow>> {
     let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
     let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
-    let from = filter.since.map_or(Ok(Revision(1)), |since| find_start(ctx, &view, since))?;
+    let from = match (stored.and_then(|stored| stored.start), filter.since) {
+        (Some(start), _) => start,
+        (None, Some(since)) => find_start(ctx, &view, since)?,
+        (None, None) => Revision(1),
+    };
     let compacted = node
         .compacted_revision(filter.keys.first_key(), cluster.call_deadline())
         .await?
         .filter(|compacted| *compacted > from);
-    if let Some(compacted) = compacted {
+    if let Some(compacted) = compacted.filter(|_| stored.and_then(StoredHistory::last_revision).is_none()) {
         ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted).await);
     }
     let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);

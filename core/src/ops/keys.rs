@@ -14,7 +14,8 @@ args! {
         revision: Option<i64>,
         /// Read from one member only. This needs no quorum, but can miss the newest writes.
         serializable: bool,
-        /// Time to read at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
     }
 }
@@ -29,6 +30,7 @@ impl Operation for GetOperation {
                   shown as bytes.",
         search: &["etcdctl", "read", "value", "fetch"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("Read a key", key = "/config/limit"),
             example!("Read a key at an older revision", key = "/config/limit", revision = 42),
@@ -83,7 +85,8 @@ args! {
         keys_only: bool,
         /// Read from one member only. This needs no quorum, but can miss the newest writes.
         serializable: bool,
-        /// Time to read at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
     }
 }
@@ -136,6 +139,7 @@ impl Operation for KeysOperation {
                   for about every 400000 keys.",
         search: &["etcdctl", "range", "scan", "prefix", "dump", "list"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("List the keys with a prefix, without values", prefix = "/registry/pods/", keys_only = true),
             example!("List ten keys, starting at a certain key", from = "/registry/", limit = 10),

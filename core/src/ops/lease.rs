@@ -61,6 +61,7 @@ impl Operation for LeaseList {
                   not say when its leases expire, because their time starts again when a member becomes the leader.",
         search: &["etcdctl", "ttl", "timetolive", "expire"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[example!("List the leases"), example!("List the leases in a snapshot", db = "backup.db")],
         ..READS
     };

@@ -44,6 +44,7 @@ pub(crate) const READS: OperationCard = OperationCard {
     capability: Capability::Read,
     target: OperationTarget::Cluster,
     reads_backup: false,
+    read_at: &[],
     examples: &[],
     listed_by: &[],
 };

@@ -82,6 +82,7 @@ impl Operation for RoleList {
         details: "The role root has full access. It is shown so even if etcd stores no permission for it.",
         search: &["etcdctl", "auth", "permissions", "rbac"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[example!("List the roles"), example!("List the roles in a snapshot", db = "backup.db")],
         ..READS
     };

@@ -5,6 +5,7 @@ use crate::change::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, Va
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
 use crate::change::revision_samples::resolve_time;
 use crate::ops::backup::find_backup;
+use crate::ops::backup::moment::describe_moment;
 use crate::ops::backup::suggest_backup;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
@@ -18,9 +19,10 @@ args! {
         prefix: Option<KeyBytes>,
         /// Revision to restore from; by default the one before the last deletion.
         revision: Option<i64>,
-        /// Time to restore from, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to restore from, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
-        /// Snapshot to restore from.
+        /// Snapshot to restore from; with `--at`, the folder of `backup follow`.
         snapshot: Option<PathBuf>,
         /// Also restore keys whose lease is gone, without a lease. They then never expire.
         without_lease: bool,
@@ -39,6 +41,7 @@ impl ClusterChange for UndeleteOperation {
                   of Kubernetes are refused: create them again through its API server.",
         search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
         reads_backup: true,
+        read_at: &["snapshot"],
         examples: &[
             example!("Restore a key that was just deleted", key = "/config/limit"),
             example!(
@@ -48,6 +51,12 @@ impl ClusterChange for UndeleteOperation {
                 dry_run = true
             ),
             example!("Restore the missing keys from a snapshot", prefix = "/config/", snapshot = "backup.db"),
+            example!(
+                "Restore a key as it was at 14:05 UTC",
+                key = "/config/limit",
+                snapshot = "/backup/etcd",
+                at = "14:05"
+            ),
         ],
         ..changes(Capability::Write)
     };
@@ -103,7 +112,7 @@ impl ClusterChange for UndeleteOperation {
         }
         let place = match &source {
             ValueSource::Revision(revision) => format!("revision {revision}"),
-            ValueSource::Snapshot(path) => path.display().to_string(),
+            ValueSource::Snapshot(path) => describe_moment(path).unwrap_or_else(|| path.display().to_string()),
         };
         let reason = format!("{}; from {place}", observed.describe());
         let (since, count) = (observed.revision, observed.count);

@@ -65,6 +65,7 @@ impl Operation for UsageOperation {
                   releases. For a cluster, the growth since the last look is shown; the sizes of a look are kept on this machine. The command takes about one kilobyte of memory per prefix, for 100000 prefixes at most.",
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("Show the disk usage of the cluster"),
             example!("Show the disk usage of Kubernetes pods by namespace", prefix = "/registry/pods/"),

@@ -50,6 +50,7 @@ impl Operation for UserList {
         details: "Passwords and their hashes are never shown. Users can exist while authentication is disabled.",
         search: &["etcdctl", "auth", "accounts", "rbac"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[example!("List the users"), example!("List the users in a snapshot", db = "backup.db")],
         ..READS
     };

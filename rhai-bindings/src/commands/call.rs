@@ -82,7 +82,11 @@ impl PlainCall {
             _ => Vec::new(),
         };
         let chosen = names.iter().filter_map(|name| entry.shape.columns().iter().find(|column| column.name == *name));
-        let chosen: Vec<_> = chosen.map(|column| Column { role: ColumnRole::Plain, ..*column }).collect();
+        let show = |column: &Column| match column.role {
+            ColumnRole::Exact => *column,
+            _ => Column { role: ColumnRole::Plain, ..*column },
+        };
+        let chosen: Vec<_> = chosen.map(show).collect();
         Ok(Some(PlainCall {
             entry,
             args,

@@ -7,7 +7,10 @@ use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ColumnRole};
-use etcdsh_core::value::Record;
+use etcdsh_core::units::format_seconds;
+use etcdsh_core::value::{Record, Value, parse_time};
+
+use super::cell::format_cell;
 
 /// Columns of all record types in the catalogue, including nested ones.
 static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
@@ -50,6 +53,12 @@ impl ShownColumn {
     /// Returns the kind of the values.
     pub(crate) fn kind(&self) -> Kind {
         self.declared.map_or(Kind::Map, |column| column.kind)
+    }
+
+    /// Formats one of its values in one line.
+    pub(crate) fn format_value(&self, value: &Value, limit: usize) -> String {
+        let exact = if self.role() == ColumnRole::Exact { parse_time(value) } else { None };
+        exact.map_or_else(|| format_cell(value, self.kind(), limit), format_seconds)
     }
 
     /// Returns the use of the column.

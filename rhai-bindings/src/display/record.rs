@@ -30,7 +30,7 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
             ColumnRole::Verdict => {
                 summary.is_none() || !(matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into()))
             }
-            ColumnRole::Plain => true,
+            ColumnRole::Plain | ColumnRole::Exact => true,
         };
         is_last_empty = value.is_none();
         match value.filter(|_| is_shown) {

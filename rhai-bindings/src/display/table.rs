@@ -46,7 +46,7 @@ impl TableColumn {
             None => usize::MAX,
         };
         let cells = rows.iter().filter_map(|row| row.get(&column.name));
-        let widths = cells.map(|value| count_columns(&format_cell(value, column.kind(), limit)));
+        let widths = cells.map(|value| count_columns(&column.format_value(value, limit)));
         let natural = widths.chain([count_columns(&column.name)]).max().unwrap_or_default().min(limit);
         TableColumn { column, width: Some(natural), natural }
     }
@@ -148,7 +148,7 @@ impl TextTable {
                 continue;
             };
             let is_cut = self.layout.width.is_some() && column.kind() == Kind::KeyBytes;
-            let text = format_cell(value, column.kind(), if is_cut { width + 1 } else { usize::MAX });
+            let text = column.format_value(value, if is_cut { width + 1 } else { usize::MAX });
             let text = if is_cut { cut_text(&text, width) } else { text };
             cells.push((pad_text(&text, width, is_right_aligned(column.kind())), self.choose_style(column, value)));
         }

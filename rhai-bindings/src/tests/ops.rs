@@ -34,6 +34,7 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         capability,
         target: OperationTarget::Nothing,
         reads_backup: false,
+        read_at: &[],
         examples: &[],
         listed_by: &[],
     }

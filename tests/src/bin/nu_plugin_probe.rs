@@ -38,6 +38,7 @@ const fn card(name: &'static str) -> OperationCard {
         capability: Capability::Read,
         target: OperationTarget::Nothing,
         reads_backup: false,
+        read_at: &[],
         examples: &[],
         listed_by: &[],
     }

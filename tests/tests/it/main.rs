@@ -53,6 +53,7 @@ mod nu_tables;
 mod offline;
 mod operators;
 mod parity;
+mod past;
 mod plain_commands;
 mod plain_words;
 mod procedure_edge_cases;

@@ -5,7 +5,7 @@ use serde::de::{self, DeserializeOwned, IntoDeserializer, value::StrDeserializer
 
 use super::BadArgument;
 use crate::units::UtcTimestamp;
-use crate::value::{Record, Value, parse_elapsed, parse_size, parse_time};
+use crate::value::{Record, Value, parse_elapsed, parse_size, parse_time, parse_time_of_day};
 
 /// Reads a value as `T`.
 ///
@@ -23,9 +23,10 @@ pub fn from_record<T: DeserializeOwned>(record: Record) -> Result<T, BadArgument
     from_value(Value::Record(record))
 }
 
-/// Parses a duration as a point in time: that long ago. A plain number is no time.
+/// Parses a duration as a point in time: that long ago. A time of day is the last one before now. A plain number is no time.
 fn parse_time_ago(value: &Value) -> Option<i64> {
     match value {
+        Value::Text(text) if text.contains(':') => parse_time_of_day(text, UtcTimestamp::now().0),
         Value::Text(_) | Value::Elapsed(_) => UtcTimestamp::now().0.checked_sub(parse_elapsed(value)?),
         _ => None,
     }

@@ -7,10 +7,12 @@ mod bucket;
 #[allow(dead_code)]
 pub(crate) mod chain;
 pub mod copy;
+pub mod extract;
 pub(crate) mod folder;
 #[allow(dead_code)]
 pub mod follow;
 pub mod list;
+pub(crate) mod moment;
 pub(crate) mod recorded;
 pub(crate) mod retention;
 pub mod run;
@@ -24,7 +26,7 @@ use futures_util::future::join_all;
 use crate::caller_dirs::{CallerDirs, is_store_address};
 use crate::change::actions::save_snapshot::list_saved_snapshots;
 use crate::change::judge::facts::SoundBackup;
-use crate::context::CallContext;
+use crate::context::{CallContext, PastMoment};
 use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, Revision};
@@ -111,8 +113,11 @@ pub(crate) struct BackupLineage {
     pub(crate) newest: (PathBuf, UtcTimestamp, Revision),
 }
 
-/// Looks up a file by its note. It returns none for files that `backup run` did not save.
+/// Looks up a file by its note, and a past second by its chain. It returns none for files that `backup run` did not save.
 pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<BackupLineage> {
+    if let Some(PastMoment { cluster_id, time, newest: (revision, seen), .. }) = ctx.find_moment(file) {
+        return Some(BackupLineage { cluster_id, time, newest: (file.to_owned(), seen, revision) });
+    }
     // A link with another name, such as `latest.db`, has no note.
     let file =
         if has_backup_name(file) || is_store_address(file) { file.to_owned() } else { file.canonicalize().ok()? };

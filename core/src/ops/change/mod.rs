@@ -16,6 +16,7 @@ use crate::change::report::to_i64;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
 use crate::operation::{CatalogueEntry, OperationList};
+use crate::ops::backup::moment::open_moments;
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};
 use crate::units::ClosureId;
@@ -232,8 +233,9 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change() || is_restore(&run));
         let entry =
             entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
-        let record = restore_arguments(entry, &run, args.closure, &options)?;
+        let mut record = restore_arguments(entry, &run, args.closure, &options)?;
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
+        resumed.run_cancellable(Box::pin(open_moments(entry, &resumed, &mut record))).await?;
         if is_restore(&run) {
             let report = Box::pin(resume_restore(&resumed, entry.card.name, record)).await?;
             return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));

@@ -28,7 +28,8 @@ args! {
         prefix: Option<String>,
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Time to read at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
         /// Read from one member only. This needs no quorum, but can miss the newest writes.
         serializable: bool,
@@ -52,6 +53,7 @@ impl Operation for KubeGet {
                   etcd directly. A secret is readable in the result, unless the API server encrypts it in etcd.",
         search: &["kubernetes", "kubectl", "k8s", "object", "manifest", "yaml", "undelete", "secret", "decode"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("Read a deployment", kind = "deployment", name = "web", namespace = "prod"),
             example!(

@@ -33,7 +33,8 @@ args! {
         prefix: Option<String>,
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Time to read at, or a duration before now, such as 10min. It uses the revisions that this machine recorded.
+        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
+        /// revisions that this machine recorded.
         at: Option<UtcTimestamp>,
         /// Read from one member only. This needs no quorum, but can miss the newest writes.
         serializable: bool,
@@ -149,6 +150,7 @@ impl Operation for KubeList {
             "namespace",
         ],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("List all objects"),
             example!("List the deployments of a namespace", kind = "deployments", namespace = "prod"),
@@ -303,6 +305,7 @@ impl Operation for KubeUsage {
                   revisions, so their columns are filled only for a file, passed as `--db`.",
         search: &["kubernetes", "k8s", "space", "size", "disk", "biggest", "quota", "events", "namespace"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[
             example!("Show what fills the database"),
             example!("Show the disk usage by kind in a snapshot", by = "kind", db = "backup.db"),

@@ -64,6 +64,7 @@ impl Operation for MemberList {
                   shows whether there is one. For a file, it is the list stored in the file.",
         search: &["etcdctl", "peers", "nodes", "urls"],
         target: OperationTarget::ClusterOrFile,
+        read_at: &["db"],
         examples: &[example!("List the members"), example!("List the members in a snapshot", db = "backup.db")],
         ..READS
     };

@@ -103,6 +103,7 @@ impl Operation for SnapshotDiff {
                   not with the size of the files.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
+        read_at: &["a", "b"],
         reads_backup: true,
         examples: &[
             example!("Compare two snapshots", a = "monday.db", b = "tuesday.db"),
@@ -428,6 +429,7 @@ impl Operation for SnapshotDiffKeys {
                   both sides. A key that was written again with the same value is `touched`.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
+        read_at: &["a", "b"],
         reads_backup: true,
         examples: &[
             example!("List the changes between two snapshots", a = "monday.db", b = "tuesday.db"),

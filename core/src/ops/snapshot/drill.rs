@@ -81,6 +81,7 @@ impl Operation for SnapshotDrill {
                   Authentication and alarms are disabled in the copies.",
         search: &["test", "rehearse", "backup", "recover", "rto", "exercise"],
         target: OperationTarget::Nothing,
+        read_at: &["file"],
         reads_backup: true,
         examples: &[
             example!("Test the restore of a snapshot", file = "backup.db"),

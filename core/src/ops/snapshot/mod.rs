@@ -106,6 +106,7 @@ impl Operation for SnapshotStatus {
                   is refused. To list everything that is wrong with it, run `snapshot verify`.",
         search: &["etcdutl", "backup", "hash", "revision", "size"],
         target: OperationTarget::Nothing,
+        read_at: &["file"],
         reads_backup: true,
         examples: &[example!("Show the status of a snapshot", file = "backup.db")],
         ..READS

@@ -133,6 +133,7 @@ impl Operation for SnapshotVerify {
                   use by a running etcd is refused: save a snapshot of that member instead.",
         search: &["etcdutl", "backup", "check", "corruption", "sha256", "integrity", "bbolt"],
         target: OperationTarget::ClusterIf(&["live"]),
+        read_at: &["file", "against"],
         reads_backup: true,
         examples: &[
             example!("Verify a snapshot", file = "backup.db"),

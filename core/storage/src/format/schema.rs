@@ -120,11 +120,19 @@ impl ClusterRecords {
     /// # Errors
     /// The SHA-256 is wrong, or a page or a record is damaged.
     pub fn read_all(image: &BoltFile) -> Result<Self> {
-        let read = || ClusterRecords::read_buckets(image, |bucket| bucket != mvcc::KEY_BUCKET);
+        let read = || ClusterRecords::read_unchecked(image);
         match trailer::locate_hash(image) {
             Err(problem) if problem.is_harmless() => read(),
             _ => run_with_read_ahead(image, |_| read()),
         }
+    }
+
+    /// Reads the records of a file whose SHA-256 the caller has checked.
+    ///
+    /// # Errors
+    /// A page or a record is damaged.
+    pub fn read_unchecked(image: &BoltFile) -> Result<Self> {
+        ClusterRecords::read_buckets(image, |bucket| bucket != mvcc::KEY_BUCKET)
     }
 
     /// Reads the records of some buckets.

@@ -207,3 +207,27 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
     assert_eq!(error.code(), "host_state", "{error:?}");
     assert!(["infra2", pid.trim()].iter().all(|data| error.to_string().contains(data)), "{error}");
 }
+
+/// `10min` means another second at each call, so a resumed restore takes its second from the journal.
+#[test]
+fn a_restore_of_a_past_second_is_resumed_with_that_second() {
+    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
+    let user = crate::past::PastUser { cluster: &fleet.cluster, variables: Vec::new() };
+    let follower = user.follow("backups", "");
+    fleet.cluster.run_etcdctl(&["put", "key", "good"]);
+    let at = user.wait_for_revision("backups", user.read_revision());
+    fleet.cluster.run_etcdctl(&["put", "key", "bad"]);
+    user.stop_follower("backups", follower);
+    let args = json!({ "file": fleet.cluster.home().join("backups"), "at": at, "allow": ["cluster_serves"] });
+    let ended = fleet.cluster.run_until_crash("prod", &["outcome"], Some(4), "restore cluster", &args);
+    assert_eq!(ended, etcdsh_tests::CrashOutcome::Crashed);
+    let run = fleet.call("change list", json!({})).unwrap()[0]["id"].clone();
+    let token = fleet.call("change show", json!({ "id": run })).unwrap()["args"]["initial_cluster_token"].clone();
+    let again = json!({ "file": "backups", "at": "0s", "initial_cluster_token": token, "dry_run": true });
+    let dry = fleet.call("restore cluster", again).unwrap();
+    assert!(dry["token"] == token && dry["path"].as_str().unwrap().ends_with(&at), "{dry}");
+    assert_eq!(fleet.call("change resume", json!({ "id": run })).unwrap()["ok"], true);
+    fleet.wait_until_healthy();
+    assert_eq!(fleet.cluster.run_etcdctl(&["get", "key", "--print-value-only"]).trim(), "good");
+    assert!(user.read_revision() > 1_000_000_000);
+}

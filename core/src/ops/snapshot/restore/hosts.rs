@@ -53,7 +53,7 @@ impl PlannedRestore {
         let staging = create_staging_dir(&dirs, self.new.list_pending().count(), self.size())?;
         self.new.progress.staging.replace(Some(staging));
         let view = self.old.clone().unwrap_or_else(|| ClusterView::without_members(self.new.cluster_id));
-        let plan = ChangePlan { resume_args: self.list_resume_args(), ..ChangePlan::new(operation, &view) };
+        let plan = ChangePlan { resume_args: self.list_resume_args(ctx), ..ChangePlan::new(operation, &view) };
         let is_allowed = |code: &RefusalCode| self.args.allow.iter().any(|check| check.word() == code.word());
         let allow = RefusalCode::ALL.iter().copied().filter(is_allowed).collect();
         let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait };
@@ -62,8 +62,9 @@ impl PlannedRestore {
     }
 
     /// Returns the arguments with all decisions made. The cluster that `--live` reads is stopped later.
-    fn list_resume_args(&self) -> Record {
+    fn list_resume_args(&self, ctx: &CallContext<'_>) -> Record {
         let Args { file, target_version, rewrite, scrub_alarms, scrub_auth, skip_hash_check, wait, .. } = &self.args;
+        let file = ctx.find_moment(file).map_or_else(|| file.clone(), |moment| moment.pinned);
         let members = self.new.members.iter().take(1).flat_map(|member| &member.spec.initial_cluster);
         let args = [
             ("file", file.to_string_lossy().into_owned().into()),

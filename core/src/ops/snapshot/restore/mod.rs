@@ -11,8 +11,11 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::change::actions::restore_cluster::check_urls_free;
 use crate::change::revision_samples::record_restore;
+use crate::context::PastMoment;
+use crate::ops::backup::moment::warn_of_losses;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
+use crate::units::format_with_local_time;
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -88,6 +91,8 @@ record! {
         token: String,
         /// All members of the new cluster.
         members: Vec<NewMember>,
+        /// For a past second, its time in UTC and in local time.
+        moment: Option<String>,
         /// The revision of the snapshot.
         snapshot_revision: Revision,
         /// The revision after the restore.
@@ -118,6 +123,7 @@ impl Operation for SnapshotRestore {
                   same `--initial-cluster` and `--initial-cluster-token`.",
         search: &["etcdutl", "recover", "backup", "disaster"],
         target: OperationTarget::Nothing,
+        read_at: &["file"],
         reads_backup: true,
         examples: &[
             example!("Restore a cluster of one member", file = "backup.db", data_dir = "restored"),
@@ -147,20 +153,37 @@ impl Operation for SnapshotRestore {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;
+        let moment = ctx.find_moment(&args.file);
+        warn_of_losses(ctx, &args.file);
+        moment.iter().filter_map(|moment| warn_of_low_revision(moment, &spec)).for_each(|it| ctx.send_event(&it));
         let wanted_spec = spec.clone();
         let restored =
             file_source::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
-        if let Err(error) =
-            record_restore(ctx.caller_dirs(), [restored.sha256.clone()], restored.cluster, Revision(restored.revision))
-        {
+        let origins = moment.iter().map(|moment| moment.cluster_id.to_string()).chain([restored.sha256.clone()]);
+        if let Err(error) = record_restore(ctx.caller_dirs(), origins, restored.cluster, Revision(restored.revision)) {
             ctx.send_event(&revision::warn_not_recorded(&error));
         }
         if args.initial_cluster.is_empty() {
             warn_of_single_member(restored.members_before).iter().for_each(|warning| ctx.send_event(warning));
         }
-        Ok(build_report(&spec, restored, start.elapsed()))
+        let moment = moment.map(|moment| format_with_local_time(moment.time.0));
+        Ok(RestoredDataDir { moment, ..build_report(&spec, restored, start.elapsed()) })
     }
+}
+
+/// Returns a warning if a past second would not start above all revisions of its cluster. There is no default number: all members need the
+/// same, and the follower may still be running.
+fn warn_of_low_revision(moment: &PastMoment, spec: &RestoreSpec) -> Option<OperationEvent> {
+    let (newest, _) = moment.newest;
+    let ahead = u64::try_from(newest.0.saturating_sub(moment.revision.0)).ok().filter(|ahead| *ahead > 0)?;
+    let message = format!(
+        "the cluster went on from revision {} to {newest}, and its clients may mistake old values for new ones. Add \
+         `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`, which raises the revision",
+        moment.revision,
+        ahead.saturating_add(revision::MIN_BUMP)
+    );
+    (spec.bump_revision.unwrap_or(0) <= ahead).then_some(OperationEvent::Warning { message })
 }
 
 /// Returns a warning if the snapshot's cluster had several members: the default is a cluster of one.
@@ -280,6 +303,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
         cluster_id: restored.cluster,
         token: spec.initial_cluster_token.clone(),
         members: restored.members.into_iter().map(member).collect(),
+        moment: None,
         snapshot_revision: Revision(restored.revision_before),
         revision: Revision(restored.revision),
         sha256: Some(restored.sha256).filter(|_| !spec.skip_hash_check),

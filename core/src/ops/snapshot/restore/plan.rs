@@ -17,6 +17,7 @@ use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
+use crate::ops::backup::moment::warn_of_losses;
 use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use crate::value::to_value;
@@ -115,6 +116,8 @@ record! {
         ok: Option<bool>,
         /// The snapshot.
         path: String,
+        /// For a past second, its time in UTC and in local time.
+        moment: Option<String>,
         /// The new cluster's ID, in hex.
         cluster_id: ClusterId,
         /// The cluster token.
@@ -158,9 +161,15 @@ impl Operation for SnapshotRestorePlan {
                   restored keep their data.",
         search: &["etcdutl", "recover", "disaster", "quorum loss", "backup", "cluster"],
         target: OperationTarget::ClusterIf(&["live", "hosts"]),
+        read_at: &["file"],
         reads_backup: true,
         examples: &[
             example!("Show how to restore the cluster of a snapshot", file = "backup.db"),
+            example!(
+                "Show how to go back to 14:05 UTC, from the folder of `backup follow`",
+                file = "/backup/etcd",
+                at = "14:05"
+            ),
             example!(
                 "Create the data dirs of three new members",
                 file = "backup.db",
@@ -247,6 +256,9 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
     let run = async |args: Args| {
         let start = Instant::now();
         let mut planned = PlannedRestore::new(ctx, args).await?;
+        if planned.is_executed() {
+            warn_of_losses(ctx, &planned.args.file);
+        }
         if let Some(folder) = planned.args.data_dirs.clone() {
             planned.create_in_folder(ctx, &folder).await?;
         } else if planned.args.hosts {
@@ -258,6 +270,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         Err(error) if args.dry_run && is_refusal(&error) => error,
         done => return done,
     };
+    warn_of_losses(ctx, &args.file);
     let plan = Box::pin(run(Args { hosts: false, data_dirs: None, ..args })).await;
     // The advice is for a restore by hand.
     let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());

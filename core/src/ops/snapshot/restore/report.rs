@@ -7,6 +7,7 @@ use super::list_recommendations;
 use super::plan::{PlannedMember, PlannedRestore, RestorePlan};
 use crate::change::actions::restore_cluster::RestoreMember;
 use crate::context::CallContext;
+use crate::data_source::split_moment;
 use crate::error::Result;
 use crate::file_source;
 use crate::format::archive::ArchiveKind;
@@ -15,18 +16,25 @@ use crate::id::Revision;
 use crate::member::StartConfiguration;
 use crate::restore::{KeptAlarms, RestoreSpec};
 use crate::rpc::AlarmKind;
-use crate::units::{escape_word, quote_argument};
+use crate::units::{escape_word, format_with_local_time, quote_argument};
 use crate::value::Value;
 
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
-        let (database, advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
+        let (mut database, mut advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
+        let moment = ctx.find_moment(&self.args.file);
+        if let Some(moment) = &moment {
+            database.clone_from(&moment.pinned);
+            // A restore has said this before it began.
+            advice.splice(..0, moment.losses.iter().filter(|_| !self.is_executed()).cloned());
+        }
         let checks = self.new.progress.checks.take();
         Ok(RestorePlan {
             executed: self.is_executed(),
             ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
             path: self.args.file.to_string_lossy().into_owned(),
             members: self.new.members.iter().map(|member| self.build_member_row(member, &database)).collect(),
+            moment: moment.map(|moment| format_with_local_time(moment.time.0)),
             cluster_id: self.new.cluster_id,
             token: self.new.token,
             snapshot_revision: Revision(self.checked.span.newest_revision()),
@@ -40,7 +48,7 @@ impl PlannedRestore {
         })
     }
 
-    fn is_executed(&self) -> bool {
+    pub(super) fn is_executed(&self) -> bool {
         (self.args.hosts || self.args.data_dirs.is_some()) && !self.args.dry_run
     }
 
@@ -77,7 +85,9 @@ impl PlannedRestore {
     /// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
     /// cluster are raised, and cannot be compared with the snapshot's.
     pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
-        let known = self.old.as_ref()?.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
+        // To go back to a past second is to drop newer data.
+        let old = self.old.as_ref().filter(|_| split_moment(&self.args.file).is_none())?;
+        let known = old.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
         let known = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
         known.filter(|(revision, _)| revision.0 > self.checked.span.newest_revision()).max()
     }
@@ -168,6 +178,7 @@ fn join_initial_cluster(spec: &RestoreSpec) -> String {
 /// etcdutl counts from the newest row, which may be compacted.
 fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
+    let is_plain = is_plain && split_moment(file).is_none();
     let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
         ("name", spec.name.clone()),

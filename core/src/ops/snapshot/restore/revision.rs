@@ -23,7 +23,7 @@ use crate::ops::backup::BackupLineage;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
 
-const MIN_BUMP: u64 = 1_000_000_000;
+pub(super) const MIN_BUMP: u64 = 1_000_000_000;
 const MAX_BUMP: u64 = i64::MAX.cast_unsigned();
 /// The safety factor for estimated writes.
 const SAFETY_FACTOR: u64 = 2;
@@ -139,7 +139,12 @@ pub(super) fn recommend_for_snapshot(
     if let Some(backup) = backup {
         let (path, time, revision) = backup.newest;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        known.push(KnownRevision { revision, time, by: format!("the backup {name}") });
+        let by = if ctx.find_moment(&path).is_some() {
+            "seen by the follower".to_owned()
+        } else {
+            format!("the backup {name}")
+        };
+        known.push(KnownRevision { revision, time, by });
     }
     recommend_bump(snapshot, snapshot_time, &known, now)
 }
