@@ -75,6 +75,7 @@ impl TestHome {
         let folders = std::iter::once(self.bin()).chain(std::env::split_paths(&path));
         command.env("PATH", std::env::join_paths(folders).expect("folders of PATH"));
         command.env("HOME", home).env("XDG_STATE_HOME", home.join("state")).env("XDG_CONFIG_HOME", home.join("config"));
+        command.env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
         command.current_dir(home).stdin(Stdio::null());
         command
     }

@@ -84,6 +84,7 @@ mod slow_disk;
 mod snapshot;
 mod snapshot_restore;
 mod space;
+mod store_access;
 mod store_backups;
 mod store_faults;
 mod stored_files;

@@ -13,7 +13,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::args::BadArgument;
 use crate::caller_dirs::{CallerDirs, split_store_address};
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_folder};
@@ -55,21 +54,15 @@ impl Location {
         let Some((scheme, bucket, prefix)) = split_store_address(address) else {
             return Ok(Location { address: address.to_owned(), bucket: None });
         };
-        let invalid = |problem: &str| {
-            let help = "write it as s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and keys in AWS_ACCESS_KEY_ID and \
-                        AWS_SECRET_ACCESS_KEY";
-            Err(BadArgument::Invalid { name: None, problem: problem.to_owned(), help: Some(help.to_owned()) }.into())
-        };
+        let invalid = |problem| Err(LocationError::InvalidAddress { problem }.into());
         if scheme != "s3" {
-            return invalid("is an address of another kind of store than S3");
+            return invalid("is of another kind of store than S3");
         }
         if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
-            return invalid("is an address without a valid name of a bucket");
+            return invalid("has no valid name of a bucket");
         }
         if !s3::is_valid_key(prefix) {
-            return invalid(
-                "is an address with more than 900 bytes, a control character, or a part that is empty, . or ..",
-            );
+            return invalid("has more than 900 bytes, a control character, or a part that is empty, . or ..");
         }
         let settings = find_store_settings(address, profile, places)?;
         let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, places)?)?;
@@ -345,6 +338,13 @@ fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec<u8>>> {
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum LocationError {
+    /// It is not shown, since it may have a password.
+    #[error("the address {problem}")]
+    #[info(code = "invalid_argument")]
+    #[help(
+        "write it as s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    )]
+    InvalidAddress { problem: &'static str },
     #[error("cannot {action} {}", path.display())]
     #[info(code = io_error_code(source))]
     #[help(if io_error_code(source) == "disk_full", "free some disk space, and try again")]

@@ -67,12 +67,6 @@ fn to_timestamp(time: DateTime<Utc>) -> UtcTimestamp {
     UtcTimestamp(time.timestamp_nanos_opt().unwrap_or(i64::MAX))
 }
 
-fn to_file(meta: &ObjectMeta) -> StoredFile {
-    let (name, version) =
-        (meta.location.filename().unwrap_or_default().to_owned(), meta.e_tag.clone().unwrap_or_default());
-    StoredFile { name, size: meta.size, modified: to_timestamp(meta.last_modified), version }
-}
-
 pub(super) struct Bucket {
     store: AmazonS3,
     link: StoreLink,
@@ -136,7 +130,8 @@ impl Bucket {
         let listed = retry_cut_answer(|| self.store.list_with_delimiter(Some(&prefix))).await;
         let listed = listed.map_err(|error| self.explain("list", address, &error))?;
         // Some tools create an empty object for a folder.
-        let files = listed.objects.iter().filter(|meta| meta.location != prefix).map(to_file).collect();
+        let files =
+            listed.objects.iter().filter(|meta| meta.location != prefix).map(|meta| self.describe_file(meta)).collect();
         let folders = listed.common_prefixes.iter().filter_map(|key| Some(key.filename()?.to_owned())).collect();
         Ok(Listing { files, folders })
     }
@@ -154,6 +149,11 @@ impl Bucket {
         let found = match self.store.get_opts(&to_key(path)?, GetOptions { head: true, ..GetOptions::default() }).await
         {
             Err(S3Error::NotFound { .. }) => return Ok(None),
+            // The answer to HEAD has no body with a reason, but that to GET has.
+            Err(error) if find_status(&error).is_some_and(|status| status.starts_with('4')) => {
+                let detailed = self.store.get(&to_key(path)?).await.err().filter(|again| find_status(again).is_some());
+                return Err(self.explain("read", path, &detailed.unwrap_or(error)));
+            }
             found => found.map_err(|error| self.explain("read", path, &error))?,
         };
         let header = |name: &str| found.extensions.get::<HeaderMap>()?.get(name)?.to_str().ok();
@@ -164,9 +164,15 @@ impl Bucket {
         let is_locked = header("x-amz-object-lock-legal-hold") == Some("ON")
             || header("x-amz-object-lock-retain-until-date").is_some_and(|until| !has_ended(until));
         let mark = found.attributes.get(&Attribute::Metadata(UPLOAD_MARK.into())).map(|mark| mark.to_string());
-        let mut file = to_file(&found.meta);
-        file.version = format!("{} {} {}", self.url, file.version, file.modified.0);
-        Ok(Some(FoundObject { file, is_locked, mark }))
+        Ok(Some(FoundObject { file: self.describe_file(&found.meta), is_locked, mark }))
+    }
+
+    fn describe_file(&self, meta: &ObjectMeta) -> StoredFile {
+        // A listing has fractions of a second, and the header of an object has none.
+        let tag = meta.e_tag.as_deref().unwrap_or_default().trim_matches('"');
+        let version = format!("{} {tag} {}", self.url, meta.last_modified.timestamp());
+        let name = meta.location.filename().unwrap_or_default().to_owned();
+        StoredFile { name, size: meta.size, modified: to_timestamp(meta.last_modified), version }
     }
 
     /// Reads an object. It stops soon after `max_size` bytes.
@@ -317,9 +323,8 @@ impl Bucket {
                 if has_cause(cause, ErrorKind::InvalidData) { StoreProblem::Tls } else { StoreProblem::Unreachable };
             return self.report(action, path, problem(shorten(describe_causes(cause))));
         }
-        let text = error.to_string();
-        let status = text.split_once(STATUS_PREFIX).and_then(|(_, rest)| rest.split(':').next());
-        let code = find_element(error, "Code");
+        let (status, code) = (find_status(error), find_element(error, "Code"));
+        let status = status.as_deref();
         let answer = [code.clone().or(status.map(str::to_owned)), find_element(error, "Message")];
         let answer = shorten(answer.into_iter().flatten().collect::<Vec<_>>().join(": "));
         let region = find_element(error, "Region").or_else(|| self.link.lock_answer().as_ref()?.region.clone());
@@ -344,6 +349,11 @@ impl Bucket {
 
 /// What the library writes before the status of an answer. The type of that error is private.
 const STATUS_PREFIX: &str = "non-2xx status code: ";
+
+/// Returns the status of an error answer, such as `403 Forbidden`.
+fn find_status(error: &S3Error) -> Option<String> {
+    Some(error.to_string().split_once(STATUS_PREFIX)?.1.split(':').next()?.to_owned())
+}
 
 /// Returns an element of the XML in an error answer.
 fn find_element(error: &S3Error, name: &str) -> Option<String> {

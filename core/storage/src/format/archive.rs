@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
@@ -178,7 +179,10 @@ impl<P: AsRef<Path>> From<&P> for DatabaseFile {
 impl DatabaseFile {
     /// Returns the local copy of an object. It keeps the open file, and so its lock.
     pub fn from_copy(address: &Path, copy: PathBuf, file: File) -> Self {
-        Self::from_local(address, LocalFile { path: copy, file, kind: LocalKind::Kept })
+        Self::from_local(
+            address,
+            LocalFile { path: copy, file, kind: LocalKind::Kept, is_damaged: AtomicBool::default() },
+        )
     }
 
     fn from_local(path: &Path, local: LocalFile) -> Self {
@@ -214,6 +218,21 @@ impl DatabaseFile {
     /// # Errors
     /// No key fits; the file is damaged, too large, or has several files; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
+        let is_damage =
+            |error: &Error| !["identity_missing", "identity_wrong", CallInterrupted::CODE].contains(&error.code());
+        self.clone().read_wrapped(identities, folder, control).inspect_err(|error| {
+            if is_damage(error) {
+                self.mark_damaged();
+            }
+        })
+    }
+
+    /// Lets the next call fetch an object again: the damage may have happened on the way.
+    pub fn mark_damaged(&self) {
+        self.local.iter().for_each(|local| local.is_damaged.store(true, Ordering::Relaxed));
+    }
+
+    fn read_wrapped(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
         let file = if self.needs_key() { self.decrypt(identities, folder, control)? } else { self };
         let Some(kind) = ArchiveKind::detect_format(file.data_path()) else { return Ok(file) };
         file.copy_content(folder, file.is_secret(), |take| kind.read_content(&file, control, take))
@@ -289,11 +308,13 @@ struct LocalFile {
     /// Locked while it is in use, so that other calls do not remove it.
     file: File,
     kind: LocalKind,
+    is_damaged: AtomicBool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum LocalKind {
     Temporary,
+    /// The copy of an object, for later calls too.
     Kept,
     Memory,
 }
@@ -313,7 +334,7 @@ impl LocalFile {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
-        Ok(LocalFile { path, file, kind: LocalKind::Temporary })
+        Ok(LocalFile { path, file, kind: LocalKind::Temporary, is_damaged: AtomicBool::default() })
     }
 
     /// Creates a file without a name, which ends with the process.
@@ -323,13 +344,18 @@ impl LocalFile {
         #[cfg(not(target_os = "linux"))]
         let file = Err::<File, _>(rustix::io::Errno::NOSYS);
         let file = file.map_err(|error| FileWriteError::from_io("keep in memory", shown_path, error.into()))?;
-        Ok(LocalFile { path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file, kind: LocalKind::Memory })
+        Ok(LocalFile {
+            path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
+            file,
+            kind: LocalKind::Memory,
+            is_damaged: AtomicBool::default(),
+        })
     }
 }
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
-        if self.kind == LocalKind::Temporary {
+        if self.kind == LocalKind::Temporary || self.kind == LocalKind::Kept && *self.is_damaged.get_mut() {
             // If this fails, a later call removes the file.
             let _ = std::fs::remove_file(&self.path);
         }

@@ -10,7 +10,7 @@ use crate::context::CallContext;
 use crate::data_source::split_moment;
 use crate::error::Result;
 use crate::file_source;
-use crate::format::archive::ArchiveKind;
+use crate::format::archive::DatabaseFile;
 use crate::host::MemberDriver;
 use crate::id::Revision;
 use crate::member::StartConfiguration;
@@ -177,8 +177,8 @@ fn join_initial_cluster(spec: &RestoreSpec) -> String {
 /// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
 /// etcdutl counts from the newest row, which may be compacted.
 fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
-    let is_plain = ArchiveKind::detect_format(file).is_none() && !file.ends_with(crate::file::INPUT_COPY);
-    let is_plain = is_plain && split_moment(file).is_none();
+    let is_local = !crate::caller_dirs::is_store_address(file) && !file.ends_with(crate::file::INPUT_COPY);
+    let is_plain = is_local && split_moment(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
     let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
         ("name", spec.name.clone()),

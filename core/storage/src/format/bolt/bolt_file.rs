@@ -156,7 +156,7 @@ impl BoltFile {
         let _ = file.unlock();
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
         let ((file, length), (front, _)) = (PageSource::open(&source, &stamp)?, PageSource::open(&source, &stamp)?);
-        let metas = read_metas(path, &file, length)?;
+        let metas = read_metas(path, &file, length).inspect_err(|_| source.mark_damaged())?;
         let image = BoltFile {
             source: source.clone(),
             file,
@@ -233,12 +233,12 @@ impl BoltFile {
     /// # Errors
     /// The file cannot be read, or became shorter.
     pub(in crate::format) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.file.read_at(self.path(), buffer, offset)
+        self.file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_damaged())
     }
 
     /// Fills the buffer like [`BoltFile::read_at`], for reading the file from front to back.
     pub(in crate::format) fn read_sequential(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.sequential_file.read_at(self.path(), buffer, offset)
+        self.sequential_file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_damaged())
     }
 
     /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
