@@ -206,7 +206,9 @@ impl OperationRunner {
         });
         let answer = match answer {
             Ok(OperationOutput::Value(report))
-                if entry.card.effect != OperationEffect::Reads && cancel.is_cancelled() =>
+                if entry.card.effect != OperationEffect::Reads
+                    && !entry.card.runs_until_stopped
+                    && cancel.is_cancelled() =>
             {
                 Err(interrupted_after_end(entry.card.name, report))
             }

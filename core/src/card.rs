@@ -21,6 +21,8 @@ pub struct OperationCard {
     pub reads_backup: bool,
     /// Arguments that can be a past second of a followed cluster. `--at` applies to the first that is a folder.
     pub read_at: &'static [&'static str],
+    /// It runs until Ctrl-C, which is then its usual end and no failure.
+    pub runs_until_stopped: bool,
     /// Example calls.
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.

@@ -65,6 +65,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::snapshot::restore::plan::RestoreCluster>(),
     make_entry::<ops::snapshot::drill::SnapshotDrill>(),
     make_entry::<ops::backup::run::BackupRun>(),
+    make_entry::<ops::backup::follow::BackupFollow>(),
     make_entry::<ops::backup::list::BackupList>(),
     make_entry::<ops::backup::copy::BackupCopy>(),
     make_entry::<ops::backup::extract::BackupExtract>(),

@@ -293,6 +293,7 @@ impl CommandRunner {
         };
         drop(running);
         let code = match done {
+            Ok(0) if call.entry.card.runs_until_stopped => 0,
             // Ctrl-C is the usual end of a live stream, and no error.
             Ok(0) if self.interrupt.is_cancelled() => {
                 self.output.note_echoed_keys();

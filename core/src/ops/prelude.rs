@@ -45,6 +45,7 @@ pub(crate) const READS: OperationCard = OperationCard {
     target: OperationTarget::Cluster,
     reads_backup: false,
     read_at: &[],
+    runs_until_stopped: false,
     examples: &[],
     listed_by: &[],
 };

@@ -9,7 +9,7 @@ pub(super) mod tests;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::digest::{Context, SHA256, digest};
 use chrono::{DateTime, NaiveDateTime};
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
@@ -56,6 +56,17 @@ pub(super) fn shorten_hash(hash: &str) -> &str {
 /// Returns the hash of a line of notes, which the next note names.
 pub(super) fn hash_note(line: &str) -> String {
     to_hex(digest(&SHA256, line.trim().as_bytes()).as_ref())
+}
+
+/// Returns the SHA-256 of all bytes of a reader.
+pub(super) fn hash_bytes(mut input: impl std::io::Read) -> std::io::Result<String> {
+    let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 16]);
+    loop {
+        match input.read(&mut buffer)? {
+            0 => return Ok(to_hex(hash.finish().as_ref())),
+            length => hash.update(buffer.get(..length).unwrap_or_default()),
+        }
+    }
 }
 
 /// One history of a cluster, without a hole in its revisions.
@@ -232,6 +243,24 @@ impl StoredSegment {
             return Err(self.report_broken("its notes do not have the hash in its name"));
         }
         Ok(notes)
+    }
+
+    /// Checks the data against the notes. It needs no key.
+    async fn check_data(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let fetched = fetch_stored_segments(ctx, std::slice::from_ref(self)).await?;
+        let check = move || {
+            let Some(first) = fetched.files.first() else { return Ok(true) };
+            let file = std::fs::File::open(&first.path)?;
+            fetched.files.iter().try_fold(true, |is_sound, part| {
+                let found = hash_bytes(std::io::Read::take(&file, part.length.unwrap_or_default()))?;
+                Ok::<_, std::io::Error>(is_sound && part.sha256 == Some(found))
+            })
+        };
+        match tokio::task::spawn_blocking(check).await.map_err(Error::internal)? {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.report_broken("the segment does not have the SHA-256 of its note")),
+            Err(error) => Err(self.report_broken(format!("the segment cannot be read: {error}"))),
+        }
     }
 }
 
@@ -411,6 +440,36 @@ impl ChainListing {
             }
         }
         Ok(())
+    }
+
+    /// Reads all segments, and leaves out the damaged ones and the bases that are not sound. Returns the damage.
+    pub(super) async fn drop_damaged(
+        &mut self,
+        ctx: &CallContext<'_>,
+        is_sound: impl Fn(&ChainBase) -> bool,
+    ) -> Result<Vec<Error>> {
+        let checks = stream::iter(&self.segments).map(|segment| segment.check_data(ctx));
+        let results: Vec<Result<()>> = checks.buffered(PARALLEL_FETCHES).collect().await;
+        let mut damage = Vec::new();
+        for (segment, result) in std::mem::take(&mut self.segments).into_iter().zip(results) {
+            match result {
+                Err(error) if error.code() == "chain_broken" => damage.push(error),
+                // The follower has joined it meanwhile.
+                Err(_) if segment.location.find(&segment.name.data_file()).await?.is_none() => {
+                    self.segments.push(segment)
+                }
+                result => result.map(|()| self.segments.push(segment))?,
+            }
+        }
+        self.bases.retain(is_sound);
+        self.spans = self.compute_spans();
+        Ok(damage)
+    }
+
+    /// Returns the times that a backup restores together with the changes after it.
+    pub(super) fn find_backup_span(&self, backup: &str) -> Option<RestorableSpan> {
+        let base = self.bases.iter().find(|base| base.backup == backup)?;
+        self.compute_span(base, &self.reach_segments(base))
     }
 
     pub(super) fn find_end(&self, id: ChainId) -> Option<&ChainEnd> {

@@ -96,6 +96,10 @@ impl Operation for BackupCopy {
 async fn list_sources(ctx: &CallContext<'_>, from: &Path) -> Result<Vec<BackupFile>> {
     let contents = read_backups(ctx, from).await?;
     let (sound, damaged): (Vec<_>, Vec<_>) = contents.backups.into_iter().partition(|backup| backup.note.verified);
+    if !super::chain::list_protected_bases(&ctx.open_location(from)?).await?.is_empty() {
+        let message = "the changes from `backup follow` are not copied, only their bases".to_owned();
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
     let invalid = contents.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
     for (path, problem) in invalid.chain(damaged.iter().map(|backup| (&backup.path, SAVED_DAMAGED))) {
         ctx.send_event(&OperationEvent::Warning { message: format!("{} is not copied: {problem}", path.display()) });

@@ -7,6 +7,7 @@ use aws_lc_rs::digest::{Context as Digest, SHA256};
 use chrono::{DateTime, Utc};
 
 use super::bucket::{find_object, find_snapshot_objects, forget_copy};
+use super::chain::{ChainBase, ChainListing};
 use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_backups};
 use super::retention::{warn_future_times, warn_lost_revisions};
 use crate::caller_dirs::is_store_address;
@@ -74,6 +75,10 @@ record! {
         hash: Option<u32>,
         /// True if the file is encrypted with age.
         encrypted: bool,
+        /// The last time that it restores with the changes from `backup follow`; null if it has none. Only `backup list` sets it.
+        restorable_to: Option<UtcTimestamp>,
+        /// The revision at that time.
+        restorable_revision: Option<Revision>,
     }
 }
 
@@ -88,7 +93,7 @@ impl Operation for BackupList {
                   future are listed after all others, with an error, and ignored by `--at`: a clock was wrong. Damaged or incomplete \
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
                   are listed too, from the folder and its direct subfolders. Without its key, an encrypted backup is checked by its \
-                  SHA-256.",
+                  SHA-256. If `backup follow` writes there, a line shows the times that can be restored, and their gaps.",
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
@@ -147,7 +152,7 @@ impl Operation for BackupList {
             ctx.send_event(&warn_unusable(&file.path, "it has no note yet; a run is at work, or was killed"));
         }
         if at.is_some() {
-            return find_newest(ctx, &contents.backups, check).await;
+            return add_chains(ctx, &folder, find_newest(ctx, &contents.backups, check).await?, false).await;
         }
         let mut rows = Vec::with_capacity(contents.backups.len() + future.len());
         let past = contents.backups.iter().map(|backup| (backup, None));
@@ -163,8 +168,36 @@ impl Operation for BackupList {
         }
         rows.extend(contents.invalid.iter().map(build_invalid_row));
         rows.extend(others);
-        Ok(rows)
+        add_chains(ctx, &folder, rows, check).await
     }
+}
+
+/// Adds what the changes from `backup follow` restore, to the rows and as a summary.
+async fn add_chains(
+    ctx: &CallContext<'_>,
+    folder: &Path,
+    mut rows: Vec<BackupRow>,
+    check: bool,
+) -> Result<Vec<BackupRow>> {
+    if ctx.replay().is_some() {
+        return Ok(rows);
+    }
+    let mut chains = ChainListing::read(&ctx.open_location(folder)?).await?;
+    if check {
+        let is_sound =
+            |base: &ChainBase| rows.iter().any(|row| row.path.ends_with(&base.backup) && row.error.is_none());
+        for error in chains.drop_damaged(ctx, is_sound).await? {
+            ctx.send_event(&OperationEvent::Warning { message: error.to_single_line() });
+        }
+    }
+    for row in &mut rows {
+        let span = chains.find_backup_span(&super::bucket::file_name(row.path.as_ref()));
+        (row.restorable_to, row.restorable_revision) = span.map(|span| (span.to, span.last_revision)).unzip();
+    }
+    for line in chains.describe_spans().iter().flat_map(|text| text.lines()) {
+        ctx.send_event(&OperationEvent::Summary { message: line.to_owned() });
+    }
+    Ok(rows)
 }
 
 /// Returns the newest valid backup of each cluster. Skipped backups are reported, because they could have been the result.
@@ -306,6 +339,8 @@ pub(super) fn build_row(BackupFile { path, note }: &BackupFile) -> BackupRow {
         version: Some(escape_word(&note.version)),
         sha256: Some(escape_word(&note.sha256)),
         hash: Some(note.hash),
+        restorable_to: None,
+        restorable_revision: None,
         error: None,
         encrypted: note.is_encrypted(),
     }

@@ -4,12 +4,10 @@
 //! not reach back far enough.
 
 mod bucket;
-#[allow(dead_code)]
 pub(crate) mod chain;
 pub mod copy;
 pub mod extract;
 pub(crate) mod folder;
-#[allow(dead_code)]
 pub mod follow;
 pub mod list;
 pub(crate) mod moment;

@@ -247,8 +247,8 @@ impl BackupJob<'_> {
     }
 
     /// Lists the names of the backups that must not expire.
-    async fn list_protected(&self, _ctx: &CallContext<'_>, _place: &Path) -> Result<BTreeSet<String>> {
-        Ok(BTreeSet::new())
+    async fn list_protected(&self, ctx: &CallContext<'_>, place: &Path) -> Result<BTreeSet<String>> {
+        super::chain::list_protected_bases(&ctx.open_location(place)?).await
     }
 }
 

@@ -73,13 +73,13 @@ pub(crate) fn find_handle_path(file: &File) -> PathBuf {
 }
 
 /// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it after a kill.
-fn create_work_file(ctx: &CallContext<'_>) -> Result<(DatabaseFile, File)> {
+pub(super) fn create_work_file(ctx: &CallContext<'_>) -> Result<(DatabaseFile, File)> {
     let (unnamed, state) = (create_unnamed_file(ctx)?, &ctx.caller_dirs().state);
     let work = match find_handle_path(&unnamed) {
         path if path.exists() => DatabaseFile::from_copy(state, path, unnamed),
         _ => DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?,
     };
-    let file = OpenOptions::new().write(true).open(work.data_path());
+    let file = OpenOptions::new().read(true).write(true).open(work.data_path());
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
 }
 

@@ -14,8 +14,8 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
 use super::super::chain::{
-    CHAIN_FORMAT, ChainHead, ChainId, ChainListing, FollowerPause, NO_HASH, SegmentName, SegmentNote, hash_note,
-    parse_stored, shorten_hash, time_text,
+    CHAIN_FORMAT, ChainHead, ChainId, ChainListing, FollowerPause, NO_HASH, SegmentName, SegmentNote, hash_bytes,
+    hash_note, parse_stored, shorten_hash, time_text,
 };
 use crate::file::{LockedFile, io_error_code, sync_folder, to_hex};
 use crate::format::changes::{ChangeEvent, ChangeWriter, SegmentFile};
@@ -333,17 +333,6 @@ fn pack_segment(
     }
     file.sync_all()?;
     Ok((file.metadata()?.len(), hash_bytes(File::open(path)?)?))
-}
-
-/// Returns the SHA-256 of all bytes of a reader.
-pub(in crate::ops::backup) fn hash_bytes(mut input: impl Read) -> io::Result<String> {
-    let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 16]);
-    loop {
-        match input.read(&mut buffer)? {
-            0 => return Ok(to_hex(hash.finish().as_ref())),
-            length => hash.update(buffer.get(..length).unwrap_or_default()),
-        }
-    }
 }
 
 impl ChainListing {
