@@ -6,7 +6,7 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
@@ -75,7 +75,10 @@ impl NewFile {
         // O_EXCL also refuses to follow a link that another user may have created.
         let opened = options.write(true).create_new(true).mode(0o600).open(&part);
         let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
-        delete_abandoned_part_files(parent_folder(path));
+        // The new file shows the time of its file system, whose clock may differ from this machine's.
+        if let Ok(now) = file.metadata().and_then(|meta| meta.modified()) {
+            delete_abandoned_part_files(parent_folder(path), now);
+        }
         Ok(NewFile::from_open(file, path, part, force))
     }
 
@@ -120,6 +123,15 @@ impl NewFile {
     /// Returns the part file, for a writer that does not write from front to back.
     pub fn part_path(&self) -> &Path {
         &self.part
+    }
+
+    /// Lets all users read the file, which has no secret.
+    ///
+    /// # Errors
+    /// The file system refuses.
+    pub fn allow_reading(&self) -> Result<()> {
+        let changed = self.file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
+        changed.map_err(|source| FileWriteError::from_io("set the rights of", &self.part, source).into())
     }
 
     /// Returns a guard that deletes the part file when it is dropped.
@@ -284,11 +296,11 @@ fn parent_folder(path: &Path) -> &Path {
 }
 
 /// Deletes abandoned part files in a folder. Locks cannot show which ones are in use: on many network shares they are local to a machine.
-fn delete_abandoned_part_files(folder: &Path) {
+fn delete_abandoned_part_files(folder: &Path, now: SystemTime) {
     for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = file.file_name();
         let nonce = name.to_str().and_then(|name| name.strip_suffix(".part")?.rsplit_once('.'));
-        if nonce.is_some_and(|(_, nonce)| is_random_suffix(nonce)) && is_abandoned(&file.path()) {
+        if nonce.is_some_and(|(_, nonce)| is_random_suffix(nonce)) && is_abandoned_at(&file.path(), now) {
             delete_part_file(&file.path());
         }
     }
@@ -296,8 +308,12 @@ fn delete_abandoned_part_files(folder: &Path) {
 
 /// Returns true if a file has not changed for so long that it counts as abandoned.
 pub fn is_abandoned(path: &Path) -> bool {
+    is_abandoned_at(path, SystemTime::now())
+}
+
+fn is_abandoned_at(path: &Path, now: SystemTime) -> bool {
     let written = path.symlink_metadata().and_then(|meta| meta.modified());
-    written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > ABANDONED_AFTER))
+    written.is_ok_and(|time| now.duration_since(time).is_ok_and(|age| age > ABANDONED_AFTER))
 }
 
 /// Folder that ext4 creates at the top of each file system, also of an empty one.
