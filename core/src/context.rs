@@ -274,6 +274,11 @@ impl CallContext<'_> {
         CallContext { cluster, memory: self.memory.clone(), ..self.derive() }
     }
 
+    /// Returns a context for an operation that this one calls.
+    pub(crate) fn for_part(&self) -> CallContext<'_> {
+        CallContext { settings: self.settings.clone(), ..self.derive() }
+    }
+
     /// Returns a context for the same cluster and caller.
     fn derive(&self) -> CallContext<'_> {
         CallContext {

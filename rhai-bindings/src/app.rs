@@ -13,6 +13,7 @@ use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
@@ -24,6 +25,7 @@ use crate::commands::call::{PlainCall, check_dry_run};
 use crate::commands::complete;
 use crate::commands::execute::{PlainFailure, PlainRunner};
 use crate::commands::grammar::build_grammar;
+use crate::commands::monitor::report_misuse;
 use crate::commands::params::GrammarOptions;
 use crate::commands::parse::parse_words;
 use crate::engine::{Interpreter, run_on_deep_stack};
@@ -83,11 +85,16 @@ pub fn run(leave: ExitFn) -> i32 {
     let dumb = read_env("TERM").is_some_and(|term| term == "dumb");
     let command = match parse_command(&words) {
         Ok(command) => command,
-        Err(CommandLineError::Syntax(error)) => return exit_with_syntax_error(&error),
+        Err(CommandLineError::Syntax(error)) => {
+            let nagios = error.use_stderr().then(|| report_misuse(&words, &error.to_string())).flatten();
+            let code = exit_with_syntax_error(&error);
+            return nagios.unwrap_or(code);
+        }
         Err(CommandLineError::Argument(error)) => {
             let output = OutputStreams::new(no_colour, dumb, false);
+            let code = report_misuse(&words, &error.to_string()).unwrap_or(EXIT_USAGE);
             output.write_core_error(&error.into(), &translate_text);
-            return EXIT_USAGE;
+            return code;
         }
     };
     let json_events = match &command {
@@ -99,7 +106,7 @@ pub fn run(leave: ExitFn) -> i32 {
     let done = run_on_deep_stack(move || {
         run_command(command, dumb, &output, leave).unwrap_or_else(|problem| {
             output.write_problem(&problem);
-            EXIT_USAGE
+            report_misuse(&words, &problem).unwrap_or(EXIT_USAGE)
         })
     });
     done.unwrap_or(EXIT_FAILURE)
@@ -211,7 +218,7 @@ impl CommandRunner {
             }
             Err(error) => {
                 self.output.write_core_error(&error, &translate_text);
-                Ok(EXIT_USAGE)
+                Ok(report_misuse(&Vec::from_iter(std::env::args_os()), &error.to_string()).unwrap_or(EXIT_USAGE))
             }
         }
     }
@@ -301,6 +308,10 @@ impl CommandRunner {
             }
             Ok(code) => code,
             Err(PlainFailure::Output(error)) => self.report_write_error(&error),
+            Err(PlainFailure::File(error)) => {
+                runner.report_error(&call, &error);
+                if call.output == OutputFormat::Nagios { NagiosState::Unknown.exit_code() } else { EXIT_FAILURE }
+            }
             Err(PlainFailure::Operation(error)) if error.code() == "output_closed" => EXIT_BROKEN_PIPE,
             Err(PlainFailure::Unsuitable(problem)) => {
                 self.output.write_problem(problem);
@@ -315,6 +326,7 @@ impl CommandRunner {
                     "invalid_argument" => EXIT_USAGE,
                     _ => EXIT_FAILURE,
                 };
+                let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);
                 runner.report_error(&call, &error);
                 code
             }

@@ -113,6 +113,7 @@ impl OutputStreams {
             }
             // Write errors are ignored, because they could not be reported.
             let _ = match event {
+                OperationEvent::Reading(_) => Ok(()),
                 _ if out.json_events => out.write_line(&event.to_json(UtcTimestamp::now())),
                 _ if event.is_permanent() && out.is_capturing() => out.write_message(&event.to_line()),
                 _ if out.stderr_terminal => {

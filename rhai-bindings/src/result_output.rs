@@ -40,9 +40,19 @@ pub enum OutputFormat {
     Md,
     /// The bytes of one value, without a line end. With --columns or --keys-only, a line for each row.
     Raw,
+    /// Metrics for Prometheus, of a command that judges.
+    Prometheus,
+    /// One line for Nagios or Icinga, of a command that judges. The exit code is 0, 1, 2 or 3 for OK, WARNING, CRITICAL or UNKNOWN.
+    Nagios,
     /// The form of `Raw` with chosen columns.
     #[value(skip)]
     Lines,
+}
+
+impl OutputFormat {
+    pub fn is_for_monitoring(self) -> bool {
+        matches!(self, OutputFormat::Prometheus | OutputFormat::Nagios)
+    }
 }
 
 /// A result to write.
@@ -155,6 +165,9 @@ impl ResultWriter {
             OutputFormat::Csv => csv_output::write_csv(out, self.fixed_columns(), rows, is_live),
             OutputFormat::Md => markdown::write_markdown(out, self.fixed_columns(), rows),
             OutputFormat::Raw => raw::write_raw(out, rows),
+            OutputFormat::Prometheus | OutputFormat::Nagios => {
+                Err(WriteResultError::Unsuitable("this format needs a command that judges, such as `etcdsh doctor`"))
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::reading::ClusterReading;
 use crate::units::{ByteSize, ElapsedTime, UtcTimestamp, escape_json, escape_text, format_rfc3339};
 
 crate::choice! {
@@ -96,6 +97,8 @@ pub enum OperationEvent {
         /// Text of the warning.
         message: String,
     },
+    /// Findings and figures for a monitoring system. People never see it.
+    Reading(ClusterReading),
 }
 
 impl OperationEvent {
@@ -114,7 +117,7 @@ impl OperationEvent {
             | OperationEvent::Summary { message }
             | OperationEvent::Warning { message } => *message = change(message),
             OperationEvent::Step { .. } | OperationEvent::Intent { .. } | OperationEvent::Acted { .. } => {}
-            OperationEvent::Progress { .. } | OperationEvent::Keys { .. } => {}
+            OperationEvent::Progress { .. } | OperationEvent::Keys { .. } | OperationEvent::Reading(_) => {}
         }
         event
     }
@@ -125,6 +128,7 @@ impl OperationEvent {
             OperationEvent::Step { .. } | OperationEvent::Summary { .. } | OperationEvent::Warning { .. } => true,
             OperationEvent::Intent { .. } | OperationEvent::Acted { .. } | OperationEvent::Outcome { .. } => false,
             OperationEvent::Waiting { .. } | OperationEvent::Progress { .. } | OperationEvent::Keys { .. } => false,
+            OperationEvent::Reading(_) => false,
         }
     }
 
@@ -163,6 +167,7 @@ impl fmt::Display for OperationEvent {
             OperationEvent::Keys { done, total: Some(total) } => write!(f, "{done} of {total} keys"),
             OperationEvent::Keys { done, total: None } => write!(f, "{done} keys"),
             OperationEvent::Warning { message } => write!(f, "warning: {message}"),
+            OperationEvent::Reading(reading) => write!(f, "{} findings", reading.findings.len()),
         }
     }
 }

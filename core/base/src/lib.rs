@@ -16,6 +16,7 @@ pub mod id;
 pub mod member;
 pub mod progress;
 pub mod random;
+pub mod reading;
 pub mod report;
 pub mod stream;
 #[doc(hidden)]

@@ -120,7 +120,7 @@ impl ProgressDisplay {
         if event.is_permanent() {
             return format!("{}{}\n", self.erase_line(), event.to_line());
         }
-        if !self.erasable {
+        if !self.erasable || matches!(event, OperationEvent::Reading(_)) {
             return String::new();
         }
         self.has_temporary_line = true;

@@ -9,12 +9,15 @@ use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_answer;
 use crate::endpoint::Endpoint;
+use crate::ops::backup::attempts::find_last_failure;
 use crate::ops::backup::list_sound_backups;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
 use crate::profile::{Profile, discover_endpoints};
+use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
+use crate::rpc::{CertificateFacts, read_certificate_file};
 
 args! {
     pub struct Args() {
@@ -61,56 +64,160 @@ impl Operation for DoctorOperation {
     type Report = Vec<DoctorRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
-        let sample = check_sample(sample)?;
-        let to_rows = |findings: Vec<ClusterFinding>, members: usize, name: Option<String>| {
-            let is_wanted = |finding: &ClusterFinding| {
-                !ignore.contains(&finding.code) && (all || finding.code != FindingCode::CORRUPTION_CHECKS_OFF)
+        let ClusterExam { mut findings, facts, mut reading } =
+            examine_cluster(ctx, check_sample(sample)?, backups).await?;
+        // With an expired certificate nobody was asked.
+        let is_ignored =
+            |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
+        findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
+        findings.sort_by_key(|found| (found.severity, found.code));
+        let (name, members) = (escape_word(&reading.cluster), facts.map_or(0, |facts| facts.members.len()));
+        reading.findings = findings.iter().filter_map(convert_finding).collect();
+        if reading.findings.is_empty() && members > 0 {
+            let message = match members {
+                1 => format!("nothing is wrong with the only member of {name}"),
+                _ => format!("nothing is wrong with the {members} members of {name}"),
             };
-            let rows = build_rows(findings.into_iter().filter(is_wanted).collect(), members);
-            if rows.iter().all(|row| row.severity == ReleaseSeverity::Info) {
-                let name = crate::units::escape_word(name.as_deref().unwrap_or("the recording"));
-                let message = match members {
-                    1 => format!("nothing is wrong with the only member of {name}"),
-                    _ => format!("nothing is wrong with the {members} members of {name}"),
-                };
-                ctx.send_event(&OperationEvent::Summary { message });
-            }
-            rows
-        };
-        if let Some(replay) = ctx.replay() {
-            backups.map(|folder| replay.choose_backup_folder(Some(&folder))).transpose()?;
-            let facts = replay.lock().facts.clone();
-            return judge_and_record(ctx, facts).await.map(|(findings, members)| to_rows(findings, members, None));
+            ctx.send_event(&OperationEvent::Summary { message });
         }
-        let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
-        let cluster = match Cluster::new(settings) {
-            Ok(cluster) => Arc::new(cluster),
-            Err(error) => return Ok(build_rows(vec![explain_expired_certificate(error)?], 0)),
-        };
-        let ctx = &ctx.with_cluster(cluster);
-        crate::change::unreachable_cluster::find_other_members(ctx).await?;
-        let cluster = ctx.require_cluster()?;
-        let read_own_backups =
-            async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
-        let (findings, members) = match facts::gather_facts(ctx, sample, read_own_backups).await {
-            Ok(facts) => judge_and_record(ctx, facts).await?,
-            Err(error) if is_no_answer(&error) => {
-                (vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))], 0)
-            }
-            Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
-                refused if refused.is_empty() => return Err(error),
-                refused => (refused, 0),
-            },
-        };
-        let Profile { name, endpoints, .. } = cluster.profile();
-        Ok(to_rows(findings, members, name.clone().or_else(|| Some(endpoints.first()?.to_address()))))
+        ctx.send_event(&OperationEvent::Reading(reading));
+        Ok(build_rows(findings, members))
     }
 }
 
-pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration> {
+/// All that `doctor` has learned.
+pub(super) struct ClusterExam {
+    pub(super) findings: Vec<ClusterFinding>,
+    /// None if no member could be asked.
+    pub(super) facts: Option<ClusterFacts>,
+    /// The name and the gauges of the cluster, without findings.
+    pub(super) reading: ClusterReading,
+}
+
+pub(super) async fn examine_cluster(
+    ctx: &CallContext<'_>,
+    sample: Duration,
+    backups: Option<PathBuf>,
+) -> Result<ClusterExam> {
+    let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
+    if let Some(replay) = ctx.replay() {
+        backups.map(|folder| replay.choose_backup_folder(Some(&folder))).transpose()?;
+        let facts = replay.lock().facts.clone();
+        let (findings, facts) = judge_and_record(ctx, facts).await?;
+        let reading = build_reading("the recording".to_owned(), list_gauges(ctx, &facts));
+        return Ok(ClusterExam { findings, facts: Some(facts), reading });
+    }
+    let name = ctx.require_settings()?.display_name();
+    let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
+    let own =
+        settings.tls.cert.as_deref().and_then(|path| read_certificate_file("cert", path).ok()).unwrap_or_default();
+    let mut gauges: Vec<_> = own.first().into_iter().flat_map(|own| describe_certificate("client", "", own)).collect();
+    let cluster = match Cluster::new(settings) {
+        Ok(cluster) => Arc::new(cluster),
+        Err(error) => {
+            let findings = vec![explain_expired_certificate(error)?];
+            return Ok(ClusterExam { findings, facts: None, reading: build_reading(name, gauges) });
+        }
+    };
+    let ctx = &ctx.with_cluster(cluster);
+    crate::change::unreachable_cluster::find_other_members(ctx).await?;
+    let cluster = ctx.require_cluster()?;
+    let read_own_backups =
+        async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
+    let findings = match facts::gather_facts(ctx, sample, read_own_backups).await {
+        Ok(facts) => {
+            let (findings, facts) = judge_and_record(ctx, facts).await?;
+            let reading = build_reading(name, list_gauges(ctx, &facts));
+            return Ok(ClusterExam { findings, facts: Some(facts), reading });
+        }
+        Err(error) if is_no_answer(&error) => {
+            vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))]
+        }
+        Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
+            refused if refused.is_empty() => return Err(error),
+            refused => refused,
+        },
+    };
+    // The backups matter most while the cluster is silent.
+    if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
+        gauges.extend(describe_backups(ctx, &read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
+    }
+    Ok(ClusterExam { findings, facts: None, reading: build_reading(name, gauges) })
+}
+
+/// Returns an error or a warning as monitoring systems get it.
+fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
+    (found.severity != ReleaseSeverity::Info).then(|| ReadingFinding {
+        is_error: found.severity == ReleaseSeverity::Error,
+        code: found.code.to_string(),
+        member: found.member.clone(),
+        message: found.message.clone(),
+    })
+}
+
+/// Lists the figures for monitoring systems. `docs/duty.md` has a row for each.
+fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge> {
+    let serving = facts.view.members.iter().filter(|member| facts.is_serving(member)).count();
+    let mut gauges = vec![
+        ReadingGauge::new("members", "Number of members.", facts.members.len()),
+        ReadingGauge::new("members_serving", "Number of members that serve this machine.", serving),
+    ];
+    gauges.extend(describe_backups(ctx, &facts.backups));
+    for (member, known) in facts.each_member() {
+        for (kind, presented) in
+            [("server", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())]
+        {
+            let leaf = presented.and_then(|presented| presented.chain.first());
+            gauges.extend(
+                leaf.into_iter().flat_map(|leaf| describe_certificate(kind, &member.member.display_name(), leaf)),
+            );
+        }
+    }
+    gauges.extend(facts.own_certificates.first().into_iter().flat_map(|own| describe_certificate("client", "", own)));
+    // Of an authority that was renewed under its name, the first series counts.
+    let mut authorities = checks::list_used_authorities(facts);
+    authorities.sort_by_key(|authority| std::cmp::Reverse(authority.not_after));
+    gauges.extend(authorities.into_iter().flat_map(|authority| describe_certificate("authority", "", authority)));
+    gauges
+}
+
+fn describe_certificate(kind: &str, member: &str, certificate: &CertificateFacts) -> [ReadingGauge; 2] {
+    let (start, end) = (Some(certificate.not_before), Some(certificate.not_after));
+    let times = [
+        ReadingGauge::from_time("certificate_start_timestamp_seconds", "Start of a certificate's validity.", start),
+        ReadingGauge::from_time("certificate_expiry_timestamp_seconds", "End of a certificate's validity.", end),
+    ];
+    times.map(|time| {
+        time.with_label("kind", kind).with_label("member", member).with_label("subject", &certificate.subject)
+    })
+}
+
+/// The gauge that tells whether the last attempt to save a backup has worked.
+pub(super) fn describe_backup_result(is_saved: bool) -> ReadingGauge {
+    ReadingGauge::new(
+        "backup_last_result",
+        "1 if the last backup was saved and verified, and 0 if it failed.",
+        is_saved,
+    )
+}
+
+/// The gauge with the time of the newest sound backup.
+pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
+    ReadingGauge::from_time("backup_last_success_timestamp_seconds", "Time of the newest sound backup, or 0.", time)
+}
+
+fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<ReadingGauge> {
+    let BackupFacts::Listed { folder, sound } = backups else { return Vec::new() };
+    let (newest, failure) =
+        (sound.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), folder.as_ref()));
+    // Another machine may have saved one since.
+    vec![describe_backup_time(newest), describe_backup_result(newest > failure)]
+}
+
+pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument> {
     let [shortest, longest] = SAMPLE_LIMITS;
     if !(shortest..=longest).contains(&sample.0) {
-        return Err(BadArgument::invalid("sample", "is out of range", "use a time from 500ms to 1hr").into());
+        return Err(BadArgument::invalid("sample", "is out of range", "use a time from 500ms to 1hr"));
     }
     Ok(sample.to_duration())
 }
@@ -118,11 +225,16 @@ pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration> {
 /// Returns all findings in a recording that was just made.
 pub(super) async fn judge_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
     let (facts, replay) = (recording.facts.clone(), Replay::new(recording));
-    judge_and_record(&ctx.with_replay(&replay), facts).await.map(|(findings, members)| build_rows(findings, members))
+    judge_and_record(&ctx.with_replay(&replay), facts)
+        .await
+        .map(|(findings, facts)| build_rows(findings, facts.members.len()))
 }
 
-/// Completes the facts and notes the visit. Returns the findings, and the number of members.
-async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Result<(Vec<ClusterFinding>, usize)> {
+/// Completes the facts and notes the visit. Returns the findings, and the facts.
+async fn judge_and_record(
+    ctx: &CallContext<'_>,
+    mut facts: ClusterFacts,
+) -> Result<(Vec<ClusterFinding>, ClusterFacts)> {
     facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
     let has_finding = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
     if has_finding(&facts, FindingCode::DB_NEAR_QUOTA)
@@ -137,7 +249,7 @@ async fn judge_and_record(ctx: &CallContext<'_>, mut facts: ClusterFacts) -> Res
     if ctx.replay().is_none() {
         visit::record_visit(ctx.caller_dirs(), &facts);
     }
-    Ok((checks::run_checks(&facts), facts.members.len()))
+    Ok((checks::run_checks(&facts), facts))
 }
 
 pub(super) async fn read_backups(

@@ -16,6 +16,7 @@ pub(crate) mod keys;
 pub(crate) mod kube;
 pub(crate) mod leader;
 pub(crate) mod lease;
+pub(crate) mod maintain;
 pub(crate) mod member;
 mod prelude;
 pub(crate) mod profile;

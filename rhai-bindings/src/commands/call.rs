@@ -10,7 +10,8 @@ use etcdsh_core::report::{Column, ColumnRole};
 use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Record;
 
-use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, QUIET, SORT_BY};
+use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY, has_verdict};
+use super::monitor::CallReadings;
 use super::params::ParamGroup;
 use super::template::CommandTemplate;
 use crate::result_output::OutputFormat;
@@ -39,6 +40,10 @@ pub struct PlainCall {
     pub connection: Record,
     /// Output format.
     pub output: OutputFormat,
+    /// The file that gets the result.
+    pub output_file: Option<String>,
+    /// What the call has told for monitoring systems.
+    pub readings: CallReadings,
     /// True if the user has named the format.
     pub has_output: bool,
     /// Columns to sort by, with `-` before a descending one.
@@ -59,8 +64,8 @@ pub struct PlainCall {
 
 impl PlainCall {
     /// Returns true if the result is the usual text for people, which may leave things out.
-    pub fn is_for_people(&self) -> bool {
-        self.output == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
+    pub fn is_for_people(&self, format: OutputFormat) -> bool {
+        format == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
     }
 
     /// Reads the call of an operation. Returns `None` for a command of `etcdsh` itself.
@@ -75,6 +80,10 @@ impl PlainCall {
         let source = entry.card.target.source_params();
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
+        if output.is_for_monitoring() && !has_verdict(entry) {
+            let problem = format!("is for monitoring, and `{name}` does not judge");
+            return Err(BadArgument::invalid(OUTPUT, problem, "use it with `doctor`, `health` or `maintain`"));
+        }
         let is_on = |id: &str| matches!(matches.try_get_one(id), Ok(Some(true)));
         let names = match matches.try_get_many::<String>(COLUMNS) {
             Ok(Some(names)) => names.map(String::as_str).collect(),
@@ -93,6 +102,8 @@ impl PlainCall {
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
             connection,
             output,
+            output_file: matches.try_get_one(OUTPUT_FILE).ok().flatten().filter(|path: &&String| *path != "-").cloned(),
+            readings: CallReadings::default(),
             has_output: matches.value_source(OUTPUT) == Some(clap::parser::ValueSource::CommandLine),
             sort_by: matches.try_get_many(SORT_BY).ok().flatten().into_iter().flatten().cloned().collect(),
             // Columns are static. A call leaks a few, once.

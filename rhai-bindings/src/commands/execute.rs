@@ -14,6 +14,7 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::judgement::Judgement;
+use etcdsh_core::monitoring::has_news;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
@@ -49,6 +50,8 @@ pub enum PlainFailure {
     Operation(Error),
     /// The output could not be written.
     Output(io::Error),
+    /// The output file could not be replaced.
+    File(Error),
     /// The result does not fit the output format.
     Unsuitable(&'static str),
 }
@@ -98,10 +101,20 @@ impl PlainRunner<'_> {
         self.session.driver()?.run_call(OperationCall {
             entry: call.entry,
             args: call.args.clone(),
-            subject: call.entry.card.target.needs_source(&call.args).then(subject).transpose()?,
+            subject: call
+                .entry
+                .card
+                .target
+                .needs_source(&call.args)
+                .then(subject)
+                .transpose()?
+                .inspect(|source| call.readings.note_source(source)),
             places: &self.session.setup.places,
             hooks: &hooks.collect::<Vec<_>>(),
             events: &|event| {
+                if let OperationEvent::Reading(reading) = event {
+                    call.readings.add_reading(reading);
+                }
                 if !call.quiet || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }
@@ -131,15 +144,29 @@ impl PlainRunner<'_> {
         &self,
         call: &PlainCall,
         data: ResultData<Error>,
+        layout: TextLayout,
+        out: &mut dyn Write,
+    ) -> std::result::Result<i32, PlainFailure> {
+        match data {
+            ResultData::Value(value) if call.is_monitored() => self.write_monitored(call, value, layout, out),
+            data => self.write_formatted(call, (call.output, call.quiet), data, layout, out),
+        }
+    }
+
+    pub(super) fn write_formatted(
+        &self,
+        call: &PlainCall,
+        (format, is_quiet): (OutputFormat, bool),
+        data: ResultData<Error>,
         mut layout: TextLayout,
         out: &mut dyn Write,
     ) -> std::result::Result<i32, PlainFailure> {
-        let (chosen, is_table) = (call.columns, matches!(call.output, OutputFormat::Table | OutputFormat::Wide));
+        let (chosen, is_table) = (call.columns, matches!(format, OutputFormat::Table | OutputFormat::Wide));
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
         let (data, code) = match data {
             ResultData::Value(value) => {
-                let code = choose_exit_code(call.entry.shape, &value, call.fail_on);
-                if call.quiet && code < EXIT_WARNING {
+                let code = call.choose_exit_code(&value);
+                if is_quiet && !has_news(&value).unwrap_or(code >= EXIT_WARNING) {
                     return Ok(code);
                 }
                 if is_table && is_nothing(&value) {
@@ -147,11 +174,11 @@ impl PlainRunner<'_> {
                     return Ok(code);
                 }
                 // Keys and values are cut on a terminal only.
-                if call.is_for_people() && !has_keys(call.entry.shape.columns()) {
+                if call.is_for_people(format) && !has_keys(call.entry.shape.columns()) {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
-                    value if call.is_for_people() => (call.entry.condense)(value),
+                    value if call.is_for_people(format) => (call.entry.condense)(value),
                     row @ Value::Record(_) if is_table && call.no_header => Value::List(vec![row]),
                     value => value,
                 };
@@ -168,14 +195,10 @@ impl PlainRunner<'_> {
             }
         };
         self.output.erase_progress();
-        let has_header = matches!(call.output, OutputFormat::Csv | OutputFormat::Sheet)
+        let has_header = matches!(format, OutputFormat::Csv | OutputFormat::Sheet)
             || (is_table && !matches!(data, ResultData::LiveRows(_)));
         let writer = ResultWriter {
-            format: if call.output == OutputFormat::Raw && chosen.is_some() {
-                OutputFormat::Lines
-            } else {
-                call.output
-            },
+            format: if format == OutputFormat::Raw && chosen.is_some() { OutputFormat::Lines } else { format },
             layout,
             columns: chosen.or(Some(call.entry.shape.columns())),
             language: CommandLanguage::Plain,
@@ -210,6 +233,15 @@ impl PlainRunner<'_> {
 }
 
 impl PlainCall {
+    pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
+        choose_exit_code(self.entry.shape, value, self.fail_on)
+    }
+
+    /// Returns true if a monitoring system or a file gets the result.
+    fn is_monitored(&self) -> bool {
+        self.output.is_for_monitoring() || self.output_file.is_some()
+    }
+
     /// Returns a result in the order of `--sort-by`.
     ///
     /// # Errors
@@ -244,6 +276,7 @@ impl PlainCall {
     pub fn find_known_rows(&self, error: &Error) -> Option<Value> {
         error
             .partial_report()
+            .filter(|_| !self.is_monitored())
             .filter(|rows| matches!((self.entry.shape, rows), (ReportShape::Table(_), Value::List(_))))
     }
 }

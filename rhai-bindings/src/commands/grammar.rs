@@ -23,6 +23,7 @@ pub(super) const NO_HEADER: &str = "no-header";
 pub(super) const QUIET: &str = "quiet";
 /// ID of the option of operations whose result is a verdict.
 pub(super) const FAIL_ON: &str = "fail-on";
+pub(super) const OUTPUT_FILE: &str = "output-file";
 
 /// Builds the grammar of the whole command line.
 pub fn build_grammar(options: &GrammarOptions) -> Command {
@@ -58,8 +59,7 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.card), param, options));
     let source = entry.card.target.source_params();
     let source = source.map(|param| ParamGroup::Connection.build_argument(None, param, options));
-    let has_verdict = entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict);
-    let fail_on = has_verdict.then(build_fail_option);
+    let fail_on = has_verdict(entry).then(build_verdict_options).into_iter().flatten();
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
     let command =
         command.args(build_output_options()).args(build_choice_options(entry.shape)).args(fail_on).args(source);
@@ -73,14 +73,26 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     command.about(about).long_about(long).after_long_help(describe_result(entry))
 }
 
-fn build_fail_option() -> Arg {
-    Arg::new(FAIL_ON)
+/// Returns whether an operation judges.
+pub(super) fn has_verdict(entry: &CatalogueEntry) -> bool {
+    entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict)
+}
+
+fn build_verdict_options() -> [Arg; 2] {
+    let file = Arg::new(OUTPUT_FILE)
+        .long(OUTPUT_FILE)
+        .value_name("FILE")
+        .value_hint(clap::ValueHint::FilePath)
+        .help("Write the result to this file, which is replaced in one step")
+        .help_heading("Output");
+    let level = Arg::new(FAIL_ON)
         .long(FAIL_ON)
         .value_name("LEVEL")
         .value_parser(value_parser!(FailLevel))
         .default_value("warning")
         .help("Verdict from which on the exit code is 3 or 4")
-        .help_heading("Output")
+        .help_heading("Output");
+    [level, file]
 }
 
 fn build_output_options() -> [Arg; 2] {

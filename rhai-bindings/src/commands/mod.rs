@@ -5,6 +5,7 @@ pub mod call;
 pub mod complete;
 pub mod execute;
 pub mod grammar;
+pub mod monitor;
 pub mod params;
 pub mod parse;
 pub mod template;

@@ -258,6 +258,7 @@ impl InteractiveShell<'_> {
             Ok(()) => {}
             Err(PlainFailure::Output(error)) => self.check_write_error(&error)?,
             Err(PlainFailure::Unsuitable(problem)) => self.fail(problem)?,
+            Err(PlainFailure::File(error)) => self.fail_with(&error)?,
             Err(PlainFailure::Operation(error)) => {
                 if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
                     let _ =

@@ -41,6 +41,7 @@ mod kube_contracts;
 mod load;
 mod log;
 mod lost_answers;
+mod maintain;
 mod members;
 mod nu_answers;
 mod nu_complete;

@@ -212,7 +212,7 @@ pub fn is_valid_sandbox_name(name: &str) -> bool {
 }
 
 /// Reads the file of the user, then that of the system. That one may be for root or a service only, and then does not count.
-pub(super) fn read_config_files(places: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
+pub fn read_config_files(places: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
     let is_denied =
         |path: &Path| matches!(std::fs::File::open(path), Err(error) if error.kind() == ErrorKind::PermissionDenied);
     let system = Some(places.system_config.clone()).filter(|path| !is_denied(path));

@@ -15,7 +15,8 @@ pub use backups::{AddressingStyle, CredentialSource, StoreSettings, find_identit
 pub use discovery::discover_endpoints;
 pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
 pub use layers::{
-    PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, profile_names, resolve_profile,
+    PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, profile_names, read_config_files,
+    resolve_profile,
 };
 pub use summary::{EffectiveSetting, ProfileSummary, describe_profiles};
 
@@ -222,6 +223,12 @@ impl Default for Profile {
 }
 
 impl Profile {
+    /// Returns the name of its cluster in reports: its own, or else where it connects.
+    pub fn display_name(&self) -> String {
+        let domain = self.discovery.as_ref().map(|discovery| discovery.domain.clone());
+        self.name.clone().or(domain).or_else(|| Some(self.endpoints.first()?.to_address())).unwrap_or_default()
+    }
+
     /// Checks that the user has a password.
     pub fn check_password(&self) -> Result<(), BadArgument> {
         let help = "pass `--user` as NAME:PASSWORD, pass `--password-file`, or set ETCDCTL_PASSWORD";

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use etcd_client::proto::PbResponseHeader;
 use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, AuthClient, CompactionOptions, Compare, CompareOp, DeleteOptions,
-    DowngradeOptions, Error as EtcdError, GetOptions, MemberAddOptions, Permission, PermissionType, PutOptions,
-    RoleRevokePermissionOptions, Txn, TxnOp, TxnOpResponse, TxnResponse, UserAddOptions,
+    DowngradeOptions, Error as EtcdError, GetOptions, LeaseGrantOptions, MemberAddOptions, Permission, PermissionType,
+    PutOptions, RoleRevokePermissionOptions, Txn, TxnOp, TxnOpResponse, TxnResponse, UserAddOptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -414,8 +414,17 @@ impl LeaseLock<'_> {
     /// # Errors
     /// The server refused, or its response was lost. In that case the lease expires on its own.
     pub async fn grant_lease(&self, ttl: Duration, deadline: Instant) -> Result<LeaseId> {
+        self.grant_lease_with_id(LeaseId(0), ttl, deadline).await
+    }
+
+    /// Grants a lease with an ID, or with any for 0.
+    ///
+    /// # Errors
+    /// The same, or the lease exists.
+    pub async fn grant_lease_with_id(&self, id: LeaseId, ttl: Duration, deadline: Instant) -> Result<LeaseId> {
         let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        let send = || async { self.node.client.lease_client().grant(ttl, None).await };
+        let options = || Some(LeaseGrantOptions::new().with_id(id.0.cast_signed()));
+        let send = || async { self.node.client.lease_client().grant(ttl, options()).await };
         let answer = self.node.send_change("LeaseGrant", deadline, send).await?.0;
         self.node.check_header(answer.header)?;
         Ok(LeaseId(answer.id.cast_unsigned()))

@@ -158,6 +158,83 @@ impl ChangeLock {
     }
 }
 
+/// The ID of the lease that a run of `maintain` holds: "etcdshmt" in ASCII.
+const DUTY_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
+/// Its lifetime after its holder has died, and the interval between its renewals.
+const DUTY_TTL: Duration = Duration::from_secs(15);
+const DUTY_RENEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to write, adds no
+/// revision, and leaves no key in the backup that its holder saves.
+pub(crate) struct DutyLock {
+    voters: LockEndpoints,
+    renewing: JoinHandle<()>,
+}
+
+impl DutyLock {
+    /// Acquires the lock, or returns none if a living run has it. Only a living run renews or revokes its lease; that of a killed one
+    /// is waited for.
+    ///
+    /// # Errors
+    /// The cluster cannot hold the lock.
+    pub(crate) async fn acquire(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<Self>> {
+        let voters = LockEndpoints::from_view(ctx, view)?;
+        let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
+        let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * DUTY_RENEW_INTERVAL);
+        let mut expiry: Option<Instant> = None;
+        let is_acquired =
+            poll_until(ctx, "another run of maintain is seen to be alive or dead", 4 * DUTY_TTL, async || {
+                let asked = Instant::now();
+                let lease = node.lease_status(DUTY_LEASE, deadline()).await?;
+                let remaining = lease.map(|lease| Duration::from_secs(lease.remaining.unsigned_abs()));
+                match (remaining, expiry) {
+                    (Some(left), Some(end)) if left > margin && asked + left > end + margin => {
+                        return Ok(WaitStatus::Ready(false));
+                    }
+                    (None, Some(end)) if Instant::now() + margin < end => return Ok(WaitStatus::Ready(false)),
+                    (Some(left), _) => drop(expiry.get_or_insert(Instant::now() + left)),
+                    (None, _) => match node.lease_lock().grant_lease_with_id(DUTY_LEASE, DUTY_TTL, deadline()).await {
+                        Ok(_) => return Ok(WaitStatus::Ready(true)),
+                        Err(_) if node.has_lease(DUTY_LEASE, deadline()).await? => expiry = None,
+                        Err(error) => return Err(error),
+                    },
+                }
+                Ok(WaitStatus::NotYet("it holds the lock".to_owned()))
+            });
+        let is_acquired = is_acquired.await?;
+        Ok(is_acquired.then(|| DutyLock { renewing: tokio::spawn(renew_duty_lease(voters.clone())), voters }))
+    }
+
+    pub(crate) async fn release(self) {
+        if !self.renewing.is_finished() {
+            revoke_lease(&self.voters, DUTY_LEASE).await;
+        }
+    }
+}
+
+impl Drop for DutyLock {
+    fn drop(&mut self) {
+        self.renewing.abort();
+    }
+}
+
+/// Renews the lease until it may have expired. From then on, a lease with this ID may be that of another run.
+async fn renew_duty_lease(voters: LockEndpoints) {
+    let (mut renewed, mut failures) = (Instant::now(), 0);
+    loop {
+        sleep(DUTY_RENEW_INTERVAL).await;
+        let asked = Instant::now();
+        let Some(node) = voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < renewed + DUTY_TTL)
+        else {
+            return;
+        };
+        match node.lease_lock().renew_lease(DUTY_LEASE, asked + ENDPOINT_TIMEOUT).await {
+            Ok(()) => renewed = asked,
+            Err(_) => failures += 1,
+        }
+    }
+}
+
 /// The lock on this machine, held until it is dropped. Nobody waits for it: without a cluster to check, the plan would be stale then.
 pub(crate) struct MachineLock(Vec<LockedFile>);
 
@@ -173,6 +250,16 @@ impl MachineLock {
             MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
         let busy = ChangeInProgress { holder: "a run on this machine".to_owned() };
         lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
+    }
+
+    /// Excludes other runs of `maintain` with this name. Returns none if there is one.
+    pub(crate) fn for_duty(state: &Path, name: &str) -> Option<Self> {
+        match MachineLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
+            Ok(lock) => Some(lock),
+            Err(error) if error.code() == RestoreInProgress::CODE => None,
+            // A state folder that cannot be written must not prevent the backup.
+            Err(_) => Some(MachineLock(Vec::new())),
+        }
     }
 
     fn with_file(

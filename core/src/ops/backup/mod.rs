@@ -3,6 +3,7 @@
 //! This machine knows the folders of `backup run`, and the snapshots that changes saved first. Messages name them where etcd's history does
 //! not reach back far enough.
 
+pub(crate) mod attempts;
 mod bucket;
 pub(crate) mod chain;
 pub mod copy;

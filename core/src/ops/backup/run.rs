@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use chrono::Utc;
 
+use super::attempts::record_attempt;
 use super::folder::{BackupFile, BackupFolderError, BackupNote, choose_folder, has_backup_name};
 use super::list::{BackupRow, build_invalid_row, build_row};
 use super::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
@@ -131,11 +132,18 @@ impl Operation for BackupRun {
             return replay_run(replay, &folder, rules, args.dry_run);
         }
         let (places, recipients) = (list_places(ctx, folder, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
-        let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
+        let attempted = places.first().filter(|_| !args.dry_run);
+        let record =
+            |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it, error));
+        let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
+        let view = view.and_then(ClusterView::require_access).inspect_err(|error| record(Some(error)))?;
         record_revision(ctx.caller_dirs(), &view);
         let job = BackupJob { view: &view, member: args.member.as_ref(), rules, recipients };
-        let (saved, outcomes) =
-            if args.dry_run { (Vec::new(), job.plan(ctx, &places).await?) } else { job.save(ctx, &places).await? };
+        let (saved, outcomes) = match args.dry_run {
+            true => (Vec::new(), job.plan(ctx, &places).await?),
+            false => job.save(ctx, &places).await.inspect_err(|error| record(Some(error)))?,
+        };
+        record(None);
         let kept = outcomes
             .first()
             .into_iter()

@@ -268,8 +268,8 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     Some(add_end(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
 }
 
-/// Checks the authorities that signed a certificate that was seen. A bundle may have old ones that nobody needs.
-fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+/// Lists the authorities that signed a certificate that was seen. A bundle may have old ones that nobody needs.
+pub(crate) fn list_used_authorities(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     let ports = facts
         .members
         .iter()
@@ -277,8 +277,12 @@ fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let chains: Vec<&[CertificateFacts]> = ports.flatten().map(|presented| presented.chain.as_slice()).collect();
     let issuers: Vec<&str> = chains.iter().flat_map(|chain| chain.iter()).map(|c| c.issuer.as_str()).collect();
     let sent = chains.iter().flat_map(|chain| chain.iter().skip(1));
+    sent.chain(&facts.authorities).filter(|authority| issuers.contains(&authority.subject.as_str())).collect()
+}
+
+fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut seen: Vec<&str> = Vec::new();
-    for authority in sent.chain(&facts.authorities).filter(|authority| issuers.contains(&authority.subject.as_str())) {
+    for authority in list_used_authorities(facts) {
         let left = authority.not_after.0.saturating_sub(facts.now.0);
         // The same authority may have been renewed under its name.
         let is_renewed = facts.authorities.iter().any(|other| {

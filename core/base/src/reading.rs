@@ -1,0 +1,61 @@
+//! What an operation has found and measured in a cluster, for monitoring systems.
+
+use serde::Serialize;
+
+use crate::units::UtcTimestamp;
+
+/// The findings and figures of one run on one cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ClusterReading {
+    /// The name of the profile, or else the first endpoint.
+    pub cluster: String,
+    /// The errors and warnings, the gravest first.
+    pub findings: Vec<ReadingFinding>,
+    pub gauges: Vec<ReadingGauge>,
+    /// Set if the work was left to another run. The findings and gauges are then those of the last run here.
+    pub skip: Option<SkippedRun>,
+}
+
+/// A run that has left its work to another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SkippedRun {
+    pub reason: String,
+    /// The end of the last run that did the work on this machine.
+    pub last_run: Option<UtcTimestamp>,
+}
+
+/// An error or a warning.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ReadingFinding {
+    pub is_error: bool,
+    pub code: String,
+    pub member: Option<String>,
+    pub message: String,
+}
+
+/// A figure. A point in time is a gauge too, and an age never is: a file with an age goes on to look fresh.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ReadingGauge {
+    /// The name without `etcdsh_`. That of a time ends with `_timestamp_seconds`.
+    pub name: &'static str,
+    pub help: &'static str,
+    pub labels: Vec<(&'static str, String)>,
+    pub value: i64,
+}
+
+impl ReadingGauge {
+    pub fn new(name: &'static str, help: &'static str, value: impl TryInto<i64>) -> Self {
+        ReadingGauge { name, help, labels: Vec::new(), value: value.try_into().unwrap_or(i64::MAX) }
+    }
+
+    /// Creates a gauge with a time in seconds since 1970, or with 0 for never.
+    pub fn from_time(name: &'static str, help: &'static str, time: Option<UtcTimestamp>) -> Self {
+        ReadingGauge::new(name, help, time.map_or(0, |time| time.0 / 1_000_000_000))
+    }
+
+    #[must_use]
+    pub fn with_label(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.labels.push((name, value.into()));
+        self
+    }
+}

@@ -1,0 +1,332 @@
+//! `maintain --install --cronjob`: the settings of a profile as a ConfigMap, and a CronJob on a node of the control plane that mounts
+//! the files which they name.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+
+use serde_json::{Value as Json, json};
+use tokio::process::Command;
+
+use super::install::{find_etcdsh, list_metrics_flags, refuse_install, try_command};
+use super::{Args, MaintainReport, MaintainRules, MaintainStep};
+use crate::args::{Args as _, Kind};
+use crate::caller_dirs::is_store_address;
+use crate::endpoint::Endpoint;
+use crate::event::StepOutcome::Skipped;
+use crate::file::{FileWriteError, StagingDir};
+use crate::ops::prelude::*;
+use crate::profile::{ConnectionSettings, Profile, StoreSettings, read_config_files};
+use crate::units::escape_json;
+
+/// What kubeadm has on each node of the control plane.
+const KUBEADM_FILES: [(&str, &str); 3] = [
+    ("cacert", "/etc/kubernetes/pki/etcd/ca.crt"),
+    ("cert", "/etc/kubernetes/pki/etcd/healthcheck-client.crt"),
+    ("key", "/etc/kubernetes/pki/etcd/healthcheck-client.key"),
+];
+const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
+const DEFAULT_BACKUPS: &str = "/var/backups/etcd";
+const STATE_FOLDER: &str = "/var/lib/etcdsh";
+/// Kubernetes adds a suffix to the name of a CronJob, and allows 63 characters.
+const MAX_NAME_LENGTH: usize = 30;
+
+/// The profile of a pod, and the paths of the node that it names.
+#[derive(Default)]
+struct PodProfile {
+    table: toml::Table,
+    files: BTreeSet<PathBuf>,
+    folders: BTreeSet<PathBuf>,
+    /// Its addresses in object stores.
+    stores: Vec<PathBuf>,
+}
+
+pub(super) async fn print_cronjob(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    profile: Profile,
+    rules: &MaintainRules,
+) -> Result<MaintainReport> {
+    let schedule = format_schedule(rules.every)?;
+    let name = profile.name.clone().unwrap_or_else(|| "kubernetes".to_owned());
+    let mut pod = PodProfile::from_profile(&profile)?;
+    pod.folders.extend(args.metrics_file.as_deref().and_then(Path::parent).map(Path::to_owned));
+    let stores = pod.add_stores(&read_config_files(ctx.caller_dirs())?);
+    let profiles = toml::Table::from_iter([(name.clone(), pod.table.clone().into())]);
+    let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
+    let config = toml::to_string(&BTreeMap::from_iter(tables)).map_err(Error::internal)?;
+    let flag = format!("--profile={name}");
+    let step = match pod.files.iter().find(|file| !file.exists()) {
+        Some(file) => {
+            let why = format!(
+                "{} is not on this machine; run this on a node of the control plane for a check",
+                file.display()
+            );
+            MaintainStep::new("dry run", Skipped, why, Instant::now())
+        }
+        None => try_config(ctx, &config, flag.clone()).await?,
+    };
+    let (object, image) =
+        (name_object(&name), args.image.clone().unwrap_or(concat!("etcdsh:", env!("CARGO_PKG_VERSION")).to_owned()));
+    let build_metadata =
+        |name: &str| json!({"name": name, "namespace": "kube-system", "labels": {"app.kubernetes.io/name": "etcdsh"}});
+    let words =
+        ["maintain", &flag, "--fail-on", "error"].map(str::to_owned).into_iter().chain(list_metrics_flags(args));
+    let job = json!({"backoffLimit": 0, "activeDeadlineSeconds": 7200, "template": {"spec": pod.build_spec(&object, &image, words, "Never")}});
+    let spec = json!({"schedule": schedule, "concurrencyPolicy": "Forbid", "startingDeadlineSeconds": 600, "jobTemplate": {"spec": job}});
+    let mut objects = vec![
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": build_metadata(&object), "data": {"config.toml": config}}),
+        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": build_metadata(&object), "spec": spec}),
+    ];
+    if args.follow || rules.follow {
+        let labels = json!({"app.kubernetes.io/name": "etcdsh", "app.kubernetes.io/instance": object});
+        let spec =
+            pod.build_spec(&object, &image, ["backup", "follow", &flag].map(str::to_owned).into_iter(), "Always");
+        let template = json!({"metadata": {"labels": labels}, "spec": spec});
+        let spec = json!({"replicas": 1, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": labels}, "template": template});
+        objects.push(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": build_metadata(&format!("{object}-follow")), "spec": spec}));
+    }
+    let manifest = objects.iter().map(|object| format!("---{}\n", format_yaml(object, 0))).collect();
+    let summary = format!(
+        "nothing was applied; pass the manifest to kubectl apply. The nodes need the image {}",
+        escape_word(&image)
+    );
+    let secret = format!(
+        "the pods take AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the Secret {object} in kube-system; create it"
+    );
+    let notes = (!pod.stores.is_empty()).then_some(secret).into_iter().collect();
+    Ok(MaintainReport { manifest: Some(manifest), notes, ..MaintainReport::from_steps(summary, vec![step]) })
+}
+
+/// Makes a dry run with the settings of the ConfigMap.
+async fn try_config(ctx: &CallContext<'_>, config: &str, flag: String) -> Result<MaintainStep> {
+    let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("cronjob"))?;
+    let file = staging.path().join("config.toml");
+    std::fs::write(&file, config).map_err(|source| FileWriteError::from_io("write", &file, source))?;
+    let mut command = Command::new(find_etcdsh(ctx.caller_dirs())?);
+    command
+        .env("ETCDSH_SYSTEM_CONFIG", file)
+        .env("XDG_CONFIG_HOME", staging.path())
+        .env("XDG_STATE_HOME", staging.path());
+    try_command(ctx, command, &[flag]).await
+}
+
+impl PodProfile {
+    /// Takes what a pod can use. The image has no ssh, so `hosts` is left out. Without a cluster, the settings are kubeadm's.
+    fn from_profile(profile: &Profile) -> Result<Self> {
+        let is_set = |name: &str| profile.settings.iter().any(|setting| setting.name == name);
+        if is_set("password") || profile.token.is_some() {
+            let remedy = "put the password into a file on the nodes, and name that as password_file";
+            return Err(refuse_install("a password or token would be readable in the ConfigMap", remedy));
+        }
+        let mut pod = PodProfile::default();
+        for setting in profile.settings.iter().filter(|it| it.name != "profile" && it.source != "the default") {
+            match ConnectionSettings::PARAMS.iter().find(|param| param.name == setting.name).map(|param| param.kind) {
+                Some(Kind::Path) => pod.add_file(&setting.name, setting.value.as_ref()),
+                Some(Kind::Bool) => pod.add_setting(&setting.name, setting.value == "true"),
+                Some(_) => pod.add_setting(&setting.name, setting.value.as_str()),
+                None => {}
+            }
+        }
+        if profile.assumed {
+            pod.add_setting("endpoints", vec![KUBEADM_ENDPOINT]);
+            KUBEADM_FILES
+                .iter()
+                .filter(|(name, _)| !is_set(name))
+                .for_each(|(name, path)| pod.add_file(name, path.as_ref()));
+        } else if profile.discovery.is_none() {
+            pod.add_setting("endpoints", Vec::from_iter(profile.endpoints.iter().map(Endpoint::to_string)));
+        }
+        let backups = profile.backups.clone().unwrap_or_else(|| DEFAULT_BACKUPS.into());
+        let (stores, folders): (Vec<_>, Vec<_>) =
+            [&backups].into_iter().chain(&profile.backups_also).cloned().partition(|it| is_store_address(it));
+        (pod.folders, pod.stores) = (folders.into_iter().chain([STATE_FOLDER.into()]).collect(), stores);
+        pod.add_setting("backups", backups.display().to_string());
+        pod.add_setting("backups_also", Vec::from_iter(profile.backups_also.iter().map(|it| it.display().to_string())));
+        pod.add_setting("encrypt_to", profile.encrypt_to.clone());
+        pod.files.extend(profile.encrypt_to.iter().filter(|key| key.starts_with('/')).map(PathBuf::from));
+        profile.identity.iter().filter(|path| path.exists()).for_each(|path| pod.add_file("identity", path));
+        let metrics = profile.metrics.iter().map(|(member, url)| (member.clone(), url.to_string().into()));
+        pod.add_setting("metrics", toml::Table::from_iter(metrics));
+        let store = pod.add_store_files(&profile.store.clone().unwrap_or_default());
+        pod.add_setting("store", store);
+        let mut rules = convert_table(&profile.maintain);
+        // The image has no etcd.
+        rules.remove("etcd");
+        pod.add_setting("maintain", rules);
+        Ok(pod)
+    }
+
+    /// Returns the entries of `stores` that cover its addresses. Those of the user's file win.
+    fn add_stores(&mut self, files: &[(PathBuf, Record)]) -> toml::Table {
+        let entries = files.iter().rev().filter_map(|(_, file)| file.get("stores")?.as_record()).flat_map(Record::iter);
+        let used: Vec<_> =
+            entries.filter(|(covered, _)| self.stores.iter().any(|own| own.starts_with(covered))).collect();
+        let convert = |(covered, store): (&str, &Value)| {
+            Some((covered.to_owned(), self.add_store_files(store.as_record()?).into()))
+        };
+        used.into_iter().filter_map(convert).collect()
+    }
+
+    fn add_store_files(&mut self, store: &Record) -> toml::Table {
+        let files = StoreSettings::PARAMS.iter().filter(|param| param.kind == Kind::Path);
+        self.files.extend(files.filter_map(|param| store.get(param.name)?.as_text()).map(PathBuf::from));
+        convert_table(store)
+    }
+
+    fn add_setting(&mut self, name: &str, value: impl Into<toml::Value>) {
+        let value = value.into();
+        if !value.as_array().is_some_and(Vec::is_empty) && !value.as_table().is_some_and(toml::Table::is_empty) {
+            self.table.insert(name.to_owned(), value);
+        }
+    }
+
+    fn add_file(&mut self, name: &str, path: &Path) {
+        self.add_setting(name, path.display().to_string());
+        self.files.insert(path.to_owned());
+    }
+
+    /// Builds a pod. It is root, because only root reads kubeadm's keys, and it sees no other file of their folder.
+    fn build_spec(&self, name: &str, image: &str, words: impl Iterator<Item = String>, restart: &str) -> Json {
+        let mut volumes =
+            vec![json!({"name": "config", "configMap": {"name": name}}), json!({"name": "tmp", "emptyDir": {}})];
+        let mut mounts = vec![
+            json!({"name": "config", "mountPath": "/etc/etcdsh", "readOnly": true}),
+            json!({"name": "tmp", "mountPath": "/tmp"}),
+        ];
+        let paths = self
+            .files
+            .iter()
+            .map(|path| (path, "File"))
+            .chain(self.folders.iter().map(|path| (path, "DirectoryOrCreate")));
+        for (number, (path, kind)) in paths.clone().enumerate() {
+            let (name, path) = (format!("node-{number}"), path.to_string_lossy());
+            volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
+            mounts.push(json!({"name": name, "mountPath": path, "readOnly": kind == "File"}));
+        }
+        // Without this capability, root is a stranger to the files of other users.
+        let has_other_owner = paths.filter_map(|(path, _)| path.metadata().ok()).any(|meta| meta.uid() != 0);
+        let capabilities = json!({"drop": ["ALL"], "add": Vec::from_iter(has_other_owner.then_some("DAC_OVERRIDE"))});
+        let container = json!({
+            "name": "etcdsh",
+            "image": image,
+            "imagePullPolicy": "IfNotPresent",
+            "args": Vec::from_iter(words.map(|word| word.replace('$', "$$"))),
+            "env": [{"name": "XDG_STATE_HOME", "value": "/var/lib"}],
+            "envFrom": Vec::from_iter((!self.stores.is_empty()).then(|| json!({"secretRef": {"name": name, "optional": true}}))),
+            "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}},
+            "securityContext": {
+                "runAsUser": 0, "runAsGroup": 0, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": capabilities,
+            },
+            "volumeMounts": mounts,
+        });
+        // The memory of problems and the backups are on the node. Another node takes over while this one is down.
+        let node = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+        let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+        json!({
+            "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
+            "nodeSelector": {"node-role.kubernetes.io/control-plane": ""},
+            "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}],
+            "hostNetwork": true,
+            "automountServiceAccountToken": false,
+            "restartPolicy": restart,
+            "terminationGracePeriodSeconds": 300,
+            "containers": [container],
+            "volumes": volumes,
+        })
+    }
+}
+
+fn convert_table(record: &Record) -> toml::Table {
+    fn convert(value: &Value) -> Option<toml::Value> {
+        match value {
+            Value::Elapsed(span) => Some(format!("{span}ns").into()),
+            Value::List(items) => Some(Vec::from_iter(items.iter().filter_map(convert)).into()),
+            other => toml::Value::try_from(other).ok(),
+        }
+    }
+    record.iter().filter_map(|(name, value)| Some((name.to_owned(), convert(value)?))).collect()
+}
+
+/// Returns a name that Kubernetes accepts.
+fn name_object(profile: &str) -> String {
+    let lower = profile.to_lowercase();
+    let words: Vec<_> = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let plain: String = words.join("-").chars().take(MAX_NAME_LENGTH).collect();
+    if plain == profile {
+        return format!("etcdsh-{plain}");
+    }
+    // Two profiles must not replace each other's objects.
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, profile.as_bytes());
+    format!("etcdsh-{plain}-{}", crate::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
+}
+
+fn format_schedule(every: ElapsedTime) -> Result<String> {
+    let seconds = every.to_duration().as_secs();
+    match (seconds / 60, seconds / 3600) {
+        (60, _) if seconds == 3600 => Ok("17 * * * *".to_owned()),
+        (1440, _) if seconds == 86_400 => Ok("17 2 * * *".to_owned()),
+        (minutes, 0) if seconds.is_multiple_of(60) && 60_u64.is_multiple_of(minutes) => {
+            Ok(format!("*/{minutes} * * * *"))
+        }
+        (_, hours) if seconds.is_multiple_of(3600) && 24_u64.is_multiple_of(hours) => Ok(format!("17 */{hours} * * *")),
+        _ => {
+            let problem = format!("a CronJob cannot run every {}", every.to_words());
+            Err(refuse_install(
+                problem,
+                "set the rule every to minutes that divide an hour, or hours that divide a day",
+            ))
+        }
+    }
+}
+
+/// Formats what follows a key or a dash. All texts are quoted as in JSON, so that none becomes a number or a structure.
+fn format_yaml(value: &Json, indent: usize) -> String {
+    let margin = format!("\n{}", " ".repeat(indent));
+    let is_plain =
+        |line: &str| !line.starts_with([' ', '\t']) && line.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+    match value {
+        Json::Object(fields) if !fields.is_empty() => {
+            let fields = fields.iter().filter(|(_, value)| !value.as_array().is_some_and(Vec::is_empty));
+            fields.map(|(name, value)| format!("{margin}{name}:{}", format_yaml(value, indent + 2))).collect()
+        }
+        Json::Array(items) => {
+            items.iter().map(|item| format!("{margin}- {}", format_yaml(item, indent + 2).trim_start())).collect()
+        }
+        Json::String(text) if text.ends_with('\n') && text.lines().all(is_plain) => text
+            .lines()
+            .fold(" |".to_owned(), |all, line| format!("{all}{}{line}", if line.is_empty() { "\n" } else { &margin })),
+        other => format!(" {}", escape_json(&other.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn yaml_is_read_back_as_it_was_meant() {
+        let texts =
+            ["yes", "017", "", "a: b # c", "[x]\n\ny = \"z\"\n", " a\n---\nkind: Secret\n", "\u{2028}\u{85}ä\n"];
+        let value =
+            json!({"list": texts, "maps": texts.map(|text| json!({"a": text, "b": {"c": [1, true]}})), "none": {}});
+        let yaml = format!("---{}\n", format_yaml(&value, 0));
+        assert_eq!(serde_saphyr::from_str::<Json>(&yaml).unwrap(), value, "{yaml}");
+    }
+
+    #[test]
+    fn schedule_is_even_or_refused() {
+        let schedule = |minutes: u64| format_schedule(Duration::from_secs(minutes * 60).into()).ok();
+        let even = ["*/15 * * * *", "17 * * * *", "17 */6 * * *", "17 2 * * *"];
+        assert_eq!([15, 60, 360, 1440].map(|minutes| schedule(minutes).unwrap()), even);
+        assert_eq!([7, 90, 300, 2880].map(schedule), [const { None }; 4]);
+    }
+
+    #[test]
+    fn without_a_cluster_the_settings_are_those_of_kubeadm() {
+        let pod = PodProfile::from_profile(&Profile { assumed: true, ..Profile::default() }).unwrap();
+        assert_eq!(pod.table["endpoints"][0].as_str(), Some(KUBEADM_ENDPOINT));
+        assert_eq!((pod.files.len(), pod.folders.len()), (3, 2));
+        assert_eq!(name_object("prod-1"), "etcdsh-prod-1");
+        assert_ne!(name_object("Prod 1"), name_object("prod_1"));
+    }
+}

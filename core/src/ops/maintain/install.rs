@@ -1,0 +1,420 @@
+//! `maintain --install`: tries the command as a service would run it, and then writes systemd units. They are those of the packages,
+//! with the program, the settings and the user filled in.
+
+use std::process::Stdio;
+
+use tokio::process::Command;
+
+use super::{Args, MaintainReport, MaintainRules, MaintainStep, cronjob};
+use crate::args::Args as _;
+use crate::caller_dirs::{CallerDirs, is_store_address};
+use crate::event::StepOutcome::{Done, Skipped};
+use crate::file::{FileWriteError, NewFile, StagingDir};
+use crate::ops::prelude::*;
+use crate::profile::{ConnectionSettings, Profile};
+
+const SERVICE: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.service");
+const TIMER: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.timer");
+const FOLLOWER: &str = include_str!("../../../../packaging/systemd/etcdsh-follow@.service");
+/// The first line of a written unit. A file without it is never replaced.
+const UNIT_MARK: &str =
+    "# Written by `etcdsh maintain --install`, which replaces it. Add your own settings with `systemctl edit`.";
+const UNIT_FOLDER: &str = "/etc/systemd/system";
+/// The search path that systemd gives to services.
+const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The time limit of each check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{problem}")]
+#[info(code = "install_failed")]
+#[help(remedy.clone())]
+pub(super) struct InstallFailed {
+    problem: String,
+    remedy: String,
+}
+
+pub(super) fn refuse_install(problem: impl Into<String>, remedy: impl Into<String>) -> Error {
+    InstallFailed { problem: problem.into(), remedy: remedy.into() }.into()
+}
+
+/// Checks that each option of an installation has an effect.
+pub(super) fn check_options(args: &Args) -> Result<(), BadArgument> {
+    let (install, systemd) =
+        ((args.install, "`--install`"), (args.install && !args.cronjob, "`--install` without `--cronjob`"));
+    let options = [
+        ("cronjob", args.cronjob, install),
+        ("follow", args.follow, install),
+        ("metrics_file", args.metrics_file.is_some(), install),
+        ("units", args.units.is_some(), systemd),
+        ("run_as", args.run_as.is_some(), systemd),
+        ("image", args.image.is_some(), (args.cronjob, "`--install --cronjob`")),
+    ];
+    match options.into_iter().find(|(_, is_given, (applies, _))| *is_given && !applies) {
+        Some((name, _, (_, needed))) => {
+            Err(BadArgument::invalid(name, format!("needs {needed}"), "add that, or leave it out"))
+        }
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn install_duty(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    profile: Profile,
+    rules: &MaintainRules,
+) -> Result<MaintainReport> {
+    let mut report = if args.cronjob {
+        cronjob::print_cronjob(ctx, args, profile, rules).await?
+    } else {
+        install_units(ctx, args, &profile, rules).await?
+    };
+    if rules.list_keep_rules().is_empty() {
+        let note = "no backup will ever be deleted: set rules such as keep_hourly = 24 and keep_daily = 7 in the table maintain";
+        report.notes.push(note.to_owned());
+    }
+    // People see only the manifest on standard output.
+    if report.manifest.is_some() {
+        let steps = report.steps.iter().map(|step| format!("{} {}: {}", step.step, step.outcome, step.detail));
+        steps.chain([report.summary.clone()]).for_each(|message| ctx.send_event(&OperationEvent::Summary { message }));
+        report.notes.iter().cloned().for_each(|message| ctx.send_event(&OperationEvent::Warning { message }));
+    }
+    Ok(report)
+}
+
+async fn install_units(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    profile: &Profile,
+    rules: &MaintainRules,
+) -> Result<MaintainReport> {
+    let (dirs, is_live) = (ctx.caller_dirs(), args.units.is_none() && !args.dry_run);
+    if is_live {
+        check_systemd()?;
+    }
+    let (service, settings) = (ServiceSetup::new(dirs, args.run_as.clone())?, list_setting_flags(profile)?);
+    let backups = args.backups.iter().map(|folder| folder.display().to_string());
+    let maintain: Vec<_> =
+        settings.iter().cloned().chain(backups.clone().flat_map(|it| ["--backups".to_owned(), it])).collect();
+    let mut steps = vec![try_command(ctx, service.build_command(dirs, &service.program)?, &maintain).await?];
+    steps.push(service.check_folders(ctx, profile, args.metrics_file.as_deref()).await?);
+    let instance = escape_instance(&profile.display_name());
+    let [unit, timer, follower] = [("maintain", "service"), ("maintain", "timer"), ("follow", "service")]
+        .map(|(name, kind)| format!("etcdsh-{name}@{instance}.{kind}"));
+    let words = ["maintain".to_owned()].into_iter().chain(maintain).chain(list_metrics_flags(args));
+    let interval = format!("OnUnitActiveSec={}s", rules.every.to_duration().as_secs());
+    let mut files = vec![
+        (unit.clone(), service.fill_service(SERVICE, words)),
+        (timer.clone(), fill_unit(TIMER, &[("OnUnitActiveSec=", vec![interval])])),
+    ];
+    if args.follow || rules.follow {
+        let words = ["backup", "follow"].map(str::to_owned).into_iter().chain(backups).chain(settings);
+        files.push((follower, service.fill_service(FOLLOWER, words)));
+    }
+    steps.push(verify_units(ctx, &files).await?);
+    let folder = args.units.clone().unwrap_or_else(|| UNIT_FOLDER.into());
+    ctx.check_cancelled()?;
+    steps.extend(write_units(&folder, &files, args.dry_run)?);
+    let started: Vec<_> = files.iter().skip(1).map(|(name, _)| name.as_str()).collect();
+    let summary = if is_live {
+        steps.push(start_units(ctx, &started).await?);
+        format!("{timer} runs it every {}; see the reports with: journalctl -u '{unit}'", rules.every.to_words())
+    } else if args.dry_run {
+        "dry run: all checks have passed, and nothing was installed".to_owned()
+    } else {
+        format!("nothing was started; copy the units to {UNIT_FOLDER}, and enable {}", started.join(" and "))
+    };
+    Ok(MaintainReport::from_steps(summary, steps))
+}
+
+fn check_systemd() -> Result<()> {
+    if !Path::new("/run/systemd/system").is_dir() {
+        let remedy =
+            "add `--cronjob` for Kubernetes, or `--units FOLDER` for the files alone; cron can run `maintain --quiet`";
+        return Err(refuse_install("this machine does not run systemd", remedy));
+    }
+    if !rustix::process::geteuid().is_root() {
+        let remedy =
+            "put the profile into /etc/etcdsh/config.toml and use sudo, or write the files alone with `--units FOLDER`";
+        return Err(refuse_install(format!("only root may write units to {UNIT_FOLDER}"), remedy));
+    }
+    Ok(())
+}
+
+pub(super) fn list_metrics_flags(args: &Args) -> impl Iterator<Item = String> {
+    let file = args.metrics_file.iter().map(|file| file.display().to_string());
+    file.flat_map(|file| ["-o".to_owned(), "prometheus".to_owned(), "--output-file".to_owned(), file])
+}
+
+/// Returns the flags for the settings that no file has. A service reads the files at each run, so that an edit needs no new installation.
+fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
+    if profile.shell_profiles.iter().any(|known| Some(&known.name) == profile.name.as_ref()) {
+        return Err(refuse_install(
+            "the profile is in the configuration of Nushell",
+            "move it to /etc/etcdsh/config.toml",
+        ));
+    }
+    let mut flags = Vec::new();
+    for setting in &profile.settings {
+        let is_passing = ["a flag", "the variable", "$env"].iter().any(|source| setting.source.starts_with(source));
+        if !(if setting.name == "profile" { profile.name.is_some() } else { is_passing }) {
+            continue;
+        }
+        if !ConnectionSettings::PARAMS.iter().any(|param| param.name == setting.name) {
+            let problem =
+                format!("the setting {} comes from {}, which a service does not have", setting.name, setting.source);
+            return Err(refuse_install(
+                problem,
+                "put it into a profile in /etc/etcdsh/config.toml; a password as password_file",
+            ));
+        }
+        let flag = format!("--{}", setting.name.replace('_', "-"));
+        match (setting.name.as_str(), setting.value.as_str()) {
+            ("allow_plaintext_credentials", value) => flags.extend((value == "true").then_some(flag)),
+            ("endpoints", list) => flags.extend([flag, list.replace(", ", ",")]),
+            (_, value) if value.starts_with('-') => flags.push(format!("{flag}={value}")),
+            (_, value) => flags.extend([flag, value.to_owned()]),
+        }
+    }
+    Ok(flags)
+}
+
+/// How systemd runs etcdsh.
+struct ServiceSetup {
+    program: PathBuf,
+    /// A user other than the caller.
+    other_user: Option<String>,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl ServiceSetup {
+    /// The caller's own service has the caller's folders, so that it shares journals and locks with commands by hand.
+    fn new(dirs: &CallerDirs, other_user: Option<String>) -> Result<Self> {
+        let is_name = |name: &String| crate::profile::is_valid_sandbox_name(name.trim_start_matches('_'));
+        if !other_user.iter().all(is_name) {
+            return Err(BadArgument::invalid("run_as", "is not the name of a user", "use a name such as etcd").into());
+        }
+        let show_parent = |folder: &Path| folder.parent().unwrap_or(folder).display().to_string();
+        let state =
+            other_user.as_ref().map_or_else(|| show_parent(&dirs.state), |user| format!("/var/lib/etcdsh-{user}"));
+        let mut variables = vec![("XDG_STATE_HOME", state)];
+        if other_user.is_none() || dirs.config_file().exists() {
+            variables.push(("XDG_CONFIG_HOME", show_parent(&dirs.config)));
+        }
+        if dirs.system_config != Path::new("/etc/etcdsh/config.toml") {
+            variables.push(("ETCDSH_SYSTEM_CONFIG", dirs.system_config.display().to_string()));
+        }
+        if other_user.is_none() {
+            variables.extend(dirs.home.iter().map(|home| ("HOME", home.display().to_string())));
+            let has_etcd = |folder: &&PathBuf| {
+                folder.join("etcd").is_file() || (folder.is_dir() && !dirs.programs.contains(folder))
+            };
+            let folders: Vec<_> =
+                dirs.etcd.iter().filter(has_etcd).map(|folder| folder.display().to_string()).collect();
+            variables.extend((!folders.is_empty()).then(|| ("ETCDSH_ETCD_DIR", folders.join(":"))));
+        }
+        Ok(ServiceSetup { program: find_etcdsh(dirs)?, other_user, variables })
+    }
+
+    /// Returns a command with the user and the variables of the service, and no others.
+    fn build_command(&self, dirs: &CallerDirs, program: &Path) -> Result<Command> {
+        let mut command = Command::new(program);
+        if let Some(user) = &self.other_user {
+            command = Command::new(require_program(dirs, "runuser")?);
+            command.args(["-u", user, "--"]).arg(program);
+        }
+        command.env_clear().env("PATH", SERVICE_PATH).envs(self.variables.clone()).current_dir("/");
+        Ok(command)
+    }
+
+    /// Checks that the user may write where a dry run does not.
+    async fn check_folders(
+        &self,
+        ctx: &CallContext<'_>,
+        profile: &Profile,
+        metrics: Option<&Path>,
+    ) -> Result<MaintainStep> {
+        let (start, dirs) = (Instant::now(), ctx.caller_dirs());
+        let local = profile.backups.iter().chain(&profile.backups_also).filter(|folder| !is_store_address(folder));
+        let existing = local.filter_map(|folder| folder.ancestors().find(|folder| folder.exists()));
+        for folder in existing.chain(metrics.and_then(Path::parent)) {
+            let mut command = self.build_command(dirs, &require_program(dirs, "test")?)?;
+            if !folder.is_dir() || !run_program(ctx, command.arg("-w").arg(folder)).await?.status.success() {
+                let problem = format!("the service could not write into {}", folder.display());
+                return Err(refuse_install(problem, "create the folder, and give it to the user of the service"));
+            }
+        }
+        Ok(MaintainStep::new("folders", Done, "the service may write its files", start))
+    }
+
+    fn fill_service(&self, template: &str, words: impl Iterator<Item = String>) -> String {
+        let words = [self.program.display().to_string()].into_iter().chain(words);
+        let command: Vec<_> = words.map(|word| quote_for_unit(&word.replace('$', "$$"))).collect();
+        let variables = self
+            .variables
+            .iter()
+            .map(|(name, value)| format!("Environment={}", quote_for_unit(&format!("{name}={value}"))));
+        let own = rustix::process::geteuid();
+        let user = match &self.other_user {
+            Some(user) => vec![format!("User={user}"), format!("StateDirectory=etcdsh-{user}")],
+            None if own.is_root() => Vec::new(),
+            None => vec![format!("User={}", own.as_raw())],
+        };
+        let start = vec![format!("ExecStart={}", command.join(" "))];
+        fill_unit(template, &[("ExecStart=", start), ("Environment=", variables.collect()), ("StateDirectory=", user)])
+    }
+}
+
+/// Replaces the first line of a unit, and the lines with these beginnings.
+fn fill_unit(template: &str, changes: &[(&str, Vec<String>)]) -> String {
+    let lines =
+        template.lines().skip(1).flat_map(|line| match changes.iter().find(|(begin, _)| line.starts_with(begin)) {
+            Some((_, lines)) => lines.iter().map(String::as_str).collect(),
+            None => vec![line],
+        });
+    [UNIT_MARK].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Writes a word so that systemd reads it as it is.
+fn quote_for_unit(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:=@+-".contains(c)) {
+        return word.to_owned();
+    }
+    let escape = |c: char| match c {
+        '%' => "%%".to_owned(),
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_control() => format!("\\u{:04x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", word.chars().map(escape).collect::<String>())
+}
+
+/// Escapes a name for that of a unit. Hyphens stay, as in the names that people type.
+fn escape_instance(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":_.-".contains(&byte);
+    name.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") })
+        .collect()
+}
+
+fn find_program(dirs: &CallerDirs, name: &str) -> Option<PathBuf> {
+    let folders = dirs.programs.iter().cloned().chain(std::env::split_paths(SERVICE_PATH));
+    folders.map(|folder| folder.join(name)).find(|path| path.is_file())
+}
+
+fn require_program(dirs: &CallerDirs, name: &str) -> Result<PathBuf> {
+    find_program(dirs, name).ok_or_else(|| {
+        refuse_install(format!("the program {name} is not installed"), "install it, or add its folder to PATH")
+    })
+}
+
+/// Finds the program etcdsh, which is not this one in Nushell.
+pub(super) fn find_etcdsh(dirs: &CallerDirs) -> Result<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("etcdsh")).filter(|path| path.is_file());
+    beside.map_or_else(|| require_program(dirs, "etcdsh"), Ok)
+}
+
+async fn run_program(ctx: &CallContext<'_>, command: &mut Command) -> Result<std::process::Output> {
+    let name = command.as_std().get_program().to_string_lossy().into_owned();
+    let failed = |why: String| refuse_install(format!("{name} did not run: {why}"), "try it by hand");
+    let run = tokio::time::timeout(CHECK_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let run =
+        async { run.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string())) };
+    ctx.run_cancellable(crate::wait::await_response(ctx, "it is checked", &name, run)).await
+}
+
+fn join_error_lines(output: &std::process::Output) -> String {
+    String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Makes a dry run with a command that runs etcdsh. It reads the settings and certificates, and asks the cluster. What `doctor` finds
+/// is no reason to install nothing.
+pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flags: &[String]) -> Result<MaintainStep> {
+    let start = Instant::now();
+    let output = run_program(ctx, etcdsh.arg("maintain").args(flags).args(["--dry-run", "-o", "json"])).await?;
+    let refuse = |why: &str, remedy: &str| {
+        let advice = "a service has none of your variables, and must be able to read the files that the profile names";
+        refuse_install(format!("nothing was installed, because the dry run failed: {why}"), remedy).with_help(advice)
+    };
+    let Ok(report) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else {
+        return Err(refuse(&join_error_lines(&output), "correct that, and run it again"));
+    };
+    let read = |row: &serde_json::Value, name: &str| {
+        row.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned()
+    };
+    let mut open = report.get("open").and_then(|open| open.as_array()).into_iter().flatten();
+    let steps = report.get("steps").and_then(|steps| steps.as_array()).into_iter().flatten();
+    let failed: Vec<_> = steps
+        .filter(|step| read(step, "outcome") == "failed")
+        .map(|step| format!("{}_failed", read(step, "step")))
+        .collect();
+    match open.find(|problem| failed.contains(&read(problem, "code"))) {
+        Some(problem) => Err(refuse(&read(problem, "message"), &read(problem, "remedy"))),
+        None => Ok(MaintainStep::new("dry run", Done, read(&report, "summary"), start)),
+    }
+}
+
+async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Result<MaintainStep> {
+    let (start, dirs) = (Instant::now(), ctx.caller_dirs());
+    let Some(program) = find_program(dirs, "systemd-analyze") else {
+        return Ok(MaintainStep::new("verify", Skipped, "systemd-analyze is not installed", start));
+    };
+    let staging = StagingDir::create_beside(&dirs.state.join("units"))?;
+    write_units(staging.path(), files, false)?;
+    let paths = files.iter().map(|(name, _)| staging.path().join(name));
+    let output = run_program(ctx, Command::new(program).args(["verify", "--man=no"]).args(paths)).await?;
+    if !output.status.success() {
+        let problem =
+            format!("nothing was installed, because systemd refuses the units: {}", join_error_lines(&output));
+        return Err(refuse_install(problem, "use a profile and a program with plainer names"));
+    }
+    Ok(MaintainStep::new("verify", Done, "systemd-analyze accepts the units", start))
+}
+
+fn write_units(folder: &Path, files: &[(String, String)], is_dry: bool) -> Result<Vec<MaintainStep>> {
+    let is_foreign = |path: &PathBuf| std::fs::read(path).is_ok_and(|text| !text.starts_with(UNIT_MARK.as_bytes()));
+    if let Some(path) = files.iter().map(|(name, _)| folder.join(name)).find(is_foreign) {
+        let problem = format!("{} is masked, or was not written by etcdsh", path.display());
+        return Err(refuse_install(problem, "move it away; nothing was installed"));
+    }
+    let write = |(name, text): &(String, String)| {
+        let (start, path) = (Instant::now(), folder.join(name));
+        if !is_dry {
+            std::fs::create_dir_all(folder).map_err(|source| FileWriteError::from_io("create", folder, source))?;
+            let mut file = NewFile::create(&path, true)?;
+            file.allow_reading().and_then(|()| file.write(text.as_bytes())).and_then(|()| file.finish())?;
+        }
+        Ok(MaintainStep::new("write", if is_dry { Skipped } else { Done }, path.display().to_string(), start))
+    };
+    files.iter().map(write).collect()
+}
+
+/// Starts units now and at each boot. A restart applies the new settings to those that ran before.
+async fn start_units(ctx: &CallContext<'_>, units: &[&str]) -> Result<MaintainStep> {
+    let (start, program) = (Instant::now(), require_program(ctx.caller_dirs(), "systemctl")?);
+    for (verb, units) in [("daemon-reload", &[][..]), ("enable", units), ("restart", units), ("is-active", units)] {
+        let output = run_program(&ctx.without_cancellation(), Command::new(&program).arg(verb).args(units)).await?;
+        if !output.status.success() {
+            let problem = format!("the units are written, but systemctl {verb} failed: {}", join_error_lines(&output));
+            return Err(refuse_install(problem, "see systemctl status for the cause, and run it again"));
+        }
+    }
+    Ok(MaintainStep::new("start", Done, units.join(", "), start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_of_a_user_stays_one_word_of_one_line() {
+        let variables = vec![("HOME", "/a b%h".to_owned())];
+        let service = ServiceSetup { program: "/bin/etcdsh".into(), other_user: Some("etcd".to_owned()), variables };
+        let unit = service.fill_service(SERVICE, [";", "a\nUser=root \"$HOME\\"].map(str::to_owned).into_iter());
+        let lines: Vec<_> =
+            unit.lines().filter(|line| ["Exec", "Env", "User"].iter().any(|it| line.starts_with(it))).collect();
+        let start = r#"ExecStart=/bin/etcdsh ";" "a\u000aUser=root \"$$HOME\\""#;
+        assert_eq!(lines, [start, r#"Environment="HOME=/a b%%h""#, "User=etcd"]);
+        assert_eq!(escape_instance("prod-1/ä"), r"prod-1\x2f\xc3\xa4");
+    }
+}

@@ -1,0 +1,347 @@
+//! `maintain`: the regular upkeep of a cluster, for a timer. This file has its rules, its locks and its report.
+
+mod cronjob;
+mod install;
+mod parts;
+mod problems;
+
+use crate::args::{Args as _, complete_args};
+use crate::caller_dirs::CallerDirs;
+use crate::change::engine::lock::{DutyLock, MachineLock};
+use crate::change::guard::RefusalCode;
+use crate::change::judge::FindingCode;
+use crate::change::unreachable_cluster::find_other_members;
+use crate::event::StepOutcome;
+use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
+use crate::ops::prelude::*;
+use crate::profile::{Profile, ProfileError, discover_endpoints};
+use crate::reading::{ClusterReading, ReadingGauge, SkippedRun};
+use crate::releases::ReleaseSeverity;
+use crate::rule::Rule;
+use parts::DutyRun;
+use problems::{DutyMemory, MemoryFile, ProblemRow, ProblemState};
+
+args! {
+    pub struct Args() {
+        /// Folder or address for the backups; by default `backups` of the profile.
+        backups: Option<PathBuf>,
+        /// Show what it would do, without saving, changing or installing anything.
+        dry_run: bool,
+        /// Check that it would work unattended, then write systemd units and start their timer.
+        install: bool,
+        /// With `--install`: print a CronJob for a kubeadm cluster in place of units.
+        cronjob: bool,
+        /// With `--install`: also run `backup follow` as a service, as the rule follow does.
+        follow: bool,
+        /// With `--install`: each run writes its metrics to this file, for the textfile collector of node_exporter.
+        metrics_file: Option<PathBuf>,
+        /// With `--install`: write the units into this folder, and start nothing.
+        units: Option<PathBuf>,
+        /// With `--install`: the user of this machine that runs the units; by default you.
+        run_as: Option<String>,
+        /// With `--cronjob`: the container image; by default etcdsh with this version as its tag.
+        image: Option<String>,
+    }
+}
+
+args! {
+    /// The table `maintain` of a profile. `docs/duty.md` explains it.
+    pub struct MaintainRules() {
+        every: ElapsedTime = "1h",
+        keep_last: Option<i64>,
+        keep_hourly: Option<i64>,
+        keep_daily: Option<i64>,
+        keep_weekly: Option<i64>,
+        keep_monthly: Option<i64>,
+        defrag: Option<Rule>,
+        defrag_allow: Vec<RefusalCode>,
+        quota: Option<ByteSize>,
+        drill_every: ElapsedTime = "7d",
+        etcd: Option<String>,
+        ignore: Vec<FindingCode>,
+        sample: ElapsedTime = "4s",
+        follow: bool,
+    }
+}
+
+choice! {
+    /// The verdict of `maintain`.
+    pub enum MaintainVerdict {
+        /// No problem is open.
+        Done = "done",
+        /// Another run does the work.
+        Busy = "busy",
+        /// The gravest open problem is a warning.
+        Warning = "warning",
+        /// An error is open.
+        Error = "error",
+    }
+}
+
+record! {
+    /// A part of `maintain`.
+    pub struct MaintainStep {
+        /// The part: backup, doctor, defrag, and drill, verify or checksum. An installation has its checks and files.
+        step: String,
+        /// The outcome: done, skipped or failed.
+        outcome: StepOutcome,
+        /// What was done, or why not.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        detail: String,
+        /// The duration.
+        #[role(Detail)]
+        took: ElapsedTime,
+    }
+}
+
+record! {
+    /// The result of `maintain`.
+    pub struct MaintainReport {
+        /// The result in a sentence.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        summary: String,
+        /// Done, busy if another run does the work, or else the gravest open problem: warning or error.
+        #[role(Verdict)]
+        verdict: MaintainVerdict,
+        /// The parts, in their order.
+        steps: Vec<MaintainStep>,
+        /// The problems that have begun, grown worse or ended since the last run. Each change is reported once.
+        news: Vec<ProblemRow>,
+        /// All problems that have not ended.
+        #[role(Verdict)]
+        open: Vec<ProblemRow>,
+        /// The warnings of the parts.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        notes: Vec<String>,
+        /// The YAML for Kubernetes, with `--install --cronjob`.
+        #[role(Detail)]
+        manifest: Option<String>,
+    }
+}
+
+pub(crate) struct MaintainOperation;
+
+impl Operation for MaintainOperation {
+    const CARD: OperationCard = OperationCard {
+        name: "maintain",
+        summary: "Back up, check and defragment a cluster, for a timer.",
+        details: "It saves a backup, runs `doctor`, defragments where a rule says so, and once a week restores the new backup in a \
+                  temporary cluster. Where etcd is not installed, it verifies that backup instead. A part that fails does not stop \
+                  the others. A cluster that is sick, or has no new backup, is not defragmented. The rules are in the table \
+                  [profiles.NAME.maintain]: every, keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly, defrag, \
+                  defrag_allow, quota, drill_every, etcd, ignore, sample and follow. Without rules it deletes and defragments \
+                  nothing. A problem is in the news when it begins, grows worse and ends; until then it decides the verdict. Of two \
+                  runs at once, also on two machines, one does the work, and the other has the verdict busy.",
+        search: &["cron", "cronjob", "timer", "systemd", "schedule", "unattended", "upkeep", "prometheus"],
+        target: OperationTarget::Settings(&[]),
+        examples: &[
+            example!("Show what the rules of the profile would do", dry_run = true),
+            example!("Do it"),
+            example!("Let systemd repeat it", install = true, metrics_file = "/var/lib/node_exporter/etcdsh.prom"),
+            example!("Print a CronJob for a kubeadm cluster", install = true, cronjob = true),
+        ],
+        ..changes(Capability::Maintain)
+    };
+    const CONDENSE: fn(Value) -> Value = condense_report;
+    type Args = Args;
+    type Report = MaintainReport;
+
+    fn find_capability(_dirs: &CallerDirs, args: &Record) -> Option<Capability> {
+        (args.get("install") == Some(&Value::Bool(true))).then_some(Capability::Exec)
+    }
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<MaintainReport> {
+        let profile = ctx.require_settings()?;
+        let profile = Profile { backups: args.backups.clone().or_else(|| profile.backups.clone()), ..profile.clone() };
+        let rules = read_rules(&profile)?;
+        install::check_options(&args)?;
+        if args.install {
+            return Box::pin(install::install_duty(ctx, &args, profile, &rules)).await;
+        }
+        let (name, dirs) = (profile.display_name(), ctx.caller_dirs());
+        let file = MemoryFile::new(dirs, &name);
+        let machine_lock = if args.dry_run { None } else { MachineLock::for_duty(&dirs.state, &file.lock_name()) };
+        if machine_lock.is_none() && !args.dry_run {
+            return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work on this machine"));
+        }
+        let settings = CallContext { settings: Some(Arc::new(profile.clone())), ..ctx.for_part() };
+        let mut run = DutyRun::new(&settings, &rules, args.dry_run, file.read_memory());
+        let cluster = ctx.run_cancellable(connect_cluster(ctx, profile)).await;
+        let lock = match &cluster {
+            Ok((cluster, view)) if !args.dry_run && view.accepts_writes() => {
+                match DutyLock::acquire(&ctx.with_cluster(Arc::clone(cluster)), view).await {
+                    Ok(None) => return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work")),
+                    Ok(lock) => lock,
+                    Err(error) => run.note_missing_lock(&error.to_single_line()),
+                }
+            }
+            Ok(_) if !args.dry_run => run.note_missing_lock("the cluster has no quorum"),
+            _ => None,
+        };
+        let done = Box::pin(run.run_parts(cluster)).await;
+        if let Some(lock) = lock {
+            lock.release().await;
+        }
+        done?;
+        Ok(finish_run(ctx, &name, run, Some(&file).filter(|_| !args.dry_run)))
+    }
+}
+
+/// Reads and checks the rules of a profile.
+fn read_rules(profile: &Profile) -> Result<MaintainRules> {
+    let read = || {
+        let rules = MaintainRules::read(complete_args(&[MaintainRules::PARAMS], profile.maintain.clone(), &|path| {
+            path.into()
+        })?)?;
+        if let Some((name, _)) = rules.list_keep_rules().into_iter().find(|(_, count)| *count < 0) {
+            return Err(BadArgument::invalid(name, "is negative", "use 0 or more"));
+        }
+        if rules.every.to_duration() < Duration::from_secs(60) {
+            return Err(BadArgument::invalid("every", "is under a minute", "use a time such as \"1h\""));
+        }
+        check_sample(rules.sample).map(|_| rules)
+    };
+    read().map_err(|source| {
+        let place = format!("the table maintain of {}", escape_word(&profile.display_name()));
+        ProfileError::InvalidLayer { place, source }.into()
+    })
+}
+
+impl MaintainRules {
+    /// Lists the rules for `backup run` that are set.
+    fn list_keep_rules(&self) -> Vec<(&'static str, i64)> {
+        let all = [
+            ("keep_last", self.keep_last),
+            ("keep_hourly", self.keep_hourly),
+            ("keep_daily", self.keep_daily),
+            ("keep_weekly", self.keep_weekly),
+            ("keep_monthly", self.keep_monthly),
+        ];
+        all.into_iter().filter_map(|(name, count)| Some((name, count?))).collect()
+    }
+}
+
+async fn connect_cluster(ctx: &CallContext<'_>, profile: Profile) -> Result<(Arc<Cluster>, ClusterView)> {
+    let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
+    let cluster = Arc::new(Cluster::new(profile)?);
+    // `doctor` reports a silent endpoint.
+    let ctx = &CallContext { events: &|_| {}, ..ctx.with_cluster(Arc::clone(&cluster)) };
+    find_other_members(ctx).await?;
+    Ok((cluster, observe_members(ctx, ObserveDepth::Reads).await?.require_access()?))
+}
+
+/// Ends a run that has met another one. Monitoring gets what the last run here has found.
+fn give_way(
+    ctx: &CallContext<'_>,
+    (name, rules): (&str, &MaintainRules),
+    file: &MemoryFile,
+    reason: &str,
+) -> MaintainReport {
+    let memory = file.read_memory().unwrap_or_default();
+    let mut reading = build_reading(name, rules, &memory, Vec::new());
+    reading.gauges.extend(memory.last_backup.map(|time| describe_backup_time(Some(time))));
+    reading.skip = Some(SkippedRun { reason: reason.to_owned(), last_run: memory.last_run });
+    ctx.send_event(&OperationEvent::Reading(reading));
+    let summary = format!("{}: {reason}, so this one does nothing", escape_word(name));
+    MaintainReport { verdict: MaintainVerdict::Busy, ..MaintainReport::from_steps(summary, Vec::new()) }
+}
+
+/// Compares the problems with those of the last run, remembers them, and builds the report.
+fn finish_run(ctx: &CallContext<'_>, name: &str, run: DutyRun<'_>, file: Option<&MemoryFile>) -> MaintainReport {
+    let DutyRun { rules, steps, notes, found, mut memory, gauges, .. } = run;
+    let mut news = memory.update_problems(&found, UtcTimestamp::now());
+    if let Some(Err(error)) = file.map(|file| file.write_memory(&memory)) {
+        news.extend(memory.add_write_failure(&error));
+    }
+    ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &memory, gauges)));
+    let verdict = match memory.problems.iter().map(|problem| problem.severity).min() {
+        Some(ReleaseSeverity::Error) => MaintainVerdict::Error,
+        Some(_) => MaintainVerdict::Warning,
+        None => MaintainVerdict::Done,
+    };
+    let is_old = |row: &&ProblemRow| row.state == ProblemState::Open;
+    let count = |state| news.iter().filter(|row| row.state == state).count();
+    let states = [ProblemState::New, ProblemState::Worse, ProblemState::Ended].into_iter();
+    let counts: Vec<_> =
+        states.filter(|state| count(*state) > 0).map(|state| format!("{} {state}", count(state))).collect();
+    let old: Vec<_> = memory.problems.iter().filter(is_old).map(ProblemRow::describe_subject).collect();
+    let parts = [
+        memory.problems.is_empty().then(|| "nothing is wrong".to_owned()),
+        (!counts.is_empty()).then(|| format!("problems: {}", counts.join(", "))),
+        (!old.is_empty()).then(|| format!("still open: {}", old.join(", "))),
+    ];
+    let dry = if file.is_some() { "" } else { "dry run on " };
+    let summary = format!("{dry}{}: {}", escape_word(name), parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
+    MaintainReport { summary, verdict, steps, news, open: memory.problems, notes: notes.into_inner(), manifest: None }
+}
+
+fn build_reading(
+    name: &str,
+    rules: &MaintainRules,
+    memory: &DutyMemory,
+    of_doctor: Vec<ReadingGauge>,
+) -> ClusterReading {
+    let result = describe_backup_result(!memory.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
+    let mut gauges: Vec<_> = of_doctor.into_iter().filter(|gauge| gauge.name != result.name).collect();
+    gauges.extend(memory.last_run.map(|_| result));
+    gauges.push(ReadingGauge::new(
+        "run_interval_seconds",
+        "Time between two runs.",
+        rules.every.to_duration().as_secs(),
+    ));
+    gauges.extend(memory.last_proof.iter().map(|proof| {
+        let help = "Time of the last drill, or of the check in its place.";
+        let time = ReadingGauge::from_time("drill_last_success_timestamp_seconds", help, Some(proof.time));
+        time.with_label("method", &proof.method)
+    }));
+    let findings = memory.problems.iter().map(ProblemRow::to_finding).collect();
+    ClusterReading { cluster: name.to_owned(), findings, gauges, skip: None }
+}
+
+impl MaintainReport {
+    fn from_steps(summary: String, steps: Vec<MaintainStep>) -> Self {
+        let (news, open, notes) = Default::default();
+        MaintainReport { summary, verdict: MaintainVerdict::Done, steps, news, open, notes, manifest: None }
+    }
+}
+
+impl MaintainStep {
+    fn new(step: &str, outcome: StepOutcome, detail: impl Into<String>, start: Instant) -> Self {
+        MaintainStep { step: step.to_owned(), outcome, detail: detail.into(), took: start.elapsed().into() }
+    }
+}
+
+/// Leaves out what earlier runs have reported. A manifest stands alone, so that it can go into a pipe.
+fn condense_report(mut report: Value) -> Value {
+    let Some(record) = report.as_record_mut() else { return report };
+    record.remove("open");
+    match record.get("manifest").and_then(Value::as_text) {
+        Some(manifest) => manifest.trim_end().into(),
+        None => report,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistakes_in_rules_name_the_table_and_the_way_out() {
+        for (name, value, expected) in [
+            ("keep_dayly", Value::Int(7), "did you mean keep_daily?"),
+            ("keep_last", Value::Int(-1), "0 or more"),
+            ("every", "5s".into(), "\"1h\""),
+            ("drill_every", "weekly".into(), "drill_every"),
+            ("defrag", "db_fre > 1MB".into(), "db_free"),
+            ("ignore", Value::List(vec!["disk_slo".into()]), "did you mean disk_slow?"),
+            ("sample", "1ms".into(), "500ms"),
+        ] {
+            let maintain = [(name, value)].into_iter().collect();
+            let error =
+                read_rules(&Profile { name: Some("prod".to_owned()), maintain, ..Profile::default() }).unwrap_err();
+            let text = format!("{} {}", error.to_single_line(), error.help().unwrap_or_default());
+            assert_eq!(error.code(), "invalid_config");
+            assert!(text.contains("maintain of prod") && text.contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! The parts of `maintain`. Each calls another operation, and turns its failure into a problem, so that the next part runs all the same.
+
+use std::cell::RefCell;
+
+use super::problems::{BackupProof, DutyMemory, FoundProblems};
+use super::{MaintainRules, MaintainStep};
+use crate::args::{Args, complete_args};
+use crate::change::ChangeOperation;
+use crate::change::judge::FindingCode;
+use crate::change::judge::facts::{BackupFacts, ClusterFacts, SoundBackup};
+use crate::change::judge::finding::ClusterFinding;
+use crate::event::StepOutcome::{self, Done, Failed, Skipped};
+use crate::ops::backup::attempts::record_attempt;
+use crate::ops::backup::list::BackupList;
+use crate::ops::backup::run::{BackupRun, BackupVerdict};
+use crate::ops::defrag::DefragOperation;
+use crate::ops::doctor::{ClusterExam, examine_cluster};
+use crate::ops::prelude::*;
+use crate::ops::snapshot::drill::SnapshotDrill;
+use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
+use crate::reading::ReadingGauge;
+use crate::releases::ReleaseSeverity;
+use crate::rpc::AlarmKind;
+use crate::units::{format_minutes, quote_argument};
+
+/// The codes of the problems that are no findings of `doctor`.
+pub(super) const BACKUP_FAILED: &str = "backup_failed";
+const BACKUP_WARNING: &str = "backup_warning";
+const DOCTOR_FAILED: &str = "doctor_failed";
+const DEFRAG_FAILED: &str = "defrag_failed";
+const DRILL_FAILED: &str = "drill_failed";
+
+/// Errors that a defragmentation ends, or does not touch.
+const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
+    FindingCode::DB_NEAR_QUOTA,
+    FindingCode::DB_FULL_SOON,
+    FindingCode::SERVER_CERT_EXPIRING,
+    FindingCode::PEER_CERT_EXPIRING,
+    FindingCode::CLIENT_CERT_EXPIRING,
+    FindingCode::AUTHORITY_EXPIRING,
+];
+
+/// The outcome of a part, with its detail.
+type PartOutcome = (StepOutcome, String);
+
+/// One run of `maintain`.
+pub(super) struct DutyRun<'r> {
+    /// A context with the settings of the cluster.
+    ctx: &'r CallContext<'r>,
+    is_dry: bool,
+    pub(super) rules: &'r MaintainRules,
+    pub(super) steps: Vec<MaintainStep>,
+    pub(super) notes: RefCell<Vec<String>>,
+    pub(super) found: FoundProblems,
+    pub(super) memory: DutyMemory,
+    pub(super) gauges: Vec<ReadingGauge>,
+}
+
+impl<'r> DutyRun<'r> {
+    pub(super) fn new(
+        ctx: &'r CallContext<'r>,
+        rules: &'r MaintainRules,
+        is_dry: bool,
+        memory: Result<DutyMemory, String>,
+    ) -> Self {
+        let notes = RefCell::new(memory.as_ref().err().cloned().into_iter().collect());
+        let (steps, found, gauges) = Default::default();
+        DutyRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), gauges }
+    }
+
+    /// Notes that the run has no lock in the cluster. The worst that can follow is a second backup: changes have their own lock.
+    pub(super) fn note_missing_lock<T>(&self, reason: &str) -> Option<T> {
+        self.notes.borrow_mut().push(format!("runs on other machines were not locked out: {reason}"));
+        None
+    }
+
+    /// Runs all parts. The backup comes first: nothing delays it, and `doctor` then judges it too.
+    ///
+    /// # Errors
+    /// The call was interrupted.
+    pub(super) async fn run_parts(&mut self, cluster: Result<(Arc<Cluster>, ClusterView)>) -> Result<()> {
+        let (start, begun) = (self.begin_step()?, UtcTimestamp::now());
+        let (outcome, saved) = match &cluster {
+            Ok((cluster, view)) => self.save_backup(cluster, view).await,
+            Err(error) => (self.fail_backup(error), None),
+        };
+        let is_planned = self.is_dry && outcome.0 != Failed;
+        self.add_step("backup", outcome, start);
+        let start = self.begin_step()?;
+        let mut exam = self.examine_cluster().await;
+        // A backup also counts if only its copy has failed.
+        let saved = saved.or_else(|| match &exam.as_ref().ok()?.facts.as_ref()?.backups {
+            BackupFacts::Listed { sound, .. } => sound.first().filter(|newest| newest.time >= begun).cloned(),
+            _ => None,
+        });
+        let (took, start) = (start.elapsed().into(), self.begin_step()?);
+        let defrag =
+            self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, saved.is_some() || is_planned).await;
+        if defrag.0 == Done {
+            exam = self.examine_cluster().await;
+        }
+        let (outcome, detail) = self.add_findings(exam, is_planned);
+        self.steps.push(MaintainStep { step: "doctor".to_owned(), outcome, detail, took });
+        self.add_step("defrag", defrag, start);
+        let start = self.begin_step()?;
+        let (method, outcome) = self.prove_backup(saved.as_ref()).await;
+        self.add_step(method, outcome, start);
+        self.ctx.check_cancelled()
+    }
+
+    /// Notes that the cluster could not be asked for a backup.
+    fn fail_backup(&mut self, error: &Error) -> PartOutcome {
+        let folder = self.ctx.require_settings().ok().and_then(|profile| profile.backups.as_deref());
+        folder.iter().filter(|_| !self.is_dry).for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
+        self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "no backup was saved", error)
+    }
+
+    fn begin_step(&self) -> Result<Instant> {
+        self.ctx.check_cancelled().map(|()| Instant::now())
+    }
+
+    fn add_step(&mut self, step: &str, (outcome, detail): PartOutcome, start: Instant) {
+        self.steps.push(MaintainStep::new(step, outcome, detail, start));
+    }
+
+    fn fail_part(&mut self, severity: ReleaseSeverity, code: &'static str, effect: &str, error: &Error) -> PartOutcome {
+        let (cause, remedy) =
+            (error.to_single_line(), error.help().unwrap_or_else(|| "run `maintain` by hand".to_owned()));
+        self.found.add_problem(severity, code, format!("{effect}: {cause}"), remedy);
+        (Failed, cause)
+    }
+
+    /// Passes progress on, and keeps the rest for the report. A timer would mail each warning at each run.
+    fn keep_event(&self, event: &OperationEvent) {
+        match event {
+            OperationEvent::Warning { message } if !self.notes.borrow().contains(message) => {
+                self.notes.borrow_mut().push(message.clone());
+            }
+            OperationEvent::Warning { .. } | OperationEvent::Summary { .. } => {}
+            _ => self.ctx.send_event(event),
+        }
+    }
+
+    /// Runs an operation with the defaults of all arguments that are not given.
+    async fn call_operation<O: Operation>(&self, cluster: Option<&Arc<Cluster>>, given: Record) -> Result<O::Report> {
+        let ctx =
+            CallContext { cluster: cluster.cloned(), events: &|event| self.keep_event(event), ..self.ctx.for_part() };
+        let params = [O::Args::PARAMS, O::Args::SHARED_PARAMS];
+        let args = O::Args::read(complete_args(&params, given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
+        let work = Box::pin(O::run(&ctx, args));
+        if O::CARD.effect == crate::card::OperationEffect::Reads { ctx.run_cancellable(work).await } else { work.await }
+    }
+
+    async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<SoundBackup>) {
+        if cluster.profile().backups.is_none() {
+            let remedy = "name a folder as `backups` in the profile, or pass `--backups`";
+            let cause = "no folder for the backups is known";
+            self.found.add_problem(
+                ReleaseSeverity::Error,
+                BACKUP_FAILED,
+                format!("no backup was saved: {cause}"),
+                remedy,
+            );
+            return ((Failed, cause.to_owned()), None);
+        }
+        let mut args: Record = [("dry_run", self.is_dry.into())].into_iter().collect();
+        // A member without a quorum may be behind the others, so its backup replaces none.
+        match find_lone_member(view) {
+            Some(member) => args.insert("member", member.to_string()),
+            None => self.rules.list_keep_rules().into_iter().for_each(|(name, count)| args.insert(name, count)),
+        }
+        let earlier_notes = self.notes.borrow().len();
+        let report = match self.call_operation::<BackupRun>(Some(cluster), args).await {
+            Ok(report) => report,
+            Err(error) if error.code() == "backup_in_progress" => return ((Skipped, error.to_single_line()), None),
+            Err(error) => {
+                return (self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "the backup failed", &error), None);
+            }
+        };
+        let (kept, removed) = (report.kept.iter().filter(|row| row.error.is_none()).count(), report.removed.len());
+        let Some(saved) = report.saved else {
+            return ((Skipped, format!("would save a backup, and delete {removed}")), None);
+        };
+        self.found.checked.extend([BACKUP_FAILED, BACKUP_WARNING]);
+        if report.verdict != BackupVerdict::Done {
+            let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
+            self.found.add_problem(
+                ReleaseSeverity::Warning,
+                BACKUP_WARNING,
+                message,
+                "`backup list` shows the backups",
+            );
+        }
+        self.memory.last_backup = saved.time;
+        let backup = saved.time.zip(saved.revision).map(|(time, revision)| SoundBackup {
+            path: saved.path.clone(),
+            time,
+            revision,
+        });
+        let rule = if self.rules.list_keep_rules().is_empty() { ", since no keep rule is set" } else { "" };
+        ((Done, format!("saved {}; {kept} kept, {removed} deleted{rule}", saved.path)), backup)
+    }
+
+    async fn examine_cluster(&self) -> Result<ClusterExam> {
+        let ctx = CallContext { events: &|event| self.keep_event(event), ..self.ctx.for_part() };
+        ctx.run_cancellable(Box::pin(examine_cluster(&ctx, self.rules.sample.to_duration(), None))).await
+    }
+
+    fn add_findings(&mut self, exam: Result<ClusterExam>, is_backup_planned: bool) -> PartOutcome {
+        let ClusterExam { mut findings, facts, reading } = match exam {
+            Ok(exam) => exam,
+            Err(error) => {
+                return self.fail_part(ReleaseSeverity::Error, DOCTOR_FAILED, "the cluster was not checked", &error);
+            }
+        };
+        // A cluster that nobody could ask is never well.
+        let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
+        let is_mended = |code| is_backup_planned && is_about_backups(code);
+        findings.retain(|found| {
+            found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_mended(found.code)
+        });
+        let errors = findings.iter().filter(|found| found.severity == ReleaseSeverity::Error).count();
+        let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
+        self.found.checked.push(DOCTOR_FAILED);
+        self.found.add_findings(findings, facts.as_ref());
+        self.gauges = reading.gauges;
+        (Done, detail)
+    }
+
+    async fn defragment(
+        &mut self,
+        cluster: Option<Arc<Cluster>>,
+        exam: &Result<ClusterExam>,
+        has_backup: bool,
+    ) -> PartOutcome {
+        let Some(rule) = &self.rules.defrag else {
+            self.found.checked.push(DEFRAG_FAILED);
+            return (Skipped, "the profile has no rule for it".to_owned());
+        };
+        let (Some(cluster), Ok(ClusterExam { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
+            return (Skipped, "the cluster could not be checked".to_owned());
+        };
+        let is_sickness = |found: &&ClusterFinding| {
+            found.severity == ReleaseSeverity::Error
+                && !HARMLESS_FOR_DEFRAG.contains(&found.code)
+                && !is_about_backups(found.code)
+        };
+        if let Some(found) = findings.iter().filter(is_sickness).min_by_key(|found| found.code) {
+            return (Skipped, format!("the cluster is not well: {}", found.code));
+        }
+        if !has_backup {
+            return (Skipped, "there is no new backup".to_owned());
+        }
+        let mut args: Record = [("rule", rule.to_string().into())].into_iter().collect();
+        args.insert("allow", Value::List(self.rules.defrag_allow.iter().map(|code| code.word().into()).collect()));
+        args.insert(
+            "quota",
+            self.rules.quota.map(|quota| quota.0).or_else(|| find_quota(facts)).map_or(Value::Null, Value::Size),
+        );
+        match self.run_defrag(cluster, args).await {
+            Ok(outcome) => {
+                self.found.checked.push(DEFRAG_FAILED);
+                outcome
+            }
+            Err(error) if error.code() == "change_under_way" => (Skipped, error.to_single_line()),
+            Err(error) => {
+                let error =
+                    error.with_help("the table maintain takes `--allow` as defrag_allow, and `--quota` as quota");
+                self.fail_part(ReleaseSeverity::Warning, DEFRAG_FAILED, "the defragmentation failed", &error)
+            }
+        }
+    }
+
+    /// Plans first, because each real run leaves a journal.
+    async fn run_defrag(&self, cluster: &Arc<Cluster>, args: Record) -> Result<PartOutcome> {
+        let mut dry = args.clone();
+        dry.insert("dry_run", true);
+        let plan = self.call_operation::<ChangeOperation<DefragOperation>>(Some(cluster), dry).await?;
+        if plan.plan.is_empty() {
+            return Ok((Skipped, "no member meets the rule".to_owned()));
+        }
+        if self.is_dry {
+            return Ok((Skipped, plan.summary));
+        }
+        Ok((Done, self.call_operation::<ChangeOperation<DefragOperation>>(Some(cluster), args).await?.summary))
+    }
+
+    /// Checks the new backup as it is stored, in the best way that this machine has. Returns that way too.
+    async fn prove_backup(&mut self, saved: Option<&SoundBackup>) -> (&'static str, PartOutcome) {
+        let now = UtcTimestamp::now();
+        let has_failed = self.memory.problems.iter().any(|problem| problem.code == DRILL_FAILED);
+        // A time in the future comes from a wrong clock, and must not put drills off.
+        let is_recent =
+            |proof: &&BackupProof| (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(proof.time.0));
+        if let Some(proof) = self.memory.last_proof.as_ref().filter(is_recent).filter(|_| !has_failed) {
+            return (
+                "drill",
+                (Skipped, format!("not due; the last {} was on {}", proof.method, format_minutes(proof.time.0))),
+            );
+        }
+        let Some(saved) = saved else {
+            return ("drill", (Skipped, if self.is_dry { "it is due" } else { "there is no new backup" }.to_owned()));
+        };
+        let (method, checked) = self.check_stored_backup(saved).await;
+        let outcome = match checked {
+            Ok(Ok(detail)) => {
+                self.found.checked.push(DRILL_FAILED);
+                self.memory.last_proof = Some(BackupProof { time: now, method: method.to_owned() });
+                (Done, detail)
+            }
+            Ok(Err(damage)) => {
+                let remedy = format!(
+                    "`snapshot verify {}` shows more; check the disk of the backups",
+                    quote_argument(&saved.path)
+                );
+                self.found.add_problem(
+                    ReleaseSeverity::Error,
+                    DRILL_FAILED,
+                    format!("{}: {damage}", saved.path),
+                    remedy,
+                );
+                (Failed, damage)
+            }
+            Err(error) => self.fail_part(ReleaseSeverity::Error, DRILL_FAILED, "the backup is not proven", &error),
+        };
+        (method, outcome)
+    }
+
+    /// Returns the method, and what it has shown: that the backup is good, or what is wrong with it.
+    async fn check_stored_backup(&self, saved: &SoundBackup) -> (&'static str, Result<Result<String, String>>) {
+        let file: Record = [("file", saved.path.as_str().into())].into_iter().collect();
+        // The identities of other profiles are tried too.
+        let has_identity = self.ctx.require_settings().is_ok_and(|profile| profile.identity.is_some());
+        let mut args = file.clone();
+        args.insert("etcd", self.rules.etcd.clone().map_or(Value::Null, Value::Text));
+        match self.call_operation::<SnapshotDrill>(None, args).await {
+            Err(error) if error.code() == "identity_missing" || (error.code() == "identity_wrong" && !has_identity) => {
+                ("checksum", self.compare_checksum(saved).await)
+            }
+            Err(error) if error.code() == "etcd_not_found" && self.rules.etcd.is_none() => {
+                let report = self.call_operation::<SnapshotVerify>(None, file).await;
+                let judged = report.map(|report| {
+                    match report.findings.into_iter().find(|it| it.severity == VerifySeverity::Error) {
+                        Some(damage) => Err(damage.message),
+                        None => Ok(format!("`snapshot verify` found no damage; there was no drill, because {error}")),
+                    }
+                });
+                ("verify", judged)
+            }
+            report => {
+                let judged = report.map(|report| match report.checks.iter().find(|check| check.ok != Some(true)) {
+                    Some(check) => Err(format!("the restored cluster fails the check {}", check.check)),
+                    None => Ok(format!(
+                        "etcd {} served the restored data after {}",
+                        report.etcd,
+                        report.recovery.to_words()
+                    )),
+                });
+                ("drill", judged)
+            }
+        }
+    }
+
+    /// Reads a backup that this machine cannot decrypt.
+    async fn compare_checksum(&self, saved: &SoundBackup) -> Result<Result<String, String>> {
+        let args = [("check", true.into()), ("at", Value::Time(saved.time.0))];
+        let rows = self.call_operation::<BackupList>(None, args.into_iter().collect()).await?;
+        Ok(if rows.iter().any(|row| row.path == saved.path && row.error.is_none()) {
+            Ok("the stored bytes are unchanged; the backup was neither decrypted nor restored, because this machine has no \
+                identity for it"
+                .to_owned())
+        } else {
+            Err("the stored bytes differ from those that were saved".to_owned())
+        })
+    }
+}
+
+/// Returns whether a new backup ends a finding.
+fn is_about_backups(code: FindingCode) -> bool {
+    [FindingCode::BACKUP_OLD, FindingCode::BACKUP_FOLDER_MISSING].contains(&code)
+}
+
+/// Returns the voter with the newest data, if none serves. `backup run` takes such a member only by name.
+fn find_lone_member(view: &ClusterView) -> Option<MemberId> {
+    let sound = view.voters().filter(|member| !view.has_alarm(member.member.id, AlarmKind::Corrupt));
+    let newest = sound.filter_map(|member| Some((member.known_status()?.revision, member.member.id))).max();
+    newest.map(|(_, id)| id).filter(|_| view.list_serving_voters().is_empty())
+}
+
+/// Returns the quota for a rule, if the members tell it only in their metrics.
+fn find_quota(facts: &ClusterFacts) -> Option<i64> {
+    let is_silent = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
+    let silent = facts.each_member().filter(|(member, _)| is_silent(member));
+    silent.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min()
+}

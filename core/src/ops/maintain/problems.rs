@@ -1,0 +1,317 @@
+//! The memory of `maintain`: the open problems of a cluster, so that each is reported once as new and once as ended.
+
+use std::fs::{DirBuilder, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use crate::caller_dirs::CallerDirs;
+use crate::change::judge::FindingCode;
+use crate::change::judge::facts::ClusterFacts;
+use crate::change::judge::finding::ClusterFinding;
+use crate::file::{FileWriteError, NewFile, to_hex};
+use crate::ops::prelude::*;
+use crate::reading::ReadingFinding;
+use crate::releases::ReleaseSeverity;
+
+/// The format of the file.
+const MEMORY_FORMAT: u32 = 1;
+/// The file is padded to a multiple of this, so that it has room on a disk that fills up later.
+const RESERVED_BYTES: usize = 32 * 1024;
+const STATE_NOT_SAVED: &str = "state_not_saved";
+/// The findings that need the metrics of their member.
+const FROM_METRICS: [FindingCode; 9] = [
+    FindingCode::DISK_SLOW,
+    FindingCode::CPU_FULL,
+    FindingCode::HEARTBEATS_LATE,
+    FindingCode::APPLIES_SLOW,
+    FindingCode::PROPOSALS_FAILING,
+    FindingCode::REQUESTS_FAILING,
+    FindingCode::CLIENTS_NEAR_LIMIT,
+    FindingCode::PEER_SLOW,
+    FindingCode::CLOCK_OFF,
+];
+
+choice! {
+    /// How a problem has changed since the last run.
+    pub enum ProblemState {
+        /// It has begun.
+        New = "new",
+        /// A warning has become an error.
+        Worse = "worse",
+        /// It was reported before.
+        Open = "open",
+        /// It was checked again, and is gone.
+        Ended = "ended",
+    }
+}
+
+record! {
+    /// A problem of a cluster, or of its upkeep.
+    #[derive(Deserialize)]
+    pub struct ProblemRow {
+        /// The change since the last run: new, worse, open or ended.
+        state: ProblemState,
+        /// Severity: error or warning, and info once it has ended.
+        #[role(Verdict)]
+        severity: ReleaseSeverity,
+        /// Affected member; null if it concerns the whole cluster.
+        member: Option<String>,
+        /// What was found.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        message: String,
+        /// What to do; empty once it has ended.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        remedy: String,
+        /// Stable code: that of a finding of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed, drill_failed or
+        /// state_not_saved.
+        code: String,
+        /// The time of the run that found it first.
+        #[role(Detail)]
+        since: UtcTimestamp,
+    }
+}
+
+impl ProblemRow {
+    fn new(severity: ReleaseSeverity, code: &str, message: String, remedy: String) -> Self {
+        let (state, code, since) = (ProblemState::New, code.to_owned(), UtcTimestamp::now());
+        ProblemRow { state, severity, member: None, message, remedy, code, since }
+    }
+
+    /// Messages have numbers and causes that change from run to run, so they do not tell problems apart. A wrong clock
+    /// counts as this machine's or a member's, depending on how many members answer.
+    fn is_same(&self, other: &ProblemRow) -> bool {
+        self.code == other.code && (self.member == other.member || self.code == FindingCode::CLOCK_OFF.word())
+    }
+
+    pub(super) fn describe_subject(&self) -> String {
+        self.member.as_ref().map_or_else(|| self.code.clone(), |member| format!("{} of {member}", self.code))
+    }
+
+    pub(super) fn to_finding(&self) -> ReadingFinding {
+        let ProblemRow { code, member, message, .. } = self.clone();
+        ReadingFinding { is_error: self.severity == ReleaseSeverity::Error, code, member, message }
+    }
+}
+
+/// What a run has found, and what it could look at. What it could not see has not ended.
+#[derive(Debug, Default)]
+pub(super) struct FoundProblems {
+    problems: Vec<ProblemRow>,
+    /// The codes of the parts that have worked.
+    pub(super) checked: Vec<&'static str>,
+    /// The members that did not answer; none if `doctor` saw no cluster with a quorum.
+    silent_members: Option<Vec<String>>,
+    /// The members whose metrics were not read.
+    unmeasured_members: Vec<String>,
+}
+
+impl FoundProblems {
+    pub(super) fn add_problem(
+        &mut self,
+        severity: ReleaseSeverity,
+        code: &str,
+        message: String,
+        remedy: impl Into<String>,
+    ) {
+        self.problems.push(ProblemRow::new(severity, code, message, remedy.into()));
+    }
+
+    pub(super) fn add_findings(&mut self, mut findings: Vec<ClusterFinding>, facts: Option<&ClusterFacts>) {
+        findings.sort_by_key(|found| (found.severity, found.code));
+        self.problems.extend(findings.into_iter().map(|found| ProblemRow {
+            member: found.member,
+            ..ProblemRow::new(found.severity, found.code.word(), found.message, found.remedy)
+        }));
+        let unmeasured =
+            facts.into_iter().flat_map(ClusterFacts::each_member).filter(|(_, known)| known.both_metrics().is_none());
+        self.unmeasured_members = unmeasured.map(|(member, _)| member.member.display_name()).collect();
+        self.silent_members =
+            facts.filter(|facts| facts.view.accepts_writes() || facts.newest_view().accepts_writes()).map(|facts| {
+                let silent = facts.view.members.iter().filter(|member| member.known_status().is_none());
+                // Behind one forwarded port, the other members never answer.
+                silent
+                    .filter(|member| !facts.view.is_not_reached(member))
+                    .map(|member| member.member.display_name())
+                    .collect()
+            });
+    }
+
+    /// Returns whether the run would have found a problem, if it was still there.
+    fn has_checked(&self, problem: &ProblemRow) -> bool {
+        let Some(code) = FindingCode::list_all().find(|code| code.word() == problem.code) else {
+            return self.checked.contains(&problem.code.as_str());
+        };
+        let lacks_folder = self.problems.iter().any(|found| found.code == FindingCode::BACKUP_FOLDER_MISSING.word());
+        let is_hidden = lacks_folder && [FindingCode::BACKUP_OLD, FindingCode::REVISION_LOST].contains(&code);
+        let is_seen = |silent: &Vec<String>| problem.member.as_ref().is_none_or(|member| !silent.contains(member));
+        let is_unmeasured = FROM_METRICS.contains(&code) && !is_seen(&self.unmeasured_members);
+        !is_hidden && !is_unmeasured && self.silent_members.as_ref().is_some_and(is_seen)
+    }
+}
+
+/// The last drill that worked, or the check in its place.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct BackupProof {
+    pub(super) time: UtcTimestamp,
+    pub(super) method: String,
+}
+
+/// What a run leaves for the next one.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct DutyMemory {
+    form: u32,
+    pub(super) last_run: Option<UtcTimestamp>,
+    pub(super) last_backup: Option<UtcTimestamp>,
+    pub(super) last_proof: Option<BackupProof>,
+    /// The open problems, the gravest first.
+    pub(super) problems: Vec<ProblemRow>,
+}
+
+impl DutyMemory {
+    /// Replaces the problems by those of a run, and returns what has changed.
+    pub(super) fn update_problems(&mut self, found: &FoundProblems, now: UtcTimestamp) -> Vec<ProblemRow> {
+        let (earlier, mut ended) = (std::mem::take(&mut self.problems), Vec::new());
+        for problem in &found.problems {
+            let (state, since) = match earlier.iter().find(|known| known.is_same(problem)) {
+                Some(known) if problem.severity < known.severity => (ProblemState::Worse, known.since),
+                Some(known) => (ProblemState::Open, known.since),
+                None => (ProblemState::New, now),
+            };
+            if !self.problems.iter().any(|known| known.is_same(problem)) {
+                self.problems.push(ProblemRow { state, since, ..problem.clone() });
+            }
+        }
+        for known in earlier.into_iter().filter(|known| !found.problems.iter().any(|problem| problem.is_same(known))) {
+            if found.has_checked(&known) {
+                // A clock may have jumped back.
+                let span = Some(now.0.saturating_sub(known.since.0)).filter(|span| *span >= 0);
+                let span = span.map(|span| format!(" after {}", ElapsedTime(span).to_words())).unwrap_or_default();
+                let (message, severity) = (format!("over{span}: {}", known.message), ReleaseSeverity::Info);
+                ended.push(ProblemRow {
+                    state: ProblemState::Ended,
+                    severity,
+                    message,
+                    remedy: String::new(),
+                    ..known
+                });
+            } else {
+                self.problems.push(ProblemRow { state: ProblemState::Open, ..known });
+            }
+        }
+        self.problems.sort_by_key(|problem| problem.severity);
+        (self.form, self.last_run) = (MEMORY_FORMAT, Some(now));
+        self.problems.iter().filter(|problem| problem.state != ProblemState::Open).cloned().chain(ended).collect()
+    }
+
+    /// Adds the problem that this memory is lost, and returns it.
+    pub(super) fn add_write_failure(&mut self, error: &Error) -> Option<ProblemRow> {
+        let message = format!("the next run will report all problems again: {}", error.to_single_line());
+        let remedy = "give it a state folder that lasts and has room, with XDG_STATE_HOME".to_owned();
+        self.problems.push(ProblemRow::new(ReleaseSeverity::Warning, STATE_NOT_SAVED, message, remedy));
+        self.problems.last().cloned()
+    }
+}
+
+/// The file with the memory of a cluster. It is named after the profile, because a silent cluster tells no ID.
+pub(super) struct MemoryFile {
+    folder: PathBuf,
+    key: String,
+}
+
+impl MemoryFile {
+    pub(super) fn new(dirs: &CallerDirs, cluster: &str) -> Self {
+        MemoryFile { folder: dirs.state.join("maintain"), key: to_hex(digest(&SHA256, cluster.as_bytes()).as_ref()) }
+    }
+
+    fn path(&self) -> PathBuf {
+        self.folder.join(format!("{}.json", self.key))
+    }
+
+    /// Returns the name of its lock in the state folder.
+    pub(super) fn lock_name(&self) -> String {
+        format!("maintain-{}.lock", self.key)
+    }
+
+    /// Reads the memory. The error is a note for the report.
+    pub(super) fn read_memory(&self) -> Result<DutyMemory, String> {
+        let read = match std::fs::read(self.path()) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(DutyMemory::default());
+            }
+            Err(error) => Err(error.to_string()),
+            Ok(bytes) => serde_json::from_slice::<DutyMemory>(&bytes).map_err(|error| error.to_string()),
+        };
+        let known = read.and_then(|memory| match memory.form {
+            MEMORY_FORMAT => Ok(memory),
+            form => Err(format!("it has format {form}, but this etcdsh supports only {MEMORY_FORMAT}")),
+        });
+        known.map_err(|why| {
+            format!("all problems count as new, because {} cannot be read: {why}", self.path().display())
+        })
+    }
+
+    /// Replaces the file in one step. On a full disk it is overwritten in place: that is when problems begin.
+    pub(super) fn write_memory(&self, memory: &DutyMemory) -> Result<()> {
+        let (path, mut bytes) = (self.path(), serde_json::to_vec(memory).map_err(Error::internal)?);
+        let (length, had) = (bytes.len(), path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0)));
+        bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(had), b' ');
+        let replace = || {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+            created.map_err(|source| FileWriteError::from_io("create", &self.folder, source))?;
+            let mut file = NewFile::create(&path, true)?;
+            file.write(&bytes)?;
+            file.finish()
+        };
+        replace().or_else(|error| {
+            let Some(fitting) = bytes.get(..had).filter(|_| length <= had) else { return Err(error) };
+            let file = OpenOptions::new().write(true).open(&path);
+            file.and_then(|mut file| file.write_all(fitting).and_then(|()| file.sync_data())).map_err(|_| error)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ReleaseSeverity::{Error as Grave, Warning};
+
+    /// Returns the news of a run that finds these problems of infra1.
+    fn run_once(memory: &mut DutyMemory, problems: &[(ReleaseSeverity, &str)], silent: Option<&[&str]>) -> String {
+        let silent_members = silent.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
+        let mut found = FoundProblems { silent_members, ..FoundProblems::default() };
+        problems.iter().for_each(|(severity, code)| found.add_problem(*severity, code, String::new(), ""));
+        found.problems.iter_mut().for_each(|problem| problem.member = Some("infra1".to_owned()));
+        let news = memory.update_problems(&found, UtcTimestamp(5));
+        news.iter().map(|row| format!("{} {}", row.state, row.code)).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn problem_ends_only_when_it_is_seen_to_be_gone() {
+        let (memory, slow) = (&mut DutyMemory::default(), "disk_slow");
+        assert_eq!(run_once(memory, &[(Warning, slow), (Warning, slow)], Some(&[])), "new disk_slow");
+        assert_eq!(run_once(memory, &[(Warning, slow)], Some(&[])), "");
+        assert_eq!(run_once(memory, &[(Grave, slow)], Some(&[])), "worse disk_slow");
+        assert_eq!(run_once(memory, &[], Some(&["infra1"])), "");
+        assert_eq!(run_once(memory, &[(Grave, "no_quorum")], None), "new no_quorum");
+        assert_eq!(memory.problems.len(), 2);
+        assert_eq!(run_once(memory, &[], Some(&["infra2"])), "ended no_quorum, ended disk_slow");
+        assert_eq!(run_once(memory, &[], Some(&[])), "");
+    }
+
+    #[test]
+    fn unreadable_memory_is_a_note_and_is_replaced() {
+        let home = tempfile::tempdir().unwrap();
+        let file = MemoryFile::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), "prod");
+        let mut memory = file.read_memory().unwrap();
+        run_once(&mut memory, &[(Grave, "disk_slow")], Some(&[]));
+        for damage in ["{\"form\": 1, \"probl", "{\"form\": 2, \"problems\": []}"] {
+            file.write_memory(&memory).unwrap();
+            assert_eq!(file.read_memory().unwrap().problems[0].describe_subject(), "disk_slow of infra1");
+            std::fs::write(file.path(), damage).unwrap();
+            assert!(file.read_memory().unwrap_err().contains("count as new"));
+        }
+    }
+}

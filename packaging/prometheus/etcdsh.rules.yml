@@ -1,0 +1,99 @@
+# Alerts for the metrics of `etcdsh maintain -o prometheus` and `etcdsh doctor -o prometheus`.
+# Where several machines report on one cluster, the newest run counts.
+groups:
+  - name: etcdsh
+    rules:
+      - record: etcdsh:newest_run:timestamp_seconds
+        # A file from a clock that was ahead must not hide the others.
+        expr: topk by (cluster, operation) (1, etcdsh_last_run_timestamp_seconds < time() + 3600)
+
+      - alert: EtcdshSilent
+        expr: |
+          min by (cluster, operation) (abs(time() - etcdsh_last_run_timestamp_seconds))
+            > 900 + 2 * (
+              max by (cluster, operation) (etcdsh_run_interval_seconds)
+                or max by (cluster, operation) (etcdsh_last_run_timestamp_seconds) * 0 + 3600
+            )
+        labels: { severity: critical }
+        annotations:
+          summary: "etcdsh {{ $labels.operation }} has missed two runs on {{ $labels.cluster }}"
+          description: "Check its timer or CronJob, the clock of its machine, and the disk of its metrics file."
+
+      - alert: EtcdshClusterGone
+        expr: |
+          group by (cluster) (last_over_time(etcdsh_last_run_timestamp_seconds[14d]))
+            unless group by (cluster) (etcdsh_last_run_timestamp_seconds)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "etcdsh no longer reports on {{ $labels.cluster }}"
+          description: "Its file, its exporter or its profile is gone. If the cluster is retired, silence this for 14 days."
+
+      - alert: EtcdshMissing
+        expr: absent(etcdsh_last_run_timestamp_seconds)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "etcdsh reports on no cluster"
+          description: "Check that node_exporter reads the folder of the metrics file, and that the name of the file ends with .prom."
+
+      - alert: EtcdshRunFailed
+        expr: group by (cluster, operation) (etcdsh_last_run_success == 0 and etcdsh:newest_run:timestamp_seconds)
+        labels: { severity: critical }
+        annotations:
+          summary: "etcdsh {{ $labels.operation }} fails on {{ $labels.cluster }}"
+          description: "Nothing is checked. Its log names the cause, such as a mistake in the profile."
+
+      - alert: EtcdshBackupFailed
+        expr: group by (cluster) (etcdsh_backup_last_result == 0 and etcdsh:newest_run:timestamp_seconds)
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of {{ $labels.cluster }} has failed"
+          description: "Run etcdsh maintain by hand to see the cause."
+
+      - alert: EtcdshBackupOld
+        expr: time() - max by (cluster) (etcdsh_backup_last_success_timestamp_seconds) > 26 * 3600
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.cluster }} has no backup from the last 26 hours"
+          description: "Save one with etcdsh backup run, and check the timer."
+
+      - alert: EtcdshCertificateEnds
+        # Certificates with a short life are renewed shortly before their end.
+        expr: |
+          min by (cluster, kind, member, subject) (
+            (etcdsh_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+              unless etcdsh_certificate_expiry_timestamp_seconds - time()
+                > (etcdsh_certificate_expiry_timestamp_seconds - etcdsh_certificate_start_timestamp_seconds) / 20)
+            and ignoring (kind, member, subject) etcdsh:newest_run:timestamp_seconds
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: "A {{ $labels.kind }} certificate of {{ $labels.cluster }} ends within a week: {{ $labels.subject }}"
+          description: "Run etcdsh doctor for the remedy."
+
+      - alert: EtcdshFoundError
+        # Backups and certificates have the alerts above.
+        expr: |
+          group by (cluster, member, code) (
+            etcdsh_finding{severity="error", code!~"backup_failed|backup_old"}
+              and ignoring (member, code, severity) etcdsh:newest_run:timestamp_seconds
+            unless (etcdsh_finding{code=~".*_expiring"} and on (cluster) ALERTS{alertname="EtcdshCertificateEnds"})
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.cluster }} has the error {{ $labels.code }}{{ with $labels.member }} at {{ . }}{{ end }}"
+          description: "Run etcdsh doctor for the remedy."
+
+      - alert: EtcdshFoundWarning
+        expr: |
+          group by (cluster, member, code) (
+            etcdsh_finding{severity="warning", code!="backup_old"}
+              and ignoring (member, code, severity) etcdsh:newest_run:timestamp_seconds
+          )
+        # Two hourly runs have to agree.
+        for: 70m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }} has the warning {{ $labels.code }}{{ with $labels.member }} at {{ . }}{{ end }}"
+          description: "Run etcdsh doctor for the remedy."

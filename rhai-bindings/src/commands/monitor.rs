@@ -1,0 +1,133 @@
+//! Results of plain commands for monitoring systems, and in a file that is replaced in one step.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use etcdsh_core::data_source::DataSource;
+use etcdsh_core::error::{Error, Result};
+use etcdsh_core::file::NewFile;
+use etcdsh_core::judgement::Judgement;
+use etcdsh_core::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
+use etcdsh_core::reading::ClusterReading;
+use etcdsh_core::units::UtcTimestamp;
+use etcdsh_core::value::Value;
+
+use super::call::{FailLevel, PlainCall};
+use super::execute::{PlainFailure, PlainRunner};
+use crate::display::TextLayout;
+use crate::result_output::{OutputFormat, ResultData};
+
+/// What a call tells about its clusters besides its result.
+#[derive(Default)]
+pub struct CallReadings {
+    readings: Mutex<Vec<ClusterReading>>,
+    cluster: Mutex<Option<String>>,
+}
+
+impl CallReadings {
+    pub(super) fn add_reading(&self, reading: &ClusterReading) {
+        lock_value(&self.readings).push(reading.clone());
+    }
+
+    pub(super) fn note_source(&self, source: &DataSource) {
+        if let DataSource::Cluster(profile) = source {
+            *lock_value(&self.cluster) = Some(profile.display_name());
+        }
+    }
+}
+
+fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PlainRunner<'_> {
+    /// Writes a result in a format for monitoring, or into the output file. Returns the exit code.
+    pub(super) fn write_monitored(
+        &self,
+        call: &PlainCall,
+        value: Value,
+        layout: TextLayout,
+        out: &mut dyn Write,
+    ) -> std::result::Result<i32, PlainFailure> {
+        let mut text = Vec::new();
+        let code = if call.output.is_for_monitoring() {
+            // These formats have no place for what is reported only once, so it goes to the log.
+            if has_news(&value).is_some() {
+                let for_log = TextLayout { width: None, colour: false, ..layout };
+                let data = ResultData::Value(value.clone());
+                self.write_formatted(call, (OutputFormat::Table, call.quiet), data, for_log, &mut io::stderr())?;
+            }
+            let (code, formatted) = self.format_outcome(call, Ok(&value));
+            text = formatted.into_bytes();
+            code.unwrap_or_else(|| call.choose_exit_code(&value))
+        } else {
+            let for_file = TextLayout { width: None, colour: false, ..layout };
+            self.write_formatted(call, (call.output, false), ResultData::Value(value), for_file, &mut text)?
+        };
+        self.deliver_text(call, &text, out).map(|()| code)
+    }
+
+    /// Tells a monitoring system that a call has failed. Returns the exit code, if that system has its own.
+    pub fn write_monitored_failure(&self, call: &PlainCall, error: &Error) -> Option<i32> {
+        let (code, text) = call.output.is_for_monitoring().then(|| self.format_outcome(call, Err(error)))?;
+        if let Err(PlainFailure::File(error)) = self.deliver_text(call, text.as_bytes(), &mut io::stdout()) {
+            self.report_error(call, &error);
+        }
+        code
+    }
+
+    fn format_outcome(&self, call: &PlainCall, outcome: Result<&Value, &Error>) -> (Option<i32>, String) {
+        let readings = std::mem::take(&mut *lock_value(&call.readings.readings));
+        let named = call.connection.get("profile").and_then(Value::as_text).map(str::to_owned);
+        let cluster = (readings.first().map(|reading| reading.cluster.clone()))
+            .or_else(|| lock_value(&call.readings.cluster).take())
+            .or(named)
+            .or_else(|| (self.session.setup.env)("ETCDSH_PROFILE"))
+            .unwrap_or_else(|| UNNAMED_CLUSTER.to_owned());
+        let mut report = MonitorReport::new(call.entry, readings, UtcTimestamp::now());
+        match outcome {
+            Ok(value) => report.add_result(&cluster, value),
+            Err(error) => report.add_failure(&cluster, error.code(), &error.to_single_line()),
+        }
+        if call.output == OutputFormat::Prometheus {
+            return (None, report.format_prometheus());
+        }
+        let (state, line) = report.format_nagios(match call.fail_on {
+            FailLevel::Warning => Some(Judgement::Warning),
+            FailLevel::Error => Some(Judgement::Error),
+            FailLevel::Never => None,
+        });
+        (Some(state.exit_code()), line)
+    }
+
+    fn deliver_text(&self, call: &PlainCall, text: &[u8], out: &mut dyn Write) -> Result<(), PlainFailure> {
+        self.output.erase_progress();
+        let Some(path) = &call.output_file else {
+            return out.write_all(text).and_then(|()| out.flush()).map_err(PlainFailure::Output);
+        };
+        let replace = || {
+            let mut file = NewFile::create(&self.session.setup.places.absolute_path(path), true)?;
+            if call.output.is_for_monitoring() {
+                file.allow_reading()?;
+            }
+            file.write(text)?;
+            file.finish()
+        };
+        replace().map_err(|error| PlainFailure::File(error.with_renamed_argument("path", "output_file")))
+    }
+}
+
+/// Writes the line for Nagios if a command line that cannot be run asks for it, and returns its exit code.
+pub fn report_misuse(words: &[OsString], problem: &str) -> Option<i32> {
+    let is_option = |word: &OsString| word == "-o" || word == "--output";
+    let is_asked = words
+        .windows(2)
+        .any(|pair| matches!(pair, [option, value] if is_option(option) && value == "nagios"))
+        || words.iter().any(|word| ["-onagios", "-o=nagios", "--output=nagios"].iter().any(|joined| word == joined));
+    is_asked.then(|| {
+        let problem = problem.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        let _ = writeln!(io::stdout(), "{}", NagiosState::Unknown.format_line(problem));
+        NagiosState::Unknown.exit_code()
+    })
+}
