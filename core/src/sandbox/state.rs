@@ -319,14 +319,14 @@ fn distinguished_name(name: &str) -> rcgen::DistinguishedName {
     distinguished
 }
 
-/// Sets the validity to ten years. It begins yesterday, because clocks differ.
+/// Sets the validity to ten years. It also reaches ten years back, because a clock may jump during a drill.
 fn valid_for_ten_years(mut params: CertificateParams) -> CertificateParams {
     let day = |days: i64| {
         let date = Utc::now().date_naive() + chrono::TimeDelta::days(days);
         let part = |number: u32| u8::try_from(number).unwrap_or(1);
         date_time_ymd(date.year(), part(date.month()), part(date.day()))
     };
-    params.not_before = day(-1);
+    params.not_before = day(-3650);
     params.not_after = day(3650);
     params
 }
