@@ -1,6 +1,5 @@
 //! `cargo xtask bench`: compares time and memory with etcdctl and etcdutl, and checks the promised bounds.
 
-mod cluster;
 mod files;
 mod measure;
 mod report;
@@ -9,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::cluster::{self, TaskCluster};
 use crate::error::{Error, Result};
 use crate::interrupts::ReceivedSignal;
 use crate::process;
@@ -17,7 +17,6 @@ use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed, print_progress};
 use crate::version::ProgramVersion;
 use crate::workspace::{self, BuildProfile};
-use cluster::BenchCluster;
 use measure::{compare_times, median_time, peak_memory, time_to_first_output};
 use report::BenchReport;
 
@@ -96,9 +95,9 @@ struct BenchRun<'a> {
 }
 
 impl BenchRun<'_> {
-    fn start_cluster(&self, version: ProgramVersion, members: usize) -> Result<BenchCluster<'_>> {
+    fn start_cluster(&self, version: ProgramVersion, members: usize) -> Result<TaskCluster<'_>> {
         print_progress(&format!("etcd {version}"), &format!("starting a {members}-member cluster"));
-        BenchCluster::start(self.settings, &self.runner, &self.home.join("state"), version, members)
+        TaskCluster::start(self.settings, &self.runner, &self.home.join("state"), version, members)
     }
 
     /// Measures short calls to three members.
@@ -170,7 +169,7 @@ impl BenchRun<'_> {
     fn measure_snapshots(
         &self,
         report: &mut BenchReport,
-        cluster: &BenchCluster<'_>,
+        cluster: &TaskCluster<'_>,
         version: ProgramVersion,
     ) -> Result<()> {
         let (ours, theirs) = (self.home.join("ours.db"), self.home.join("theirs.db"));

@@ -8,6 +8,8 @@
 //! debian-12/, debian-12.missing         the system of the test machines, or the reason why they cannot run
 //! versitygw/1.8.0/versitygw
 //! tools/{versitygw,age,age-keygen,promtool}
+//! packagers/, image-base/, python/      the tools that make packages, and the libraries of the image
+//! debian-11/                            the system in which packages are tested
 //! ```
 
 use std::fs::{self, File, TryLockError};

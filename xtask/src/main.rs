@@ -2,10 +2,12 @@
 
 mod bench;
 mod cache;
+mod cluster;
 mod error;
 mod install;
 mod interrupts;
 mod kube_schema;
+mod package;
 mod process;
 mod program_runner;
 mod settings;
@@ -24,6 +26,10 @@ use setup::SetupScope;
 
 const USAGE: &str = "\
 cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
+cargo xtask package [--test] [--quick] [--programs DIR]
+                                     build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
+                                     with --test, install, use and remove each in Debian 11, which needs root;
+                                     with --quick, compress little; with --programs, pack those in DIR and build nothing
 cargo xtask setup [--for try|test]   install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
@@ -54,7 +60,7 @@ fn run_task(args: &[OsString]) -> Result<()> {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     match words.as_slice() {
         ["help" | "--help" | "-h"]
-        | ["install" | "setup" | "try" | "test" | "bench" | "kube-schema", "--help" | "-h"] => {
+        | ["install" | "package" | "setup" | "try" | "test" | "bench" | "kube-schema", "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }
@@ -62,6 +68,7 @@ fn run_task(args: &[OsString]) -> Result<()> {
         ["setup", "--for", "try"] => setup::run(&TaskSettings::from_env()?, SetupScope::Try),
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
+        ["package", options @ ..] => package::run(&TaskSettings::from_env()?, options),
         ["try"] => tour::run(&TaskSettings::from_env()?),
         ["bench", options @ ..] => bench::run(&TaskSettings::from_env()?, options),
         ["kube-schema", release] => kube_schema::run(&TaskSettings::from_env()?, release),

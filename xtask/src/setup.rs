@@ -5,6 +5,7 @@ pub(crate) mod etcd;
 mod go;
 pub(crate) mod machines;
 pub(crate) mod nu;
+pub(crate) mod packagers;
 mod tools;
 
 use std::time::Instant;
@@ -18,7 +19,7 @@ use crate::settings::TaskSettings;
 pub(crate) enum SetupScope {
     /// Nushell and any one etcd.
     Try,
-    /// Nushell, every tested etcd version, the other tools of tests and, on Linux, strace and the system of the test machines.
+    /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the system of the test machines.
     Test,
 }
 
@@ -44,6 +45,7 @@ fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Vec<Result
             combine_errors([
                 tools::download(settings, cache),
                 nu::install(settings, cache),
+                packagers::install_for_tests(settings, cache),
                 machines::install(settings, cache),
             ])
         });

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::error::{Error, Result};
+use crate::package;
 use crate::process;
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed};
@@ -64,11 +65,16 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
         let result = process::run(&mut cargo);
         eprintln!("<== {line}: {}", format_elapsed(started));
         result?;
+        if stage == ["test", "--workspace"] && args.is_empty() {
+            eprintln!("\n==> contents of the packages");
+            package::check_with_debug_programs(settings)?;
+        }
     }
     eprintln!("\nall passed in {}", format_elapsed(started));
     // Repeats the message of the setup, because it has scrolled away.
     setup::etcd::report_unavailable(settings);
     setup::machines::report_unavailable(settings);
+    setup::packagers::report_unavailable(settings);
     Ok(())
 }
 

@@ -1,11 +1,15 @@
 //! Builds the workspace with the cargo that runs this task.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
+
+/// `--workspace`, because a build of single packages would build dependencies again with other features. Only these programs,
+/// because each test program takes minutes to build with all optimizations.
+pub(crate) const PROGRAM_ARGS: [&str; 6] = ["--workspace", "--locked", "--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
 
 /// The cargo profile of a build.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +30,19 @@ pub(crate) struct BuiltPrograms {
     pub(crate) plugin: PathBuf,
 }
 
+impl BuiltPrograms {
+    /// Fails unless both programs are in the folder.
+    pub(crate) fn find_in(folder: &Path) -> Result<Self> {
+        let folder = std::path::absolute(folder).map_err(Error::io_error("resolve", folder))?;
+        let find = |name| {
+            let program = folder.join(name);
+            let missing = || Error::new(format!("there is no program {}", program.display()));
+            if program.is_file() { Ok(program) } else { Err(missing()) }
+        };
+        Ok(Self { etcdsh: find("etcdsh")?, plugin: find("nu_plugin_etcd")?, folder })
+    }
+}
+
 /// Returns a cargo command that finds the tools that `cargo xtask setup` installed.
 pub(crate) fn cargo_command(settings: &TaskSettings, args: &[&str]) -> Command {
     let mut cargo = Command::new(&settings.cargo);
@@ -39,19 +56,13 @@ pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Re
         BuildProfile::Debug => ("dev", "debug"),
         BuildProfile::Release => ("release", "release"),
     };
-    // `--workspace`, because a build of single packages would build dependencies again with other features. Only these programs,
-    // because each test program takes minutes to build with all optimizations.
-    let programs = ["--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
-    process::run(cargo_command(settings, &["build", "--workspace", "--locked", "--profile", profile]).args(programs))?;
+    process::run(cargo_command(settings, &["build", "--profile", profile]).args(PROGRAM_ARGS))?;
+    BuiltPrograms::find_in(&find_target_dir()?.join(name))
+}
+
+/// Returns cargo's target folder. Cargo built this program too, so it is in there.
+pub(crate) fn find_target_dir() -> Result<PathBuf> {
     let own = std::env::current_exe()
         .map_err(|error| Error::new(format!("cannot find the path of this program: {error}")))?;
-    // Cargo built this program too, so both profiles have their folders in the same target folder.
-    let target = own.ancestors().nth(2).ok_or_else(|| Error::new("this program is not in a target folder"))?;
-    let folder = target.join(name);
-    let found = |name| {
-        let program = folder.join(name);
-        let missing = || Error::new(format!("the build did not create {}", program.display()));
-        if program.is_file() { Ok(program) } else { Err(missing()) }
-    };
-    Ok(BuiltPrograms { etcdsh: found("etcdsh")?, plugin: found("nu_plugin_etcd")?, folder })
+    own.ancestors().nth(2).map(Path::to_owned).ok_or_else(|| Error::new("this program is not in a target folder"))
 }

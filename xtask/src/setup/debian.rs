@@ -24,6 +24,26 @@ pub(super) fn unpack_etcd(settings: &TaskSettings, version: ProgramVersion, stag
 
 /// Unpacks packages into a folder in `stage`, and returns that folder.
 pub(super) fn unpack_packages(settings: &TaskSettings, names: &[String], stage: &Path) -> Result<PathBuf> {
+    unpack_chosen(settings, stage, |_| Ok(names.to_vec()))
+}
+
+/// Like [`unpack_packages`], for all that apt would add to this machine to install these packages.
+pub(super) fn unpack_missing(settings: &TaskSettings, names: &[&str], stage: &Path) -> Result<PathBuf> {
+    unpack_chosen(settings, stage, |mut apt| {
+        apt.args(["--simulate", "--no-install-recommends", "--no-upgrade", "install"]).args(names);
+        let plan = process::read_output(&mut apt)?;
+        // An upgrade has the old version in brackets after the name.
+        let new = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '));
+        Ok(new.filter(|(_, rest)| rest.starts_with('(')).map(|(name, _)| name.to_owned()).collect())
+    })
+}
+
+/// Unpacks the packages that `choose` names. It gets a command for apt-get.
+fn unpack_chosen(
+    settings: &TaskSettings,
+    stage: &Path,
+    choose: impl Fn(Command) -> Result<Vec<String>>,
+) -> Result<PathBuf> {
     let tool = |name| {
         let missing = || Error::new(format!("{name} is not on PATH; it is needed to get Debian 12 packages"));
         settings.find_on_path(name).ok_or_else(missing)
@@ -33,10 +53,10 @@ pub(super) fn unpack_packages(settings: &TaskSettings, names: &[String], stage: 
     for folder in [&packages, &root] {
         fs::create_dir(folder).map_err(Error::io_error("create", folder))?;
     }
-    if download_packages(&apt, names, &packages, &[]).is_err() {
+    if download_packages(&apt, &choose, &packages, &[]).is_err() {
         // The package lists of the machine may be empty or old. Updating them needs root, so use temporary lists.
         let lists = update_temporary_lists(&apt, stage)?;
-        download_packages(&apt, names, &packages, &lists)?;
+        download_packages(&apt, &choose, &packages, &lists)?;
     }
     for entry in fs::read_dir(&packages).map_err(Error::io_error("read", &packages))? {
         let package = entry.map_err(Error::io_error("read", &packages))?.path();
@@ -45,10 +65,22 @@ pub(super) fn unpack_packages(settings: &TaskSettings, names: &[String], stage: 
     Ok(root)
 }
 
-fn download_packages(apt: &Path, names: &[String], packages: &Path, lists: &[String]) -> Result<()> {
-    let mut download = Command::new(apt);
-    download.args(lists).args(["-qq", "download"]).args(names).current_dir(packages);
-    process::read_output(&mut download).map(drop)
+fn download_packages(
+    apt: &Path,
+    choose: impl Fn(Command) -> Result<Vec<String>>,
+    packages: &Path,
+    lists: &[String],
+) -> Result<()> {
+    let apt_command = || {
+        let mut command = Command::new(apt);
+        command.args(lists).current_dir(packages);
+        command
+    };
+    let names = choose(apt_command())?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    process::read_output(apt_command().args(["-qq", "download"]).args(names)).map(drop)
 }
 
 fn update_temporary_lists(apt: &Path, stage: &Path) -> Result<Vec<String>> {

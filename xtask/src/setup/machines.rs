@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
 
-const PACKAGES: &str = "--include=systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,procps";
+const PACKAGES: &str = "systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,procps";
 /// The programs that build and run the machines.
 const PROGRAMS: [&str; 7] = ["apt-get", "unshare", "nsenter", "ip", "mkfs.ext4", "pgrep", "ssh"];
 
@@ -26,14 +26,29 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()
         return Ok(());
     }
     print_progress("machines", "building Debian 12 with systemd, sshd and sudo");
+    build_debian(settings, cache, "bookworm", PACKAGES, &place)
+}
+
+/// Builds the smallest system of a release, with further packages, which are separated by commas.
+pub(crate) fn build_debian(
+    settings: &TaskSettings,
+    cache: &LockedCache,
+    release: &str,
+    packages: &str,
+    place: &Path,
+) -> Result<()> {
     let stage = cache.create_staging_dir("debian")?;
     let builder = debian::unpack_packages(settings, &["mmdebstrap".to_owned()], &stage)?.join("usr/bin/mmdebstrap");
     let made = stage.join("made");
     // In a namespace, an interrupted build leaves no mounts in a folder that is deleted later.
     let mut build = Command::new("unshare");
-    build.arg("--mount").arg(builder).args(["--quiet", "--variant=minbase", PACKAGES, "bookworm"]).arg(&made);
+    build
+        .arg("--mount")
+        .arg(builder)
+        .args(["--quiet", "--variant=minbase", &format!("--include={packages}"), release])
+        .arg(&made);
     process::read_output(&mut build)?;
-    cache.publish_entry(&made, &place)
+    cache.publish_entry(&made, place)
 }
 
 /// Says so if the tests on real machines cannot run.

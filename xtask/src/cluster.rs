@@ -1,4 +1,4 @@
-//! The sandbox clusters that are measured. They have their own state folder, so that the user's sandboxes stay as they are.
+//! The sandbox clusters of `bench` and `package --test`. They have their own state folder, so that the user's sandboxes stay as they are.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,16 +15,16 @@ const NAME: &str = "bench";
 
 /// A sandbox cluster that runs until it is dropped.
 #[derive(Debug)]
-pub(super) struct BenchCluster<'a> {
+pub(crate) struct TaskCluster<'a> {
     runner: &'a ProgramRunner,
     etcdctl: PathBuf,
     folder: PathBuf,
-    urls: Vec<String>,
+    pub(crate) urls: Vec<String>,
 }
 
-impl<'a> BenchCluster<'a> {
+impl<'a> TaskCluster<'a> {
     /// Starts a cluster. Stops the cluster of an interrupted run first.
-    pub(super) fn start(
+    pub(crate) fn start(
         settings: &TaskSettings,
         runner: &'a ProgramRunner,
         state: &Path,
@@ -46,32 +46,36 @@ impl<'a> BenchCluster<'a> {
     }
 
     /// Returns a plain command of `etcdsh`, with one JSON line per row.
-    pub(super) fn plain_command(&self, words: &[&str]) -> Command {
+    pub(crate) fn plain_command(&self, words: &[&str]) -> Command {
         self.runner.etcdsh_command(["--profile", NAME].iter().chain(words).chain(&["--output", "jsonl"]))
     }
 
     /// Returns the command for nu with the plugin.
-    pub(super) fn nu_command(&self, commands: &str) -> Command {
+    pub(crate) fn nu_command(&self, commands: &str) -> Command {
         let mut nu = self.runner.nu_command(["--no-std-lib", "-c", commands]);
         nu.env("ETCDSH_PROFILE", NAME);
         nu
     }
 
     /// Returns the command for etcdctl of the same version.
-    pub(super) fn etcdctl_command(&self, args: &[&str]) -> Command {
+    pub(crate) fn etcdctl_command(&self, args: &[&str]) -> Command {
         let mut etcdctl = self.runner.program_command(&self.etcdctl);
         etcdctl
             // A million keys take longer than the default of five seconds, and `get` ignores the environment variable.
             .arg("--command-timeout=10m")
             .args(args)
             .env("ETCDCTL_ENDPOINTS", self.urls.join(","))
-            .env("ETCDCTL_CACERT", self.folder.join("ca/ca.crt"))
-            .env("ETCDCTL_CERT", self.folder.join("certs/client.crt"))
-            .env("ETCDCTL_KEY", self.folder.join("certs/client.key"));
+            .envs(self.list_tls_files());
         etcdctl
     }
 
-    pub(super) fn write_keys(&self, loader: &Path, keys: usize, size: usize, is_binary: bool) -> Result<()> {
+    /// Returns the files that a client needs, each with its variable.
+    pub(crate) fn list_tls_files(&self) -> [(&'static str, PathBuf); 3] {
+        [("ETCDCTL_CACERT", "ca/ca.crt"), ("ETCDCTL_CERT", "certs/client.crt"), ("ETCDCTL_KEY", "certs/client.key")]
+            .map(|(variable, file)| (variable, self.folder.join(file)))
+    }
+
+    pub(crate) fn write_keys(&self, loader: &Path, keys: usize, size: usize, is_binary: bool) -> Result<()> {
         let url = self.urls.first().ok_or_else(|| Error::new("the cluster has no member"))?;
         let mut load = Command::new(loader);
         load.args(["-endpoint", url, "-keys", &keys.to_string(), "-size", &size.to_string()])
@@ -86,7 +90,7 @@ impl<'a> BenchCluster<'a> {
     }
 }
 
-impl Drop for BenchCluster<'_> {
+impl Drop for TaskCluster<'_> {
     fn drop(&mut self) {
         if let Err(error) = stop_cluster(self.runner) {
             eprintln!("warning: cannot stop the cluster, so its members may still run: {error}");
@@ -100,7 +104,7 @@ fn stop_cluster(runner: &ProgramRunner) -> Result<()> {
 }
 
 /// Builds the program that writes the keys, from the Go module of etcd 3.6.
-pub(super) fn build_key_writer(settings: &TaskSettings, home: &Path) -> Result<PathBuf> {
+pub(crate) fn build_key_writer(settings: &TaskSettings, home: &Path) -> Result<PathBuf> {
     let go = settings
         .find_on_path("go")
         .ok_or_else(|| Error::new("Go is not on PATH; it is needed to build the program that writes keys"))?;

@@ -1,0 +1,30 @@
+# The files are complete before rpmbuild starts, and it must not change them.
+%global __os_install_post %{nil}
+%global __check_files %{nil}
+%global _build_id_links none
+%global _build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm
+# SHA-256, because systems in FIPS mode refuse MD5.
+%global _binary_filedigest_algorithm 8
+# The same input gives the same bytes.
+%global _buildhost etcdsh
+%global use_source_date_epoch_as_buildtime 1
+
+Name: etcdsh
+Version: @VERSION@
+Release: 1
+Summary: Maintenance operations for etcd
+License: MIT OR Apache-2.0
+URL: https://github.com/etcdsh/etcdsh
+AutoReqProv: no
+Requires: glibc >= @GLIBC@
+
+%description
+Health, membership, restarts, defragmentation, backups and restores of etcd
+clusters: as plain commands, in Nushell pipelines and in Rhai scripts.
+
+%preun
+@BEFORE_REMOVAL@
+
+%files
+%defattr(-,root,root,-)
+@FILES@

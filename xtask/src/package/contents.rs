@@ -1,0 +1,175 @@
+//! Checks the contents of packages. Each is unpacked by a tool of its format, which needs no rights.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::files::{CONFIG_FILE, UNIT_DIR, list_files};
+use super::formats::PackageFormat;
+use super::{PackageJob, VERSION, image, read_text, write_file};
+use crate::error::{Error, Result};
+use crate::process;
+
+/// For each kind of file that users expect, the start and the end of a path.
+const EXPECTED: [(&str, &str); 12] = [
+    ("usr/bin/etcdsh", ""),
+    ("usr/bin/nu_plugin_etcd", ""),
+    ("usr/share/man/man1/etcdsh.1.gz", ""),
+    ("usr/share/man/man1/etcdsh-backup-run.1.gz", ""),
+    ("usr/share/bash-completion/", "/etcdsh"),
+    ("usr/share/fish/", "/etcdsh.fish"),
+    ("usr/share/zsh/", "/_etcdsh"),
+    ("usr/share/etcdsh/scripts/", ".nu"),
+    ("usr/share/etcdsh/scripts/", ".rhai"),
+    ("usr/share/etcdsh/prometheus/", "ml"),
+    (UNIT_DIR, ".service"),
+    (UNIT_DIR, ".timer"),
+];
+
+/// Checks that the list has every kind of file, and that the program accepts the packed configuration.
+pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
+    for (start, end) in EXPECTED {
+        if !job.files.iter().any(|file| file.path.starts_with(start) && file.path.ends_with(end)) {
+            return Err(Error::new(format!("the packages have no file {start}*{end}")));
+        }
+    }
+    let home = job.create_scratch_dir("home")?;
+    let show_profile = |config: &str| {
+        write_file(&home.join("config.toml"), config)?;
+        let mut show = Command::new(job.scratch.join("generated/usr/bin/etcdsh"));
+        show.args(["profile", "show", "--output", "jsonl"]).env_clear().env("HOME", &home);
+        process::read_output(show.env("ETCDSH_SYSTEM_CONFIG", home.join("config.toml")))
+    };
+    let config = job.fill_template("config.toml")?;
+    if show_profile(&config)? != show_profile("")? {
+        return Err(Error::new("packaging/config.toml must set nothing: all its lines are comments"));
+    }
+    check_has("the profile of packaging/config.toml", &show_profile(&uncomment_settings(&config))?, &["10.0.0.1:2379"])
+}
+
+/// Removes the `#` before settings. Prose has a space after it.
+fn uncomment_settings(config: &str) -> String {
+    let lines = config.lines().filter(|line| !line.starts_with("# "));
+    lines.map(|line| format!("{}\n", line.trim_start_matches('#'))).collect()
+}
+
+/// Checks that a package has the files of the list with their bytes and modes, and the right description.
+pub(super) fn check_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<()> {
+    let (root, name) = (unpack_package(job, format)?, format.name_file(job));
+    let mut others = list_files(&root)?;
+    for file in &job.files {
+        let place = format.place_file(&file.path);
+        let path = root.join(&place);
+        let mode = path.metadata().map_err(Error::io_error("find", &path))?.permissions().mode() & 0o7777;
+        if mode != if file.is_program() { 0o755 } else { 0o644 } {
+            return Err(Error::new(format!("{place} in {name} has the mode {mode:o}")));
+        }
+        if read_bytes(&path)? != read_bytes(&file.source)? {
+            return Err(Error::new(format!("{place} in {name} differs from {}", file.source.display())));
+        }
+        others.retain(|other| *other != place);
+    }
+    others.retain(|other| !is_part_of_format(format, other));
+    if !others.is_empty() {
+        return Err(Error::new(format!("{name} has files that are not on the list: {}", others.join(", "))));
+    }
+    check_description(job, format, &root)
+}
+
+fn is_part_of_format(format: PackageFormat, path: &str) -> bool {
+    match format {
+        PackageFormat::Wheel => path.contains(".dist-info/"),
+        PackageFormat::Image => path.starts_with("etc/") || path.contains(".so.") || path.ends_with("/copyright"),
+        PackageFormat::Archive | PackageFormat::Deb | PackageFormat::Rpm => false,
+    }
+}
+
+fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -> Result<()> {
+    let (package, name) = (job.locate_package(format), format.name_file(job));
+    let (config, glibc) = (format!("/{CONFIG_FILE}"), format!("{}.{}", job.glibc.major, job.glibc.minor));
+    match format {
+        // `wheel` has checked the hashes, and made the file name from the description.
+        PackageFormat::Archive | PackageFormat::Wheel => Ok(()),
+        PackageFormat::Deb => {
+            let mut info = Command::new("dpkg-deb");
+            let text = process::read_output(info.arg("--info").arg(&package).args(["control", "conffiles"]))?;
+            check_has(&name, &text, &[&format!("Version: {VERSION}-1"), &format!("libc6 (>= {glibc})"), &config])
+        }
+        PackageFormat::Rpm => {
+            let query = "[%{FILENAMES} %{FILEFLAGS:fflags} %{FILEUSERNAME}\n][%{REQUIRENEVRS}\n]";
+            let mut info = job.tools.rpm_command("rpm");
+            info.arg("--dbpath")
+                .arg(job.create_scratch_dir("rpm")?)
+                .args(["-qp", "--queryformat", query])
+                .arg(&package);
+            check_has(
+                &name,
+                &process::read_output(&mut info)?,
+                &[&format!("{config} cn root"), &format!("glibc >= {glibc}")],
+            )
+        }
+        PackageFormat::Image => {
+            let runtime = read_text(&root.with_file_name("config.json"))?;
+            check_has(&name, &runtime, &[image::ENTRY_POINT])?;
+            check_has(&name, &runtime, &image::VARIABLES)?;
+            check_has(&name, &runtime, &[&format!("\"uid\": {}", image::USER)])?;
+            check_has(&name, &read_text(&root.join(image::CA_FILE))?, &["-----END CERTIFICATE-----\n-----BEGIN"])?;
+            // The image's own loader and libraries start the program.
+            let mut start = Command::new(root.join(job.cpu.loader));
+            start.arg("--list").arg(root.join("usr/bin/etcdsh"));
+            start.env("LD_LIBRARY_PATH", root.join(format!("lib/{}-linux-gnu", job.cpu.linux)));
+            let libraries = process::read_output(&mut start)?;
+            let mut paths = libraries.lines().filter_map(|line| line.split_once(" => "));
+            match paths.find(|(_, path)| !Path::new(path).starts_with(root)) {
+                Some((library, _)) => Err(Error::new(format!("{name} lacks {}", library.trim()))),
+                None => Ok(()),
+            }
+        }
+    }
+}
+
+/// Unpacks a package, and returns the folder with its files.
+pub(super) fn unpack_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<PathBuf> {
+    let (package, folder) = (job.locate_package(format), job.create_scratch_dir("unpacked")?);
+    let extract = |archive: &Path, folder: &Path| {
+        process::read_output(Command::new("tar").arg("-xpf").arg(archive).current_dir(folder)).map(drop)
+    };
+    match format {
+        PackageFormat::Archive => extract(&package, &folder)?,
+        PackageFormat::Deb => {
+            drop(process::read_output(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&folder))?)
+        }
+        PackageFormat::Rpm => {
+            let archive = job.create_scratch_dir("rpm")?.join("files.tar");
+            let input = File::open(&package).map_err(Error::io_error("read", &package))?;
+            let output = File::create(&archive).map_err(Error::io_error("create", &archive))?;
+            process::read_output(job.tools.rpm_command("rpm2archive").args(["-n", "-"]).stdin(input).stdout(output))?;
+            extract(&archive, &folder)?;
+        }
+        PackageFormat::Wheel => {
+            process::read_output(job.tools.wheel_command().arg("unpack").arg(&package).arg("--dest").arg(&folder))?;
+            return Ok(folder.join(format!("etcdsh-{VERSION}")));
+        }
+        PackageFormat::Image => {
+            extract(&package, &folder)?;
+            let mut unpack = job.tools.umoci_command();
+            unpack.args(["unpack", "--rootless", "--image", &format!(".:etcdsh:{VERSION}"), "bundle"]);
+            process::read_output(unpack.current_dir(&folder))?;
+            return Ok(folder.join("bundle/rootfs"));
+        }
+    }
+    Ok(folder)
+}
+
+/// Checks that `text`, which is from `subject`, has all `parts`.
+pub(super) fn check_has(subject: &str, text: &str, parts: &[&str]) -> Result<()> {
+    match parts.iter().find(|part| !text.contains(**part)) {
+        Some(part) => Err(Error::new(format!("{subject} lacks {part:?}:\n{text}"))),
+        None => Ok(()),
+    }
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>> {
+    fs::read(path).map_err(Error::io_error("read", path))
+}

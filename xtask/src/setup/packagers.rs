@@ -1,0 +1,133 @@
+//! Installs the tools that make and read packages. They are unpacked into the cache, so root is not needed.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{debian, print_progress};
+use crate::cache::LockedCache;
+use crate::error::{Error, Result};
+use crate::process;
+use crate::settings::TaskSettings;
+
+/// Programs that the machine must have, and their Debian packages.
+const PROGRAMS: [(&str, &str); 3] = [("objdump", "binutils"), ("strip", "binutils"), ("python3", "python3-pip")];
+
+/// The packages from which the image takes its libraries and CA certificates.
+const IMAGE_BASE: [&str; 3] = ["libc6", "libgcc-s1", "ca-certificates"];
+
+const WHEEL: (&str, &str) = ("wheel", "0.45.1");
+const ZIG: (&str, &str) = ("ziglang", "0.17.1");
+const ZIGBUILD: (&str, &str) = ("cargo-zigbuild", "0.24.1");
+
+/// The installed tools.
+#[derive(Debug)]
+pub(crate) struct PackagingTools {
+    /// The unpacked rpm and umoci, with the libraries that the machine lacks.
+    debian: PathBuf,
+    image_base: PathBuf,
+    wheel: PathBuf,
+}
+
+impl PackagingTools {
+    /// Returns the command for a program of rpm.
+    pub(crate) fn rpm_command(&self, name: &str) -> Command {
+        let mut command = self.debian_command(name);
+        for (variable, path) in [("RPM_CONFIGDIR", "usr/lib/rpm"), ("MAGIC", "usr/lib/file/magic.mgc")] {
+            if self.debian.join(path).exists() {
+                command.env(variable, self.debian.join(path));
+            }
+        }
+        command
+    }
+
+    pub(crate) fn umoci_command(&self) -> Command {
+        self.debian_command("umoci")
+    }
+
+    pub(crate) fn wheel_command(&self) -> Command {
+        let mut python = Command::new("python3");
+        python.args(["-m", "wheel"]).env("PYTHONPATH", &self.wheel);
+        python
+    }
+
+    pub(crate) fn locate_image_base(&self) -> &Path {
+        &self.image_base
+    }
+
+    /// A program that was not unpacked is installed on the machine.
+    fn debian_command(&self, name: &str) -> Command {
+        let unpacked = self.debian.join("usr/bin").join(name);
+        let mut command = if unpacked.exists() { Command::new(unpacked) } else { Command::new(name) };
+        command.env("LD_LIBRARY_PATH", self.debian.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH)));
+        command
+    }
+}
+
+/// Installs the tools, or fails with what the machine lacks.
+pub(crate) fn prepare(settings: &TaskSettings) -> Result<PackagingTools> {
+    install(settings, &LockedCache::open(&settings.cache)?)
+}
+
+/// Installs the tools where packages can be made. CI must be such a machine.
+pub(super) fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
+    if !settings.ci && report_unavailable(settings) {
+        return Ok(());
+    }
+    install(settings, cache).map(drop)
+}
+
+/// Says so and returns true if packages cannot be made on this machine.
+pub(crate) fn report_unavailable(settings: &TaskSettings) -> bool {
+    find_obstacle(settings).inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}"))).is_some()
+}
+
+/// Installs cargo-zigbuild and Zig, and returns the paths of these programs.
+pub(crate) fn install_zig(settings: &TaskSettings) -> Result<(PathBuf, PathBuf)> {
+    let cache = LockedCache::open(&settings.cache)?;
+    let builder = install_from_pip(&cache, ZIGBUILD)?.join("bin/cargo-zigbuild");
+    Ok((builder, install_from_pip(&cache, ZIG)?.join("ziglang/zig")))
+}
+
+fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTools> {
+    if let Some(reason) = find_obstacle(settings) {
+        return Err(Error::new(reason));
+    }
+    let (debian, image_base) = (cache.root.join("packagers"), cache.root.join("image-base"));
+    if !debian.exists() {
+        print_progress("packages", "unpacking rpm and umoci from Debian packages");
+        let stage = cache.create_staging_dir("packagers")?;
+        cache.publish_entry(&debian::unpack_missing(settings, &["rpm", "umoci"], &stage)?, &debian)?;
+    }
+    if !image_base.exists() {
+        let stage = cache.create_staging_dir("image-base")?;
+        cache
+            .publish_entry(&debian::unpack_packages(settings, &IMAGE_BASE.map(str::to_owned), &stage)?, &image_base)?;
+    }
+    Ok(PackagingTools { debian, image_base, wheel: install_from_pip(cache, WHEEL)? })
+}
+
+fn install_from_pip(cache: &LockedCache, (name, version): (&str, &str)) -> Result<PathBuf> {
+    let place = cache.root.join("python").join(format!("{name}-{version}"));
+    if place.exists() {
+        return Ok(place);
+    }
+    print_progress("packages", &format!("downloading {name} {version} with pip"));
+    let stage = cache.create_staging_dir(name)?;
+    let mut install = Command::new("python3");
+    install.args(["-m", "pip", "install", "--no-deps", "--only-binary=:all:", "--no-compile", "--target"]);
+    process::read_output(install.arg(&stage).arg(format!("{name}=={version}")))?;
+    cache.publish_entry(&stage, &place)?;
+    Ok(place)
+}
+
+fn find_obstacle(settings: &TaskSettings) -> Option<String> {
+    if ["apt-get", "dpkg-deb"].iter().any(|name| settings.find_on_path(name).is_none()) {
+        return Some(
+            "packages are made on Debian or Ubuntu, also in a container; here, use `cargo xtask install`".to_owned(),
+        );
+    }
+    let has_no_pip = || process::read_output(Command::new("python3").args(["-c", "import pip"])).is_err();
+    let missing = PROGRAMS.into_iter().find(|(name, _)| settings.find_on_path(name).is_none());
+    let (name, package) = missing.or_else(|| has_no_pip().then_some(("pip", "python3-pip")))?;
+    Some(format!("packages need {name}; install it with `sudo apt install {package}`"))
+}
