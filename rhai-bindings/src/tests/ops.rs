@@ -37,6 +37,7 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         read_at: &[],
         examples: &[],
         listed_by: &[],
+        runs_until_stopped: false,
     }
 }
 

@@ -41,6 +41,7 @@ const fn card(name: &'static str) -> OperationCard {
         read_at: &[],
         examples: &[],
         listed_by: &[],
+        runs_until_stopped: false,
     }
 }
 
