@@ -1,6 +1,8 @@
 //! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
 //! plugin would also end all other calls of that plugin.
 
+mod many;
+
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -9,10 +11,11 @@ use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::args::Kind;
+use crate::args::{BadArgument, Kind};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{Capability, OperationEffect};
 use crate::card::{OperationCard, OperationTarget};
+use crate::catalogue::CATALOGUE;
 use crate::change::replay::Replay;
 use crate::change::report::interrupted_after_end;
 use crate::change::unreachable_cluster::{advise_start, find_other_members};
@@ -68,10 +71,28 @@ fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
     }
 }
 
+/// Returns the error for an operation that does not run on many clusters.
+pub fn refuse_many(card: &OperationCard) -> Error {
+    let names: Vec<_> =
+        CATALOGUE.iter().filter(|entry| entry.card.many.is_some()).map(|entry| entry.card.name).collect();
+    let problem = format!("selects many clusters, but `{}` works on one at a time", card.name);
+    let help = format!("name one with `--profile`; only these commands work on many: {}", names.join(", "));
+    BadArgument::invalid("profiles", problem, help).into()
+}
+
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
     // After Ctrl-C the operation reports how far it came.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
     crate::ops::backup::moment::run_at_moment(entry, ctx, args).await
+}
+
+/// The lifetime of the connections of a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionUse {
+    /// They are kept for later calls.
+    Shared,
+    /// They end with the call. Those to a hundred clusters would use up the file descriptors.
+    Once,
 }
 
 /// Runs operations for synchronous callers, and keeps connections between calls.
@@ -148,6 +169,17 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
+        match (&call.subject, call.entry.card.many) {
+            (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
+                Err(NotRecorded("a recording has one cluster only".to_owned()).into())
+            }
+            (Some(DataSource::Clusters(selected)), Some(many)) => many::run_on_many(self, &call, many, selected),
+            (Some(DataSource::Clusters(_)), None) => Err(refuse_many(&call.entry.card)),
+            _ => self.run_on_one(call, ConnectionUse::Shared),
+        }
+    }
+
+    fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
         let OperationCall { entry, mut args, subject, places, hooks, events, input, output, secrets, cancel } = call;
         let replay = self.find_replay(&entry.card, subject.as_ref())?;
         // Below this path nothing can be read or written, so a replay neither leaves nor finds a trace.
@@ -161,7 +193,7 @@ impl OperationRunner {
                 (None, Some(Arc::new(profile)), None)
             }
             Some(DataSource::Cluster(profile)) => {
-                let cluster = self.get_or_connect(profile)?;
+                let cluster = self.connect(profile, usage)?;
                 if let Some(message) =
                     cluster.profile().describe_plaintext().filter(|message| self.is_new_warning(message))
                 {
@@ -170,7 +202,7 @@ impl OperationRunner {
                 (Some(cluster), None, None)
             }
             Some(DataSource::File(file)) => (None, None, Some(file)),
-            Some(DataSource::Recording(_)) | None => (None, None, None),
+            Some(DataSource::Recording(_) | DataSource::Clusters(_)) | None => (None, None, None),
         };
         let used_cluster = cluster.clone();
         let answer = self.block_on(async {
@@ -230,17 +262,24 @@ impl OperationRunner {
     /// # Errors
     /// The profile has an invalid endpoint or certificate.
     pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
+        self.connect(profile, ConnectionUse::Shared)
+    }
+
+    fn connect(&self, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {
         if self.replay.is_some() {
             return Err(NotRecorded("a replay connects to no cluster".to_owned()).into());
         }
         let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
+        // Channels register with the runtime when they are created.
+        let _entered = self.runtime.enter();
+        if usage == ConnectionUse::Once {
+            return Cluster::new(profile).map(Arc::new);
+        }
         let identity = profile.cache_key();
         let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = clusters.get(&identity) {
             return Ok(Arc::clone(known));
         }
-        // Channels register with the runtime when they are created.
-        let _entered = self.runtime.enter();
         let cluster = Arc::new(Cluster::new(profile)?);
         clusters.insert(identity, Arc::clone(&cluster));
         Ok(cluster)

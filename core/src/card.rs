@@ -23,6 +23,8 @@ pub struct OperationCard {
     pub read_at: &'static [&'static str],
     /// It runs until Ctrl-C, which is then its usual end and no failure.
     pub runs_until_stopped: bool,
+    /// How it runs on many clusters in one call; `None` if it does not.
+    pub many: Option<ManyClusters>,
     /// Example calls.
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.
@@ -96,6 +98,29 @@ pub enum OperationTarget {
     Settings(&'static [&'static str]),
     /// Only its arguments.
     Nothing,
+}
+
+/// How an operation runs on the clusters that `--profiles` or `--label` select.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ManyClusters {
+    pub pace: ClusterPace,
+    /// Arguments with a folder. Each cluster gets its own folder below it, with the name of its profile.
+    pub folders: &'static [&'static str],
+    /// A switch with which it works on one cluster only.
+    pub single_switch: Option<&'static str>,
+}
+
+/// The number of clusters on which an operation runs at the same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterPace {
+    /// All of them.
+    AtOnce,
+    /// A few of those that answer, because it reads all their data.
+    FewAtOnce,
+    /// A few if this switch is on, because it reads whole files then; otherwise all.
+    FewAtOnceIf(&'static str),
+    /// One after the other, up to the first failure.
+    InTurn,
 }
 
 /// An example call. It is data, so that each front end writes it in its own language.

@@ -1,16 +1,19 @@
-//! Data source of a call: a running cluster, or a file with the data of one.
+//! Data source of a call: a running cluster, many of them, or a file with the data of one.
 //!
 //! Operations are not generic over the data source. A server returns keys in key order, a file in revision order. So both share the
 //! rows, but not the code that reads them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::args::{Args, BadArgument, Param, complete_args, from_value};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{OperationCard, OperationTarget};
-use crate::error::{ErrorInfo, Result};
-use crate::profile::{ConnectionSettings, Profile, SettingLayers, resolve_profile};
-use crate::units::{UtcTimestamp, format_rfc3339};
+use crate::error::{Error, ErrorInfo, Result, find_similar_name};
+use crate::profile::{
+    ConnectionSettings, KnownProfiles, Profile, ProfileName, SettingLayers, normalize_name, resolve_profile,
+};
+use crate::units::{UtcTimestamp, escape_word, format_rfc3339};
 use crate::value::{Record, Value};
 
 crate::args! {
@@ -31,6 +34,47 @@ crate::args! {
     }
 }
 
+crate::args! {
+    /// Arguments that select many clusters.
+    pub struct SelectionArgs() {
+        /// Profiles to work on: names, patterns such as 'prod-*', or all. The result gets the columns cluster, cluster_state, error and error_code.
+        profiles: Vec<ProfileName>,
+        /// Work on the profiles with this label, as NAME=VALUE. A profile must have all labels that are given.
+        label: Vec<String>,
+    }
+}
+
+/// Settings that name one cluster, so that they cannot apply to many.
+const SINGLE_SETTINGS: [&str; 8] =
+    ["profile", "endpoints", "discovery_srv", "discovery_srv_name", "cluster_id", "db", "skip_hash_check", "replay"];
+
+/// Returns true if the settings of a call select many clusters.
+pub fn selects_many(flags: &Record) -> bool {
+    SelectionArgs::PARAMS.iter().any(|param| flags.get(param.name).is_some_and(|value| *value != Value::Null))
+}
+
+/// One of many clusters.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SelectedProfile {
+    pub name: String,
+    pub profile: Result<Profile, ClusterFailure>,
+}
+
+/// An error that concerns one of many clusters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterFailure {
+    pub code: String,
+    /// The message, its causes and the advice, in one line.
+    pub message: String,
+}
+
+impl ClusterFailure {
+    pub(crate) fn from_error(error: &Error) -> Self {
+        let parts: Vec<String> = [error.to_single_line()].into_iter().chain(error.help()).collect();
+        ClusterFailure { code: error.code().to_owned(), message: parts.join("; ") }
+    }
+}
+
 /// Data source of a call.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each call")]
@@ -41,6 +85,8 @@ pub enum DataSource {
     File(DbFile),
     /// A file of `record`.
     Recording(PathBuf),
+    /// Running clusters, in the order of their names.
+    Clusters(Vec<SelectedProfile>),
 }
 
 /// A file to read instead of a cluster.
@@ -83,6 +129,10 @@ impl DataSource {
     /// # Errors
     /// A setting is invalid, or the call has both a file and a cluster.
     pub fn from_layers(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Self> {
+        if selects_many(&layers.flags) {
+            return select_profiles(layers, places).map(DataSource::Clusters);
+        }
+        SelectionArgs::PARAMS.iter().for_each(|param| drop(layers.flags.remove(param.name)));
         if let Some(path) = layers.flags.remove("replay").filter(|path| *path != Value::Null) {
             if let Some((name, _)) =
                 layers.flags.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)))
@@ -127,6 +177,116 @@ impl DataSource {
             _ => Ok(()),
         }
     }
+}
+
+/// Resolves the profiles that `--profiles` and `--label` select. The other flags apply to each.
+fn select_profiles(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Vec<SelectedProfile>> {
+    let [patterns, labels] =
+        ["profiles", "label"].map(|name| layers.flags.remove(name).filter(|it| *it != Value::Null));
+    let argument = if patterns.is_some() { "profiles" } else { "label" };
+    let is_set = |name: &&str| layers.flags.get(name).is_some_and(|it| !matches!(it, Value::Null | Value::Bool(false)));
+    if let Some(name) = SINGLE_SETTINGS.into_iter().find(is_set) {
+        let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
+        return Err(BadArgument::invalid(argument, problem, "leave out what names a single cluster").into());
+    }
+    for name in SINGLE_SETTINGS {
+        layers.flags.remove(name);
+    }
+    let profiles = KnownProfiles::load(layers, places)?;
+    let mut names = profiles.names.clone();
+    if let Some(patterns) = patterns {
+        names = match_names(&read_words("profiles", patterns)?, &names)?;
+    }
+    if let Some(labels) = labels {
+        names = match_labels(&read_words("label", labels)?, names, &profiles)?;
+    }
+    let resolve = |name: String| {
+        let profile = profiles.resolve(&name).map_err(|error| ClusterFailure::from_error(&error));
+        SelectedProfile { name, profile }
+    };
+    Ok(names.into_iter().map(resolve).collect())
+}
+
+/// Reads a list, or a text with commas. An empty one must not select all clusters or the default one.
+fn read_words(argument: &str, value: Value) -> Result<Vec<String>, BadArgument> {
+    let texts: Vec<String> = from_value(value).map_err(|bad| bad.for_argument(argument))?;
+    let words: Vec<String> = texts.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
+    if words.is_empty() || words.iter().any(String::is_empty) {
+        return Err(BadArgument::invalid(argument, "is empty, or has an empty item", "give a value, or leave it out"));
+    }
+    Ok(words)
+}
+
+/// Returns the names that match a pattern. Each pattern must match, so that a misspelled one leaves no cluster out.
+fn match_names(patterns: &[String], names: &[String]) -> Result<Vec<String>, BadArgument> {
+    let mut matching = BTreeSet::new();
+    for text in patterns.iter().map(|text| normalize_name(text)) {
+        let pattern = glob::Pattern::new(if text == "all" { "*" } else { &text });
+        let found: Vec<&String> = match pattern {
+            _ if text != "all" && names.contains(&text) => names.iter().filter(|name| **name == text).collect(),
+            Ok(pattern) => names.iter().filter(|name| pattern.matches(name)).collect(),
+            Err(error) => {
+                let problem = format!("has the invalid pattern {text:?}: {}", error.msg);
+                return Err(BadArgument::invalid("profiles", problem, "a pattern may have *, ? and [1-9]"));
+            }
+        };
+        if found.is_empty() {
+            let help = match find_similar_name(&text, &names.iter().map(String::as_str).collect::<Vec<_>>()) {
+                Some(near) => format!("did you mean {near}?"),
+                None => "`profile list` shows the profiles; put a pattern in quotes, as in 'prod-*'".to_owned(),
+            };
+            return Err(BadArgument::invalid("profiles", format!("has {text:?}, which matches no profile"), help));
+        }
+        matching.extend(found);
+    }
+    Ok(matching.into_iter().cloned().collect())
+}
+
+/// Returns the names of the profiles with all labels. One with unreadable labels may be meant, so it stays and shows its error.
+fn match_labels(
+    wanted: &[String],
+    names: Vec<String>,
+    profiles: &KnownProfiles<'_>,
+) -> Result<Vec<String>, BadArgument> {
+    let malformed = |word| BadArgument::invalid("label", format!("has {word:?}"), "give NAME=VALUE, such as env=prod");
+    let pairs = wanted.iter().map(|word| word.split_once('=').ok_or_else(|| malformed(word)));
+    let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
+    let has_all = |labels: &BTreeMap<String, String>| {
+        pairs.iter().all(|(name, value)| labels.get(*name).is_some_and(|own| own == value))
+    };
+    let labelled: Vec<_> = names.into_iter().map(|name| (profiles.find_labels(&name), name)).collect();
+    let readable = || labelled.iter().filter_map(|(labels, _)| labels.as_ref());
+    if !readable().any(has_all) {
+        let known: BTreeSet<_> = readable().flatten().map(|(name, value)| format!("{name}={value}")).collect();
+        let help = if known.is_empty() {
+            "add labels to the profiles, such as labels = { env = \"prod\" }".to_owned()
+        } else {
+            format!("the labels are {}", escape_word(&Vec::from_iter(known).join(", ")))
+        };
+        return Err(BadArgument::invalid(
+            "label",
+            format!("has {}, which matches no profile", wanted.join(" and ")),
+            help,
+        ));
+    }
+    Ok(labelled.into_iter().filter(|(labels, _)| labels.as_ref().is_none_or(has_all)).map(|(_, name)| name).collect())
+}
+
+impl OperationCard {
+    /// Returns the parameters that select the data source: those of its target, and those for many clusters if it runs on them.
+    pub fn source_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
+        self.target.source_params().chain(if self.many.is_some() { SelectionArgs::PARAMS } else { &[] })
+    }
+
+    /// Returns true if a call needs a data source. One on many clusters always does, even if it names a folder.
+    pub fn needs_source(&self, args: &Record, is_many: bool) -> bool {
+        self.target.needs_source(args) || (is_many && self.many.is_some())
+    }
+}
+
+/// Returns the parameters that select the data source of any operation.
+pub fn list_source_params() -> impl Iterator<Item = &'static Param> {
+    OperationTarget::ClusterOrFile.source_params().chain(SelectionArgs::PARAMS)
 }
 
 impl OperationTarget {

@@ -2,7 +2,7 @@
 //! is accepted; for the rest the user gets the whole command, which never changes more than the typed one would.
 
 use crate::args::{Kind, Param};
-use crate::card::{OperationEffect, OperationTarget};
+use crate::card::OperationEffect;
 use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
 use crate::operation::CatalogueEntry;
 use OptionMeaning::{Lacking, Same, Similar};
@@ -151,7 +151,7 @@ fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> 
 fn find_option(entry: Option<&'static CatalogueEntry>, option: &str) -> Option<&'static Param> {
     let name = option.strip_prefix("--")?.replace('-', "_");
     let own = entry.into_iter().flat_map(CatalogueEntry::all_params);
-    own.chain(OperationTarget::ClusterOrFile.source_params()).find(|param| !param.positional && param.name == name)
+    own.chain(crate::data_source::list_source_params()).find(|param| !param.positional && param.name == name)
 }
 
 /// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a switch.

@@ -17,7 +17,7 @@ pub enum Judgement {
 
 /// Words of results that say more than their column. Other words, such as the role of a member, are neither good nor bad.
 const WORDS: &[(Judgement, &[&str])] = &[
-    (Judgement::Good, &["healthy", "consistent", "sound", "done"]),
+    (Judgement::Good, &["healthy", "consistent", "sound", "done", "fine"]),
     (
         Judgement::Warning,
         &[
@@ -48,6 +48,7 @@ const WORDS: &[(Judgement, &[&str])] = &[
             "exited",
             "nospace",
             "corrupt",
+            "unreachable",
         ],
     ),
 ];
@@ -80,7 +81,7 @@ impl Judgement {
         }
     }
 
-    fn of_record(columns: &[Column], record: &Record) -> Option<Self> {
+    pub(crate) fn of_record(columns: &[Column], record: &Record) -> Option<Self> {
         let verdicts = columns.iter().filter(|column| column.role == ColumnRole::Verdict);
         verdicts.filter_map(|column| Judgement::of_cell(column, record.get(column.name)?)).max()
     }

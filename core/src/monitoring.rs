@@ -8,6 +8,7 @@ use std::fmt::Write;
 use crate::args::{Column, ColumnRole};
 use crate::change::unreachable_cluster::NO_ANSWER_CODES;
 use crate::judgement::Judgement;
+use crate::many_clusters::{ClusterResult, ClusterState, split_clusters};
 use crate::operation::CatalogueEntry;
 use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use crate::units::{UtcTimestamp, escape_word};
@@ -74,6 +75,17 @@ impl MonitorReport {
             ClusterReading { cluster: cluster.to_owned(), findings, ..ClusterReading::default() }
         });
         self.outcomes.push(ClusterOutcome { reading, failure: None });
+    }
+
+    /// Adds the result of a call on many clusters.
+    pub fn add_clusters(&mut self, table: &Value) {
+        for ClusterResult { name, state, value, failure } in split_clusters(self.entry, table) {
+            match failure {
+                Some(failure) => self.add_failure(&name, &failure.code, &failure.message),
+                None if state == ClusterState::Skipped => self.add_failure(&name, state.word(), "it was skipped"),
+                None => self.add_result(&name, &value),
+            }
+        }
     }
 
     pub fn add_failure(&mut self, cluster: &str, code: &str, message: &str) {
@@ -221,7 +233,9 @@ fn escape_label(value: &str) -> String {
 pub fn has_news(result: &Value) -> Option<bool> {
     match result {
         Value::List(rows) => rows.iter().filter_map(has_news).max(),
-        Value::Record(row) => row.get("news").map(|news| news.as_list().is_none_or(|news| !news.is_empty())),
+        Value::Record(row) => {
+            row.get("news").map(|news| *news != Value::Null && news.as_list().is_none_or(|news| !news.is_empty()))
+        }
         _ => None,
     }
 }

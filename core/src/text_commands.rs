@@ -2,8 +2,9 @@
 //! alone. A front end writes them in its own language, with the code that also writes the examples of the cards.
 
 use crate::args::{Kind, Param};
-use crate::card::{ExampleValue, OperationExample, OperationTarget};
+use crate::card::{ExampleValue, OperationExample};
 use crate::catalogue::CATALOGUE;
+use crate::data_source::list_source_params;
 use crate::operation::CatalogueEntry;
 use crate::value::Value;
 
@@ -84,14 +85,14 @@ fn begins_with_name(words: &[String], name: &str) -> bool {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 fn list_params(entry: &CatalogueEntry) -> Vec<KnownParam> {
-    let source = entry.card.target.source_params().map(|param| (param, true));
+    let source = entry.card.source_params().map(|param| (param, true));
     entry.all_params().map(|param| (param, false)).chain(source).collect()
 }
 
 /// Returns the options of all commands.
 fn list_options() -> Vec<KnownParam> {
     let own = CATALOGUE.iter().flat_map(|entry| entry.all_params()).map(|param| (param, false));
-    let source = OperationTarget::ClusterOrFile.source_params().map(|param| (param, true));
+    let source = list_source_params().map(|param| (param, true));
     own.chain(source).filter(|(param, _)| !param.positional).collect()
 }
 

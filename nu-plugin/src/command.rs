@@ -3,7 +3,7 @@
 use etcdsh_core::args::Kind;
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::context::{CancelToken, ClosureFn};
-use etcdsh_core::data_source::DataSource;
+use etcdsh_core::data_source::{DataSource, selects_many};
 use etcdsh_core::error::{Error, Result, SendState};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::text_commands::TextCommand;
@@ -66,7 +66,8 @@ impl OperationCommand {
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
         let ParsedCall { args, flags, hooks } = parse_call(self.entry, call, spans)?;
         let shell = CallerShell::new(engine)?;
-        let subject = self.entry.card.target.needs_source(&args).then(|| {
+        let is_many = selects_many(&flags);
+        let subject = self.entry.card.needs_source(&args, is_many).then(|| {
             let usable = shell.resolve_subject(flags).and_then(|subject| {
                 if let (DataSource::Cluster(profile), true) = (&subject, self.entry.card.target.connects()) {
                     plugin.driver()?.get_or_connect(profile.clone())?;
@@ -97,7 +98,7 @@ impl OperationCommand {
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        answer::to_pipeline(answer, self.entry.shape, engine, spans, interrupts)
+        answer::to_pipeline(answer, self.entry.choose_shape(is_many), engine, spans, interrupts)
     }
 }
 

@@ -82,7 +82,7 @@ pub fn suggest_values(
 ) -> Option<Vec<DynamicSuggestion>> {
     let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
     match kind {
-        Kind::Profile => {
+        Kind::Profile | Kind::List(Kind::Profile) => {
             let shell = CallerShell::new(engine).ok()?;
             Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.places).ok()?))
         }

@@ -30,12 +30,15 @@ pub fn command_category() -> Category {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 pub fn command_params(entry: &CatalogueEntry) -> impl Iterator<Item = &'static Param> {
-    entry.all_params().chain(entry.card.target.source_params())
+    entry.all_params().chain(entry.card.source_params())
 }
 
 /// Builds the signature of an operation.
 pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
-    let output = output_type(entry.shape);
+    let output = match entry.card.many {
+        Some(_) => Type::one_of([output_type(entry.shape), output_type(entry.choose_shape(true))]),
+        None => output_type(entry.shape),
+    };
     // A secret can come through the pipeline, and never as an argument.
     let inputs =
         [Type::Nothing, Type::String, Type::Binary].into_iter().take(if entry.asks_for_secret() { 3 } else { 1 });

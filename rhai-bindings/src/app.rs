@@ -12,7 +12,7 @@ use clap::FromArgMatches;
 use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::data_source::DataSource;
+use etcdsh_core::data_source::{DataSource, selects_many};
 use etcdsh_core::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
@@ -138,6 +138,7 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
         }
         call.args.insert("at", at.clone());
     }
+    call.is_many = selects_many(&call.connection);
     Ok(ParsedCommand::Operation(call))
 }
 
@@ -235,7 +236,9 @@ impl CommandRunner {
                 self.run_tests(&connection, &options, &granted.merge_with(allow))
             }
             Some(CliCommand::Docs { format, .. }) => self.write_reference(format),
-            Some(CliCommand::Check { files, allow, .. }) => self.check_files(&files, &granted.merge_with(allow)),
+            Some(CliCommand::Check { files, allow, .. }) => {
+                self.check_files(&files, &connection, &granted.merge_with(allow))
+            }
             Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
                 .map_or_else(|error| self.report_write_error(&error), |()| 0)),
             Some(CliCommand::Man { folder }) => write_manual(&folder),

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use etcdsh_core::card::{Capability, OperationTarget};
+use etcdsh_core::card::Capability;
+use etcdsh_core::data_source::list_source_params;
 use etcdsh_core::error::find_similar_name;
 use etcdsh_core::value::Record;
 
@@ -222,7 +223,7 @@ pub struct ConnectionFlags(pub Record);
 impl Args for ConnectionFlags {
     fn augment_args(command: Command) -> Command {
         let options = GrammarOptions { documented: true, values: None };
-        let params = OperationTarget::ClusterOrFile.source_params();
+        let params = list_source_params();
         command.args(params.map(|param| ParamGroup::Connection.build_argument(None, param, &options)))
     }
 
@@ -239,7 +240,7 @@ impl FromArgMatches for ConnectionFlags {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        let params = OperationTarget::ClusterOrFile.source_params();
+        let params = list_source_params();
         let given = ParamGroup::Connection.read_arguments(matches, params, &mut Vec::new());
         let given = given.map_err(|error| clap::Error::raw(ErrorKind::InvalidUtf8, format!("{error}\n")))?;
         self.0 = merge_settings(std::mem::take(&mut self.0), given);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::Result;
-use etcdsh_core::data_source::DataSource;
+use etcdsh_core::data_source::{DataSource, selects_many};
 use etcdsh_core::profile::Profile;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
@@ -68,6 +68,11 @@ impl Cluster {
         self.0.settings.clone().unwrap_or_else(|| self.0.session.setup.flags.clone())
     }
 
+    /// Reports whether a call with these options works on many clusters.
+    pub fn is_many(&self, options: &Record) -> bool {
+        if selects_source(options) { selects_many(options) } else { selects_many(&self.to_settings()) }
+    }
+
     /// Returns the cluster or file for a call with options of its own. They apply to this cluster, such as a timeout, unless they select
     /// another one.
     ///
@@ -99,6 +104,7 @@ impl Cluster {
             DataSource::Recording(path) => {
                 format!("replay of {}", escape_text(&path.file_name().unwrap_or_default().to_string_lossy()))
             }
+            DataSource::Clusters(selected) => describe_count(selected.len()),
             DataSource::Cluster(Profile { name: Some(name), .. }) => escape_text(&name),
             DataSource::Cluster(Profile { endpoints, .. }) => {
                 endpoints.first().map_or_else(|| "etcd".to_owned(), |endpoint| endpoint.to_address())
@@ -107,9 +113,13 @@ impl Cluster {
     }
 }
 
+fn describe_count(clusters: usize) -> String {
+    if clusters == 1 { "1 cluster".to_owned() } else { format!("{clusters} clusters") }
+}
+
 /// Reports whether options select a cluster or file by themselves.
 pub(crate) fn selects_source(options: &Record) -> bool {
-    ["profile", "db", "replay", "discovery_srv"].iter().any(|name| options.get(name).is_some())
+    selects_many(options) || ["profile", "db", "replay", "discovery_srv"].iter().any(|name| options.get(name).is_some())
 }
 
 impl fmt::Display for Cluster {
@@ -117,6 +127,7 @@ impl fmt::Display for Cluster {
         match self.resolve_subject() {
             Ok(DataSource::File(file)) => write!(f, "file {}", file.path.display()),
             Ok(DataSource::Recording(path)) => write!(f, "replay of {}", path.display()),
+            Ok(DataSource::Clusters(selected)) => f.write_str(&describe_count(selected.len())),
             Ok(DataSource::Cluster(Profile { name: Some(name), .. })) => write!(f, "cluster {name}"),
             Ok(DataSource::Cluster(profile)) => {
                 let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();

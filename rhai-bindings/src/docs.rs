@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::card::{OperationCard, OperationExample};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
+use etcdsh_core::many_clusters::ClusterColumns;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::report::Row;
 use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::text_commands::TextCommand;
 use rhai::Engine;
@@ -147,6 +149,10 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     write_section(&mut page, "Options", entry.all_params().filter(|param| !param.positional).map(param_line));
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
+    if entry.card.many.is_some() {
+        page.push_str("\n\nOn many clusters, from `connect` with `profiles` or `label`, it returns one array with these further columns:\n");
+        ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
+    }
     let _ = write!(page, "\n\n# Example\n```rhai");
     for (about, code) in example_calls(entry) {
         let _ = write!(page, "\n// {about}\n{code}");

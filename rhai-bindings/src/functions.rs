@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::{BadArgument, ParamList, from_record};
+use etcdsh_core::data_source::SelectionArgs;
 use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::units::{ElapsedTime, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
@@ -42,7 +43,7 @@ etcdsh_core::args! {
 /// Returns the name and the parameters of a function. `connect` has only the settings in its map, or a profile name.
 pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
     match function {
-        "connect" => Some(("connect", ParamList::for_args::<ConnectionSettings>())),
+        "connect" => Some(("connect", ParamList::for_groups::<ConnectionSettings, SelectionArgs>())),
         "open_db" => Some(("open_db", ParamList::for_args::<OpenDbArgs>())),
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
         _ => find_outer_function(function)
@@ -69,6 +70,8 @@ fn register_connect(engine: &mut Engine, session: &Arc<ScriptSession>) {
         .with_comments(["/// Returns a handle for another cluster. Pass the name of a profile, or a map of connection settings\n\
                          /// (`endpoints`, `cacert`, `user`, `password`, …). Flags and environment variables are ignored, except\n\
                          /// `ETCDCTL_PASSWORD` for a profile without a password. The first operation opens the connection.\n///\n\
+                         /// With `profiles` or `label`, the handle stands for many clusters, and results have a column `cluster`:\n\
+                         /// `connect(#{ profiles: \"prod-*\" }).health()`.\n///\n\
                          /// # Example\n/// ```rhai\n/// let backup = connect(#{ endpoints: [\"https://10.0.0.7:2379\"], cacert: \"ca.pem\" });\n/// ```"])
         .with_volatility(true)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, which: Dynamic| -> EngineResult<Cluster> {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
-use etcdsh_core::args::{Kind, ParamList};
+use etcdsh_core::args::{BadArgument, Kind, ParamList};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::card::Capability;
 use etcdsh_core::context::ClosureFn;
+use etcdsh_core::data_source::selects_many;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::OperationOutput;
@@ -73,10 +74,17 @@ fn run_operation(
     let session = cluster.session();
     let mut hooks = ArgumentClosures::default();
     let args = read_arguments(entry.card.name, entry.param_list, values, &mut hooks)?;
+    if selects_many(&args) {
+        return Err(refuse_selection(entry).into());
+    }
     check_allowed(session, entry.required_capability(&session.setup.places, &args), &entry.card.to_identifier())?;
     let hooks = hooks.into_inner();
     let hooks: Vec<ClosureFn<'_>> = hooks.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
-    let subject = entry.card.target.needs_source(&args).then(|| cluster.resolve_subject()).transpose()?;
+    let subject = entry
+        .card
+        .needs_source(&args, cluster.is_many(&Record::new()))
+        .then(|| cluster.resolve_subject())
+        .transpose()?;
     let answer = session.driver()?.run_call(OperationCall {
         entry,
         args,
@@ -93,6 +101,13 @@ fn run_operation(
         OperationOutput::Value(value) => to_dynamic(value),
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.card.name, stream)),
     })
+}
+
+/// Returns the error for a call that has `profiles` or `label` among its arguments.
+fn refuse_selection(entry: &CatalogueEntry) -> BadArgument {
+    let help =
+        format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.card.to_identifier());
+    BadArgument::invalid("profiles", "belongs to connect, as does label", help)
 }
 
 /// Reads the arguments of a call: positional arguments, and one map of named arguments. The map may come before or

@@ -100,8 +100,9 @@ impl Rehearsal {
         let is_own = |key: &str, given: &Value| {
             (key, given) == (name, &value) || (key == "profile" && given.as_text() == profile.as_deref())
         };
-        let mut selecting =
-            settings.iter().filter(|(key, _)| ["profile", "endpoints", "discovery_srv", "replay"].contains(key));
+        let mut selecting = settings
+            .iter()
+            .filter(|(key, _)| ["profile", "profiles", "label", "endpoints", "discovery_srv", "replay"].contains(key));
         if selecting.all(|(key, given)| is_own(key, given)) {
             Ok([(name, value.clone())].into_iter().collect())
         } else {

@@ -11,7 +11,7 @@ use etcdsh_core::args::is_dry_run_flag;
 use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::card::Capability;
-use etcdsh_core::data_source::DataSource;
+use etcdsh_core::data_source::{DataSource, selects_many};
 use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::{self, SettingLayers};
@@ -198,7 +198,7 @@ impl ScriptSession {
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_subject(&self, settings: Record) -> Result<DataSource> {
         let settings = self.redirect_settings(settings)?;
-        let has_profile = settings.get("profile").is_some();
+        let has_profile = settings.get("profile").is_some() || selects_many(&settings);
         let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
         DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.places)
     }

@@ -144,6 +144,12 @@ impl ParamList {
         ParamList { params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS], fits }
     }
 
+    /// Returns the parameters that `A` and `B` declare.
+    pub const fn for_groups<A: Args, B: Args>() -> Self {
+        let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
+        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits }
+    }
+
     /// Returns all parameters: positional, named, shared.
     pub fn all_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
         self.params.into_iter().flatten()

@@ -42,6 +42,7 @@ impl ClusterChange for DefragOperation {
                   defragmentation that this machine measured. With `--restart`, each member is restarted with a setting \
                   that makes it defragment before it serves, from etcd 3.5 on. A static pod keeps that setting in its \
                   manifest.",
+        many: on_many(ClusterPace::InTurn, &[]),
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
         examples: &[
             example!("Show the order and the result of the safety checks", dry_run = true),

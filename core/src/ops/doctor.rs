@@ -51,6 +51,7 @@ impl Operation for DoctorOperation {
                   risk that somebody has to decide about. What could not be checked is listed as not_checked. All members are asked \
                   at once, and again after `--sample`. Nothing is written to the cluster. Some counters of each run are kept on \
                   this machine, so that the next run can tell how fast the database grows.",
+        many: on_many(ClusterPace::AtOnce, &["backups"]),
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
         target: OperationTarget::Settings(&[]),
         examples: &[

@@ -9,8 +9,8 @@ pub(crate) use std::sync::Arc;
 pub(crate) use std::time::{Duration, Instant};
 
 pub(crate) use crate::args::{BadArgument, NoArgs};
-pub(crate) use crate::card::{Capability, OperationCard, OperationTarget};
-use crate::card::{ExampleValue, OperationEffect};
+pub(crate) use crate::card::{Capability, ClusterPace, OperationCard, OperationTarget};
+use crate::card::{ExampleValue, ManyClusters, OperationEffect};
 pub(crate) use crate::change::actions::SaveSnapshot;
 pub(crate) use crate::change::keys::KeySelection;
 pub(crate) use crate::change::observe_keys::observe_keys;
@@ -46,6 +46,7 @@ pub(crate) const READS: OperationCard = OperationCard {
     reads_backup: false,
     read_at: &[],
     runs_until_stopped: false,
+    many: None,
     examples: &[],
     listed_by: &[],
 };
@@ -58,6 +59,11 @@ pub(crate) const fn changes(capability: Capability) -> OperationCard {
 /// The rest of the card of an operation that deletes something for good.
 pub(crate) const fn destroys(capability: Capability) -> OperationCard {
     OperationCard { effect: OperationEffect::Destroys, capability, ..READS }
+}
+
+/// The field `many` of a card: the pace, and the arguments with a folder.
+pub(crate) const fn on_many(pace: ClusterPace, folders: &'static [&'static str]) -> Option<ManyClusters> {
+    Some(ManyClusters { pace, folders, single_switch: None })
 }
 
 /// An example of a card: `example!("Keep the last revisions", keep = 1000, dry_run = true)`. A value is a text, an integer, `true`,

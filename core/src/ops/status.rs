@@ -69,6 +69,7 @@ impl Operation for StatusOperation {
         summary: "Show version, database size and raft state of each member.",
         details: "Members that do not answer are listed first, with an error. If the endpoints reach only a learner or \
                   a gRPC proxy, only the member behind them is listed, without a name.",
+        many: on_many(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
         examples: &[example!("Show the status of every member")],
         ..READS
@@ -164,8 +165,9 @@ impl Operation for HealthOperation {
                   hang cost one timeout in total. If the \
                   profile configures `hosts`, the logs of members that are down are read for the reason. `quorum` \
                   shows what the result means for the cluster.",
+        many: on_many(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
-        examples: &[example!("Check every member")],
+        examples: &[example!("Check every member"), example!("Check many clusters at once", profiles = "prod-*")],
         ..READS
     };
     type Args = NoArgs;
@@ -236,6 +238,7 @@ impl Operation for QuorumOperation {
                   if no voter serves a linearizable read. A voter that serves one proves that there is a quorum, \
                   even if this machine reaches no other. Members with a link to it count as healthy then. A member \
                   that was added but has not started counts as a missing voter, unless it is a learner.",
+        many: on_many(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         examples: &[example!("Check the quorum")],
         ..READS

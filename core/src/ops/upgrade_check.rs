@@ -63,6 +63,7 @@ impl Operation for UpgradeCheck {
                   and each finding names its source. If the profile configures `hosts`, the settings of the members \
                   and their leftovers of the v2 API are checked too. Otherwise the findings say what was not \
                   checked.",
+        many: on_many(ClusterPace::AtOnce, &[]),
         search: &["preflight", "version", "compatible", "minor", "skew", "release"],
         examples: &[
             example!("Check before the next minor version"),

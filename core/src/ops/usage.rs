@@ -63,6 +63,7 @@ impl Operation for UsageOperation {
                   cluster does not return older revisions, so their columns are filled only for a file, passed as \
                   `--db`. Sizes are those of the stored rows. They do not include free pages, which `defrag` \
                   releases. For a cluster, the growth since the last look is shown; the sizes of a look are kept on this machine. The command takes about one kilobyte of memory per prefix, for 100000 prefixes at most.",
+        many: on_many(ClusterPace::FewAtOnce, &[]),
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],

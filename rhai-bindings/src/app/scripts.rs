@@ -7,6 +7,7 @@ use std::sync::Arc;
 use etcdsh_core::foreign_words::find_advice;
 use etcdsh_core::text_file::{decode_text, read_text};
 use etcdsh_core::units::escape_text;
+use etcdsh_core::value::Record;
 use rhai::{AST, Dynamic, Scope, Stmt};
 
 use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
@@ -128,7 +129,7 @@ impl CommandRunner {
     }
 
     /// Checks scripts. Without `--allow`, a grant that the first line of a script lacks is only a warning.
-    pub(super) fn check_files(&self, files: &[PathBuf], allow: &AllowFlag) -> Result<i32, String> {
+    pub(super) fn check_files(&self, files: &[PathBuf], connection: &Record, allow: &AllowFlag) -> Result<i32, String> {
         let mut worst = 0;
         for file in files {
             let (source, text) = match read_script(&file.to_string_lossy()) {
@@ -144,7 +145,7 @@ impl CommandRunner {
             let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
             let grants = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_grants());
             let session =
-                ScriptSession::new(self.session_setup(Default::default(), grants), Arc::clone(&self.interrupt));
+                ScriptSession::new(self.session_setup(connection.clone(), grants), Arc::clone(&self.interrupt));
             let interpreter = Interpreter::with_setup(session, check::keep_all_code);
             for finding in check::lint_script(&interpreter, &source, &text) {
                 if allow.is_empty() && finding.code == check::NOT_ALLOWED {

@@ -2,7 +2,8 @@
 //! value, or samples of its type, as it does when the call runs.
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
-use etcdsh_core::card::Capability;
+use etcdsh_core::blocking::refuse_many;
+use etcdsh_core::card::{Capability, OperationTarget};
 use etcdsh_core::catalogue::CLOSURE_RECORDS;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::value::{Record, Value};
@@ -33,6 +34,10 @@ impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let args = site.args.get(1..).unwrap_or_default();
         let given = self.inspect_arguments(entry.card.name, entry.param_list, args, site.place);
+        let is_many = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
+        if is_many && entry.card.many.is_none() && entry.card.target == OperationTarget::Cluster {
+            self.report_error(refuse_many(&entry.card), site.place);
+        }
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
@@ -225,7 +230,7 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
         (ScriptType::Int(_, Some(NumberUnit::Nanoseconds | NumberUnit::TimeDifference)), Some(Kind::Size)) => {
             Some(("a size", "a duration"))
         }
-        (ScriptType::Cluster | ScriptType::Rows(_) | ScriptType::Range, _) => {
+        (ScriptType::Cluster | ScriptType::Clusters | ScriptType::Rows(_) | ScriptType::Range, _) => {
             argument.value.name().map(|found| ("plain data", found))
         }
         _ => None,

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use etcdsh_core::args::Kind;
+use etcdsh_core::args::{Args, Kind};
+use etcdsh_core::data_source::SelectionArgs;
 use rhai::{Expr, FnCallExpr, Ident, Position};
 
 use super::chains::StepResult;
@@ -181,6 +182,10 @@ impl<'a> FlowChecker<'a> {
     }
 }
 
+fn is_selection(setting: &str) -> bool {
+    SelectionArgs::PARAMS.iter().any(|param| param.name == setting)
+}
+
 fn describe_definition(function: &ScriptFunction) -> String {
     format!(
         "number of parameters in its definition: {}, {}({})",
@@ -241,11 +246,12 @@ impl<'a> FlowChecker<'a> {
         };
         let first = types.first().copied().unwrap_or(&ScriptType::Any);
         let operation = find_operation(site.name);
-        if let Some(entry) = operation
-            .filter(|_| *first == ScriptType::Cluster || self.functions.takes_only_cluster(site.name, types.len()))
-        {
+        if let Some(entry) = operation.filter(|_| {
+            matches!(first, ScriptType::Cluster | ScriptType::Clusters)
+                || self.functions.takes_only_cluster(site.name, types.len())
+        }) {
             self.inspect_operation(entry, site);
-            return (ScriptType::from_shape(entry.shape, site.name), None);
+            return (ScriptType::from_shape(entry.choose_shape(*first == ScriptType::Clusters), site.name), None);
         }
         if operation.is_none() {
             self.inspect_own_arguments(site);
@@ -259,6 +265,9 @@ impl<'a> FlowChecker<'a> {
             return (result, None);
         }
         let refined = match (site.name, types.as_slice()) {
+            ("connect", [ScriptType::Map(settings)]) if settings.fields.keys().any(|name| is_selection(name)) => {
+                Some((ScriptType::Clusters, None))
+            }
             ("exit", _) => Some((ScriptType::Never, None)),
             ("now", _) => Some((ScriptType::Text(TextType::Time), None)),
             ("parse_size", _) => Some((ScriptType::Int(None, Some(NumberUnit::Bytes)), None)),
@@ -493,7 +502,7 @@ impl FlowChecker<'_> {
         let near = suggest_name(name, &known);
         let as_array = !self.functions.list_arities(name, &[&ScriptType::list_of(ScriptType::Any)]).is_empty();
         let (problem, help) = match (receiver, receiver.first().and_then(|value| value.name())) {
-            ([ScriptType::Cluster], _) => {
+            ([ScriptType::Cluster | ScriptType::Clusters], _) => {
                 let operation = docs::find_similar_operation(name).map(|near| format!("did you mean {near}?"));
                 (format!("there is no operation named {name}"), operation.or(near))
             }

@@ -171,7 +171,14 @@ impl<'a> FlowChecker<'a> {
                 self.expect_type(key, &INTEGER, "the index of an array", place);
                 (**item).clone()
             }
-            (ScriptType::Rows(_) | ScriptType::Cluster | ScriptType::Bool(_) | ScriptType::Float(_), _) => {
+            (
+                ScriptType::Rows(_)
+                | ScriptType::Cluster
+                | ScriptType::Clusters
+                | ScriptType::Bool(_)
+                | ScriptType::Float(_),
+                _,
+            ) => {
                 let help =
                     matches!(value, ScriptType::Rows(_)).then(|| "use .first(), .take(n) or .to_array()".to_owned());
                 self.report(
@@ -195,7 +202,9 @@ impl<'a> FlowChecker<'a> {
             return result;
         }
         let help = match (value, find_operation(name)) {
-            (ScriptType::Cluster, Some(entry)) => Some(format!("this is a function: {}", call_usage(entry))),
+            (ScriptType::Cluster | ScriptType::Clusters, Some(entry)) => {
+                Some(format!("this is a function: {}", call_usage(entry)))
+            }
             _ if self.functions.find_result(name, &[value]).is_some() => Some(format!("this is a function: {name}()")),
             _ if name.starts_with("len") || name == "count" => Some("did you mean len?".to_owned()),
             (ScriptType::List(item) | ScriptType::Rows(item), _) if matches!(**item, ScriptType::Map(_)) => {

@@ -41,7 +41,7 @@ fn may_take(param: TypeId, value: &ScriptType) -> bool {
             ScriptType::Char => is::<char>(param),
             ScriptType::Blob => is::<Blob>(param),
             ScriptType::Range => is::<Range<INT>>(param) || is::<RangeInclusive<INT>>(param),
-            ScriptType::Cluster => is::<Cluster>(param),
+            ScriptType::Cluster | ScriptType::Clusters => is::<Cluster>(param),
             ScriptType::List(_) => is::<Array>(param),
             ScriptType::Rows(_) => is::<Rows>(param),
             ScriptType::Map(_) => is::<Map>(param),

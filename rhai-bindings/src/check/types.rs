@@ -33,6 +33,8 @@ pub(super) enum ScriptType {
     Blob,
     Range,
     Cluster,
+    /// The handle of many clusters.
+    Clusters,
     List(Rc<ScriptType>),
     Rows(Rc<ScriptType>),
     Map(Rc<MapType>),
@@ -228,7 +230,7 @@ impl ScriptType {
             ScriptType::Char => "char",
             ScriptType::Blob => "blob",
             ScriptType::Range => "range",
-            ScriptType::Cluster => "Cluster",
+            ScriptType::Cluster | ScriptType::Clusters => "Cluster",
             ScriptType::List(_) => "array",
             ScriptType::Rows(_) => "Rows",
             ScriptType::Map(_) => "map",

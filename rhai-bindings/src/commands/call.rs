@@ -3,10 +3,12 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, ValueEnum};
-use etcdsh_core::args::{BadArgument, is_dry_run_flag};
+use etcdsh_core::args::{Args, BadArgument, is_dry_run_flag};
+use etcdsh_core::blocking::refuse_many;
 use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::data_source::{SelectionArgs, selects_many};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{Column, ColumnRole};
+use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Record;
 
@@ -38,6 +40,8 @@ pub struct PlainCall {
     pub templates: Vec<CommandTemplate>,
     /// Settings that select the cluster or file.
     pub connection: Record,
+    /// True if it works on many clusters.
+    pub is_many: bool,
     /// Output format.
     pub output: OutputFormat,
     /// The file that gets the result.
@@ -68,6 +72,30 @@ impl PlainCall {
         format == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
     }
 
+    /// Returns the shape of the result.
+    pub fn result_shape(&self) -> ReportShape {
+        self.entry.choose_shape(self.is_many)
+    }
+
+    /// Checks that the options fit the number of clusters.
+    ///
+    /// # Errors
+    /// The operation works on one cluster only, or the result for one cluster lacks a column.
+    pub fn check_selection(&self) -> etcdsh_core::Result<()> {
+        if selects_many(&self.connection) && self.entry.card.many.is_none() {
+            return Err(refuse_many(&self.entry.card));
+        }
+        let chosen = self.columns.unwrap_or_default().iter().map(|column| (COLUMNS, column.name));
+        let mut named = chosen.chain(self.sort_by.iter().map(|name| (SORT_BY, name.trim_start_matches('-'))));
+        match named.find(|(_, name)| self.result_shape().columns().iter().all(|column| column.name != *name)) {
+            Some((option, name)) => {
+                let problem = format!("has {name}, a column of the result for many clusters");
+                Err(BadArgument::invalid(option, problem, "leave it out, or pass `--profiles`").into())
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Reads the call of an operation. Returns `None` for a command of `etcdsh` itself.
     ///
     /// # Errors
@@ -77,7 +105,7 @@ impl PlainCall {
         let Some(entry) = find_entry(&name) else { return Ok(None) };
         let mut templates = Vec::new();
         let args = ParamGroup::Operation.read_arguments(matches, entry.all_params(), &mut templates)?;
-        let source = entry.card.target.source_params();
+        let source = entry.card.target.source_params().chain(SelectionArgs::PARAMS);
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
         if output.is_for_monitoring() && !has_verdict(entry) {
@@ -90,7 +118,8 @@ impl PlainCall {
             _ if output == OutputFormat::Raw && args.get("keys_only").is_some() => vec!["key"],
             _ => Vec::new(),
         };
-        let chosen = names.iter().filter_map(|name| entry.shape.columns().iter().find(|column| column.name == *name));
+        let columns = entry.choose_shape(true).columns();
+        let chosen = names.iter().filter_map(|name| columns.iter().find(|column| column.name == *name));
         let show = |column: &Column| match column.role {
             ColumnRole::Exact => *column,
             _ => Column { role: ColumnRole::Plain, ..*column },
@@ -100,6 +129,7 @@ impl PlainCall {
             entry,
             args,
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
+            is_many: selects_many(&connection),
             connection,
             output,
             output_file: matches.try_get_one(OUTPUT_FILE).ok().flatten().filter(|path: &&String| *path != "-").cloned(),

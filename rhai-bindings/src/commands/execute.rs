@@ -14,6 +14,8 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::judgement::Judgement;
+use etcdsh_core::many_clusters::has_failure;
+use etcdsh_core::many_clusters::overview::build_overview;
 use etcdsh_core::monitoring::has_news;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
@@ -90,6 +92,7 @@ impl PlainRunner<'_> {
     /// # Errors
     /// The operation failed.
     pub fn run(&self, call: &PlainCall, subject: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
+        call.check_selection()?;
         call.templates.iter().try_for_each(|template| template.check_program(self.session))?;
         let hooks = call
             .templates
@@ -104,8 +107,7 @@ impl PlainRunner<'_> {
             subject: call
                 .entry
                 .card
-                .target
-                .needs_source(&call.args)
+                .needs_source(&call.args, call.is_many)
                 .then(subject)
                 .transpose()?
                 .inspect(|source| call.readings.note_source(source)),
@@ -115,7 +117,10 @@ impl PlainRunner<'_> {
                 if let OperationEvent::Reading(reading) = event {
                     call.readings.add_reading(reading);
                 }
-                if !call.quiet || matches!(event, OperationEvent::Warning { .. }) {
+                // The overview of many clusters begins with their summary, and monitoring systems get their own.
+                let has_summary = call.is_many && (call.is_for_people(call.output) || call.output.is_for_monitoring());
+                let is_repeated = has_summary && matches!(event, OperationEvent::Summary { .. });
+                if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }
             },
@@ -163,10 +168,14 @@ impl PlainRunner<'_> {
     ) -> std::result::Result<i32, PlainFailure> {
         let (chosen, is_table) = (call.columns, matches!(format, OutputFormat::Table | OutputFormat::Wide));
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
+        let mut columns = call.result_shape().columns();
         let (data, code) = match data {
             ResultData::Value(value) => {
                 let code = call.choose_exit_code(&value);
-                if is_quiet && !has_news(&value).unwrap_or(code >= EXIT_WARNING) {
+                if is_quiet
+                    && !has_news(&value).unwrap_or(code >= EXIT_WARNING)
+                    && !(call.is_many && has_failure(&value))
+                {
                     return Ok(code);
                 }
                 if is_table && is_nothing(&value) {
@@ -178,6 +187,11 @@ impl PlainRunner<'_> {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
+                    table if call.is_for_people(format) && call.is_many => {
+                        let overview;
+                        (overview, columns) = build_overview(call.entry, &table);
+                        overview
+                    }
                     value if call.is_for_people(format) => (call.entry.condense)(value),
                     row @ Value::Record(_) if is_table && call.no_header => Value::List(vec![row]),
                     value => value,
@@ -200,7 +214,7 @@ impl PlainRunner<'_> {
         let writer = ResultWriter {
             format: if format == OutputFormat::Raw && chosen.is_some() { OutputFormat::Lines } else { format },
             layout,
-            columns: chosen.or(Some(call.entry.shape.columns())),
+            columns: chosen.or(Some(columns)),
             language: CommandLanguage::Plain,
         };
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
@@ -234,7 +248,7 @@ impl PlainRunner<'_> {
 
 impl PlainCall {
     pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
-        choose_exit_code(self.entry.shape, value, self.fail_on)
+        choose_exit_code(self, value)
     }
 
     /// Returns true if a monitoring system or a file gets the result.
@@ -277,7 +291,7 @@ impl PlainCall {
         error
             .partial_report()
             .filter(|_| !self.is_monitored())
-            .filter(|rows| matches!((self.entry.shape, rows), (ReportShape::Table(_), Value::List(_))))
+            .filter(|rows| matches!((self.result_shape(), rows), (ReportShape::Table(_), Value::List(_))))
     }
 }
 
@@ -363,10 +377,13 @@ fn is_nothing(value: &Value) -> bool {
 }
 
 /// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was found.
-fn choose_exit_code(shape: ReportShape, value: &Value, fail_on: FailLevel) -> i32 {
+/// The failure for one of many clusters is worse than a warning, and less so than an error.
+fn choose_exit_code(call: &PlainCall, value: &Value) -> i32 {
+    let (shape, fail_on) = (call.result_shape(), call.fail_on);
     match (shape, Judgement::of_result(shape.columns(), value)) {
         (ReportShape::Maybe(_), _) if *value == Value::Null => 1,
         (_, Some(Judgement::Error)) if fail_on != FailLevel::Never => EXIT_ERROR,
+        _ if call.is_many && has_failure(value) => 1,
         (_, Some(Judgement::Warning)) if fail_on == FailLevel::Warning => EXIT_WARNING,
         _ => 0,
     }

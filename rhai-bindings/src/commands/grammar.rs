@@ -2,7 +2,9 @@
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
+use etcdsh_core::args::Args;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
+use etcdsh_core::data_source::SelectionArgs;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{ColumnRole, ReportShape};
 use etcdsh_core::text_commands::TextCommand;
@@ -59,10 +61,17 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.card), param, options));
     let source = entry.card.target.source_params();
     let source = source.map(|param| ParamGroup::Connection.build_argument(None, param, options));
+    // Commands for one cluster take these options too, to explain why they refuse them.
+    let selection =
+        SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));
+    let source = source.chain(selection.map(|option| option.hide(entry.card.many.is_none())));
     let fail_on = has_verdict(entry).then(build_verdict_options).into_iter().flatten();
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
-    let command =
-        command.args(build_output_options()).args(build_choice_options(entry.shape)).args(fail_on).args(source);
+    let command = command
+        .args(build_output_options())
+        .args(build_choice_options(entry.choose_shape(true)))
+        .args(fail_on)
+        .args(source);
     let about = entry.card.summary.trim_end_matches('.');
     if !options.documented {
         return command.about(about);

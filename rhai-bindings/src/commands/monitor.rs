@@ -87,6 +87,7 @@ impl PlainRunner<'_> {
             .unwrap_or_else(|| UNNAMED_CLUSTER.to_owned());
         let mut report = MonitorReport::new(call.entry, readings, UtcTimestamp::now());
         match outcome {
+            Ok(table) if call.is_many => report.add_clusters(table),
             Ok(value) => report.add_result(&cluster, value),
             Err(error) => report.add_failure(&cluster, error.code(), &error.to_single_line()),
         }

@@ -161,6 +161,7 @@ fn placeholder(param: &Param) -> String {
         Kind::Member | Kind::SandboxMember => "MEMBER",
         Kind::List(Kind::Member) => "MEMBER,…",
         Kind::Profile | Kind::Sandbox => "NAME",
+        Kind::List(Kind::Profile) => "PATTERN,…",
         Kind::List(Kind::Choice(_)) => "CODE,…",
         Kind::List(Kind::KeyBytes) => "KEY",
         Kind::List(_) => "TEXT,…",

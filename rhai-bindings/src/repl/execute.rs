@@ -235,6 +235,8 @@ impl InteractiveShell<'_> {
         let Some(matches) = matches else { return Ok(()) };
         let call = PlainCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
         let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else { return Ok(()) };
+        call.is_many |=
+            call.entry.card.many.is_some() && self.find_cluster().is_ok_and(|it| it.is_many(&call.connection));
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
         let (session, output) = (self.interpreter.session.clone(), self.output.clone());

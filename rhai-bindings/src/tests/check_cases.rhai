@@ -383,3 +383,12 @@ print(add.curry(1).call(2));
 let text = "";
 for row in etcd.health() { text += row.name; text += 1; text += '\n'; }
 if confirm(text) && ask("Who?") == "me" && file_exists("a") { wait_until(|| etcd.quorum().verdict == "healthy", "1min"); }
+
+// Many clusters.
+let fleet = connect(#{ profiles: "prod-*", label: ["env=prod"] });
+for one in fleet.quorum() {
+    if one.cluster_state != "fine" { print(`${one.cluster}: ${one.error} ${one.tolerance}`); }
+    print(one.clster); //~ unknown_field did you mean cluster?
+}
+fleet.member_list(); //~ invalid_argument works on one at a time
+print(etcd.health()[0].cluster); //~ unknown_field

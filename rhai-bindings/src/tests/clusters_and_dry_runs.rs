@@ -125,6 +125,7 @@ fn options_of_a_command_keep_its_cluster(
         DataSource::Cluster(profile) => profile.endpoints.iter().map(ToString::to_string).collect(),
         DataSource::File(file) => file.path.display().to_string(),
         DataSource::Recording(path) => path.display().to_string(),
+        DataSource::Clusters(selected) => selected.iter().map(|one| one.name.as_str()).collect(),
     };
     assert_eq!(found, expected);
 }

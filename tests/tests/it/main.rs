@@ -42,6 +42,7 @@ mod load;
 mod log;
 mod lost_answers;
 mod maintain;
+mod many_clusters;
 mod members;
 mod nu_answers;
 mod nu_complete;

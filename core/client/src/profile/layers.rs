@@ -43,9 +43,57 @@ pub struct SettingLayers<'a> {
 /// # Errors
 /// A setting is unknown or invalid, or the profile does not exist. The error names the layer.
 pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Profile> {
+    resolve_with_files(layers, &read_config_files(places)?, places)
+}
+
+/// The profiles that a call can name. The files are read once for all of them.
+pub struct KnownProfiles<'a> {
+    layers: SettingLayers<'a>,
+    files: Vec<(PathBuf, Record)>,
+    places: &'a CallerDirs,
+    /// Their names, sorted.
+    pub names: Vec<String>,
+}
+
+impl<'a> KnownProfiles<'a> {
+    /// Reads the profiles.
+    ///
+    /// # Errors
+    /// `config.toml` cannot be read, or a flag is invalid.
+    pub fn load(layers: SettingLayers<'a>, places: &'a CallerDirs) -> Result<Self> {
+        normalize_layer(layers.flags.clone(), SettingLayer::Flags, places)?;
+        let names = profile_names(layers.shell.as_ref(), places)?;
+        Ok(KnownProfiles { layers, files: read_config_files(places)?, places, names })
+    }
+
+    /// Returns the labels of a profile, even if its other settings are invalid.
+    pub fn find_labels(&self, name: &str) -> Option<BTreeMap<String, String>> {
+        let settings =
+            load_profile(name, self.layers.shell.as_ref().unwrap_or(&Record::new()), &self.files, self.places);
+        let Some(labels) = settings.ok()?.remove("labels") else { return Some(BTreeMap::new()) };
+        labels.as_record()?.iter().map(|(name, value)| Some((name.to_owned(), value.as_text()?.to_owned()))).collect()
+    }
+
+    /// Merges the flags with one profile.
+    ///
+    /// # Errors
+    /// A setting of the profile is unknown or invalid.
+    pub fn resolve(&self, name: &str) -> Result<Profile> {
+        let mut flags = self.layers.flags.clone();
+        flags.insert("profile", name);
+        // Each profile would get a summary of all others.
+        let profiles = self.layers.shell.as_ref().and_then(|shell| shell.get("profiles")?.as_record());
+        let own = profiles.into_iter().flat_map(Record::iter).filter(|(known, _)| normalize_name(known) == name);
+        let own = Value::Record(own.map(|(known, settings)| (known.to_owned(), settings.clone())).collect());
+        let mut shell = self.layers.shell.as_ref().map(|shell| select_settings(shell, |name| name != "profiles"));
+        shell.iter_mut().for_each(|shell| shell.insert("profiles", own.clone()));
+        resolve_with_files(SettingLayers { flags, env: self.layers.env, shell }, &self.files, self.places)
+    }
+}
+
+fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], places: &CallerDirs) -> Result<Profile> {
     let (mut merged, mut name, mut switches) = (Record::new(), None, TransportSwitches::default());
     let mut sources = SettingSources::default();
-    let files = read_config_files(places)?;
     let shell = layers.shell.unwrap_or_default();
     let stored = std::iter::once((SettingLayer::Shell, &shell));
     let stored = stored.chain(files.iter().map(|(path, file)| (SettingLayer::File(path), file)));
@@ -67,7 +115,7 @@ pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result
         if let Some(chosen) = &chosen {
             fill_missing(
                 &mut settings,
-                normalize_layer(load_profile(chosen, &shell, &files, places)?, SettingLayer::Profile(chosen), places)?,
+                normalize_layer(load_profile(chosen, &shell, files, places)?, SettingLayer::Profile(chosen), places)?,
             );
         }
         let overrides_endpoints = has_endpoints(&merged);
@@ -172,7 +220,7 @@ fn select_settings(layer: &Record, is_wanted: impl Fn(&str) -> bool) -> Record {
 }
 
 /// Normalizes accented letters, which can be one character or two.
-pub(super) fn normalize_name(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     name.nfc().collect()
 }
 

@@ -15,8 +15,8 @@ pub use backups::{AddressingStyle, CredentialSource, StoreSettings, find_identit
 pub use discovery::discover_endpoints;
 pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
 pub use layers::{
-    PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, profile_names, read_config_files,
-    resolve_profile,
+    KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
+    profile_names, read_config_files, resolve_profile,
 };
 pub use summary::{EffectiveSetting, ProfileSummary, describe_profiles};
 

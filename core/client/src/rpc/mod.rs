@@ -67,6 +67,11 @@ pub use writer::{AccessChange, ClusterWriter, CreatedKeys, LeaseLock, LeaseLockH
 /// Delay after which a read is also sent to the next endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
+/// Returns the last member list that any process has read through the endpoints of a profile.
+pub fn read_remembered_members(state: &Path, profile: &Profile) -> Option<ClusterMembership> {
+    read_note(&build_path(state, profile))
+}
+
 /// Client for one cluster.
 pub struct Cluster {
     context: Arc<ClusterContext>,

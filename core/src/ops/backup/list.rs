@@ -94,6 +94,7 @@ impl Operation for BackupList {
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
                   are listed too, from the folder and its direct subfolders. Without its key, an encrypted backup is checked by its \
                   SHA-256. If `backup follow` writes there, a line shows the times that can be restored, and their gaps.",
+        many: on_many(ClusterPace::FewAtOnceIf("check"), &["folder"]),
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,

@@ -7,6 +7,7 @@ mod problems;
 
 use crate::args::{Args as _, complete_args};
 use crate::caller_dirs::CallerDirs;
+use crate::card::ManyClusters;
 use crate::change::engine::lock::{DutyLock, MachineLock};
 use crate::change::guard::RefusalCode;
 use crate::change::judge::FindingCode;
@@ -132,6 +133,11 @@ impl Operation for MaintainOperation {
                   defrag_allow, quota, drill_every, etcd, ignore, sample and follow. Without rules it deletes and defragments \
                   nothing. A problem is in the news when it begins, grows worse and ends; until then it decides the verdict. Of two \
                   runs at once, also on two machines, one does the work, and the other has the verdict busy.",
+        many: Some(ManyClusters {
+            pace: ClusterPace::FewAtOnce,
+            folders: &["backups"],
+            single_switch: Some("install"),
+        }),
         search: &["cron", "cronjob", "timer", "systemd", "schedule", "unattended", "upkeep", "prometheus"],
         target: OperationTarget::Settings(&[]),
         examples: &[
