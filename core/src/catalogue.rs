@@ -18,6 +18,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::can::CanOperation>(),
     make_entry::<ops::doctor::DoctorOperation>(),
     make_entry::<ops::maintain::MaintainOperation>(),
+    make_entry::<ops::report::ReportOperation>(),
     make_entry::<ops::record::RecordOperation>(),
     make_entry::<ops::alarm::AlarmList>(),
     make_entry::<ChangeOperation<ops::alarm::AlarmDisarm>>(),

@@ -56,6 +56,7 @@ impl StandardStreams {
                     ("member replace" | "space recover", "snapshot") => {
                         return refuse("cannot be standard output: the change relies on this file");
                     }
+                    ("report", "path") => return refuse("cannot be standard output"),
                     ("snapshot save", "path") => {
                         streams.writes_output = true;
                         given.insert(name, "/dev/stdout");

@@ -72,6 +72,7 @@ mod repl;
 mod repl_session;
 mod repl_words;
 mod replay;
+mod report_page;
 mod restart_after_reboot;
 mod restore_data_dirs;
 mod restore_endpoints;

@@ -1,0 +1,222 @@
+//! The operation `report`. It gathers the results of other operations, and `page` makes one HTML page of them.
+
+mod page;
+
+use std::cell::RefCell;
+use std::io::Read;
+
+use futures_util::future::{join, join3};
+use tokio::time::timeout;
+
+use super::backup::list::{BackupList, BackupRow};
+use super::change::{ChangeList, ChangeRunRow};
+use super::doctor::{ClusterExam, check_sample, examine_cluster};
+use super::prelude::*;
+use super::status::{HealthOperation, HealthRow, StatusOperation, StatusRow};
+use super::usage::{UsageOperation, UsageRow, build_grouping};
+use crate::args::{Args as _, complete_args};
+use crate::change::judge::facts::{ClusterFacts, Fact};
+use crate::change::judge::finding::build_rows;
+use crate::change::judge::{DoctorRow, FindingCode};
+use crate::change::unreachable_cluster::find_other_members;
+use crate::file::NewFile;
+use crate::profile::{Profile, discover_endpoints};
+use crate::rpc::read_remembered_members;
+use crate::wait::await_response;
+
+args! {
+    pub struct Args(
+        /// File to write. An earlier report is replaced, but no other file.
+        path: PathBuf,
+    ) {
+        /// Number of key parts that form a prefix, as for `usage`; 0 shows no part of any key.
+        depth: i64 = 2,
+        /// Time between the two looks at the members, as for `doctor`.
+        sample: ElapsedTime = "4s",
+        /// Folder with the backups; by default `backups` of the profile.
+        backups: Option<PathBuf>,
+    }
+}
+
+record! {
+    /// A page that was written.
+    pub struct PageReport {
+        /// The result in a sentence.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        summary: String,
+        /// The file.
+        #[role(Detail)]
+        path: String,
+        /// The size of the file.
+        #[role(Detail)]
+        size: ByteSize,
+        /// The parts of the page that could not be read.
+        #[role(Detail)]
+        unread: Vec<String>,
+    }
+}
+
+pub(crate) struct ReportOperation;
+
+/// Time limit for the list of backups. A silent store takes minutes to fail.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The content of a page. Each part is there, or has the reason why it is not.
+struct PageContent {
+    name: String,
+    cluster_id: Option<ClusterId>,
+    time: UtcTimestamp,
+    findings: Fact<Vec<DoctorRow>>,
+    /// What `doctor` has gathered, with the certificates and its earlier visits.
+    facts: Fact<ClusterFacts>,
+    members: Fact<Vec<(HealthRow, Option<StatusRow>)>>,
+    prefixes: Fact<Vec<UsageRow>>,
+    changes: Fact<Vec<ChangeRunRow>>,
+    /// None if no folder is configured.
+    backups: Option<Fact<Vec<BackupRow>>>,
+    /// The sentences of `backup list`, such as the times that can be restored.
+    backup_notes: Vec<String>,
+}
+
+impl Operation for ReportOperation {
+    const CARD: OperationCard = OperationCard {
+        name: "report",
+        summary: "Write one HTML page about the cluster, for a colleague or a ticket.",
+        details: "The page shows findings, members, space by key prefix, growth, certificates, and the last changes and backups. It has \
+                  no scripts, and loads nothing from elsewhere. It has no values, passwords or private keys, and of the keys only \
+                  prefixes. A part that cannot be read says why, so a sick cluster gets its page too. The members are asked as by \
+                  `doctor`, and all keys are read once, as by `usage`. Only its owner can read the file.",
+        search: &["html", "page", "ticket", "share", "overview", "browser"],
+        capability: Capability::Snapshot,
+        target: OperationTarget::Settings(&[]),
+        examples: &[example!("Write a page about the cluster", path = "prod.html")],
+        ..READS
+    };
+    type Args = Args;
+    type Report = PageReport;
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<PageReport> {
+        let sample = check_sample(args.sample)?;
+        build_grouping(args.depth, "/".to_owned())?;
+        check_replaceable(&args.path)?;
+        let mut file = NewFile::create(&args.path, true)?;
+        let content = gather_content(ctx, sample, &args).await?;
+        let (text, unread) = page::render_page(&content);
+        file.write(text.as_bytes())?;
+        file.finish()?;
+        let path = args.path.to_string_lossy().into_owned();
+        let missing = if unread.is_empty() { String::new() } else { format!("; not read: {}", unread.join(", ")) };
+        let summary = format!("wrote {path}: {}{missing}", page::describe_state(&content.findings).1);
+        Ok(PageReport { summary, path, size: ByteSize::new(text.len() as u64), unread })
+    }
+}
+
+fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
+    let mut head = Vec::new();
+    let is_readable = |head| std::fs::File::open(path).and_then(|file| file.take(400).read_to_end(head)).is_ok();
+    if !path.is_file() || (is_readable(&mut head) && (head.is_empty() || page::is_own_page(&head))) {
+        return Ok(());
+    }
+    Err(BadArgument::invalid("path", "is a file, but not a report", "pass another path, or delete the file first"))
+}
+
+async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
+    let profile = ctx.require_settings()?;
+    let folder = args.backups.clone().or_else(|| profile.backups.clone());
+    let members = async {
+        let live = connect(ctx, profile).await.map_err(|error| error.to_single_line())?;
+        Ok((read_members(&live).await, live))
+    };
+    let notes = RefCell::new(Vec::new());
+    let keep_note = |event: &OperationEvent| match event {
+        OperationEvent::Summary { message } | OperationEvent::Warning { message } => {
+            notes.borrow_mut().push(message.clone())
+        }
+        _ => {}
+    };
+    let listing = CallContext { events: &keep_note, settings: ctx.settings.clone(), ..ctx.for_part() };
+    let (exam, members, backups) =
+        join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, folder)).await;
+    let (findings, facts) = split_exam(exam);
+    let (members, prefixes) = match members {
+        // The keys are read last, so that this load is not among the findings.
+        Ok((Ok(members), live)) => {
+            let usage = run_part::<UsageOperation>(&live, [("depth", args.depth.into())].into_iter().collect());
+            (Ok(members), await_response(ctx, "all keys are read", "their sizes are summed up", usage).await)
+        }
+        Ok((Err(why), _)) | Err(why) => (Err(why), Err("no member could be asked".to_owned())),
+    };
+    let remembered = || Some(read_remembered_members(&ctx.caller_dirs().state, profile)?.cluster_id);
+    let cluster_id = facts.as_ref().ok().map(|facts| facts.view.cluster_id).or(profile.cluster_id).or_else(remembered);
+    let changes = match cluster_id {
+        Some(id) => keep_rows(run_part::<ChangeList>(ctx, Record::new()).await, |run| run.cluster_id == id),
+        None => Err("the ID of the cluster is not known".to_owned()),
+    };
+    let is_own = |backup: &BackupRow| backup.cluster_id.zip(cluster_id).is_none_or(|(its, own)| its == own);
+    let (name, backups) = (profile.display_name(), backups.map(|backups| keep_rows(backups, is_own)));
+    Ok(PageContent {
+        name,
+        cluster_id,
+        time: UtcTimestamp::now(),
+        findings,
+        facts,
+        members,
+        prefixes,
+        changes,
+        backups,
+        backup_notes: notes.take(),
+    })
+}
+
+async fn connect<'c>(ctx: &'c CallContext<'_>, profile: &Profile) -> Result<CallContext<'c>> {
+    let profile =
+        if profile.discovery.is_some() { discover_endpoints(profile.clone()).await? } else { profile.clone() };
+    let live = ctx.with_cluster(Arc::new(Cluster::new(profile)?));
+    find_other_members(&live).await?;
+    Ok(live)
+}
+
+/// Runs an operation, with the defaults of the arguments that are not given.
+async fn run_part<O: Operation>(ctx: &CallContext<'_>, given: Record) -> Fact<O::Report> {
+    let run = async {
+        let args = complete_args(&[O::Args::PARAMS], given, &|path| path.into())?;
+        Box::pin(O::run(ctx, O::Args::read(args)?)).await
+    };
+    run.await.map_err(|error| error.to_single_line())
+}
+
+fn keep_rows<T>(rows: Fact<Vec<T>>, is_wanted: impl Fn(&T) -> bool) -> Fact<Vec<T>> {
+    rows.map(|rows| rows.into_iter().filter(is_wanted).collect())
+}
+
+/// Returns the rows of `doctor`, and its facts.
+fn split_exam(exam: Result<ClusterExam>) -> (Fact<Vec<DoctorRow>>, Fact<ClusterFacts>) {
+    let no_facts = || "no member could be asked".to_owned();
+    match exam {
+        Ok(ClusterExam { mut findings, facts, .. }) => {
+            findings.retain(|finding| finding.code != FindingCode::CORRUPTION_CHECKS_OFF);
+            (
+                Ok(build_rows(findings, facts.as_ref().map_or(0, |facts| facts.members.len()))),
+                facts.ok_or_else(no_facts),
+            )
+        }
+        Err(error) => (Err(error.to_single_line()), Err(no_facts())),
+    }
+}
+
+async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<StatusRow>)>> {
+    let (health, status) =
+        join(run_part::<HealthOperation>(ctx, Record::new()), run_part::<StatusOperation>(ctx, Record::new())).await;
+    let status = status.unwrap_or_default();
+    let add_status = |row: HealthRow| {
+        let own = status.iter().find(|status| status.member_id == row.member_id).cloned();
+        (row, own)
+    };
+    Ok(health?.into_iter().map(add_status).collect())
+}
+
+async fn read_backups(ctx: &CallContext<'_>, folder: Option<PathBuf>) -> Option<Fact<Vec<BackupRow>>> {
+    let folder = folder?.to_string_lossy().into_owned();
+    let list = run_part::<BackupList>(ctx, [("folder", folder.as_str().into())].into_iter().collect());
+    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{folder} does not answer in time"))))
+}

@@ -1,0 +1,362 @@
+//! The HTML of a report. The templates escape all markup in the texts that they get.
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use super::PageContent;
+use crate::change::judge::DoctorRow;
+use crate::change::judge::checks::list_used_authorities;
+use crate::change::judge::facts::{ClusterFacts, Fact};
+use crate::judgement::Judgement;
+use crate::ops::backup::list::BackupRow;
+use crate::ops::change::ChangeRunRow;
+use crate::ops::status::{HealthRow, StatusRow};
+use crate::ops::usage::UsageRow;
+use crate::releases::ReleaseSeverity;
+use crate::rpc::CertificateFacts;
+use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, UtcTimestamp, escape_text, escape_word, format_minutes};
+
+const STYLE: &str = include_str!("page.css");
+/// The browser loads and runs nothing, whatever the page has in it.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
+/// The number of prefixes with their own row; `page.css` has a colour for each.
+const MAX_PREFIXES: usize = 12;
+/// The number of changes, and of backups.
+const MAX_ROWS: usize = 10;
+/// The number of characters of a prefix that are shown.
+const MAX_PREFIX_LENGTH: usize = 120;
+
+/// Returns true if a file begins like a report.
+pub(super) fn is_own_page(head: &[u8]) -> bool {
+    String::from_utf8_lossy(head).contains(&render_generator().0)
+}
+
+fn render_generator() -> Markup {
+    html! { meta name="generator" content="etcdsh report"; }
+}
+
+/// Returns the page, and the titles of the parts that could not be read.
+pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
+    let PageContent { name, cluster_id, time, findings, facts, members, prefixes, changes, backups, backup_notes } =
+        content;
+    let no_backups = || Ok(html! { p.note { "The profile names no folder with backups." } });
+    let parts = [
+        ("Findings", findings.as_deref().map(render_findings)),
+        ("Members", members.as_deref().map(render_members)),
+        ("Space", prefixes.as_deref().map(render_space)),
+        ("Growth", facts.as_ref().map(render_growth)),
+        ("Certificates", facts.as_ref().map(render_certificates)),
+        ("Changes", changes.as_deref().map(render_changes)),
+        (
+            "Backups",
+            backups
+                .as_ref()
+                .map_or_else(no_backups, |it| it.as_deref().map(|it| render_backups(it, backup_notes, *time))),
+        ),
+    ];
+    let (class, state) = describe_state(findings);
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                (render_generator())
+                meta http-equiv="Content-Security-Policy" content=(POLICY);
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "etcd cluster " (name) }
+                style { (PreEscaped(STYLE)) }
+            }
+            body {
+                header {
+                    h1 { "etcd cluster " (render_name(name)) }
+                    p.state.(class) { (state) }
+                    p.note {
+                        (format_minutes(time.0))
+                        @if let Some(id) = cluster_id { " · cluster ID " (id) }
+                        " · etcdsh " (env!("CARGO_PKG_VERSION"))
+                    }
+                }
+                @for (title, part) in &parts {
+                    section id=(title.to_lowercase()) {
+                        h2 { (title) }
+                        @match part {
+                            Ok(part) => (part),
+                            Err(why) => p.unread { strong { "This part could not be read: " } (render_message(why)) },
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let unread = parts.iter().filter(|(_, part)| part.is_err()).map(|(title, _)| title.to_lowercase());
+    // No character that controls or reorders text gets into the file, from whichever part it comes.
+    (escape_text(&page.0) + "\n", unread.collect())
+}
+
+/// Returns the class and the words for the state of the cluster.
+pub(super) fn describe_state(findings: &Fact<Vec<DoctorRow>>) -> (&'static str, String) {
+    let Ok(findings) = findings else { return ("bad", "the cluster could not be checked".to_owned()) };
+    let [errors, warnings] = [ReleaseSeverity::Error, ReleaseSeverity::Warning].map(|severity| {
+        let count = findings.iter().filter(|finding| finding.severity == severity).count();
+        (count > 0).then(|| format!("{count} {severity}{}", if count == 1 { "" } else { "s" }))
+    });
+    match (errors, warnings) {
+        (Some(errors), Some(warnings)) => ("bad", format!("{errors}, {warnings}")),
+        (Some(errors), None) => ("bad", errors),
+        (None, Some(warnings)) => ("risky", warnings),
+        (None, None) => ("good", "no errors or warnings".to_owned()),
+    }
+}
+
+/// Renders a name so that its direction of writing does not move the text around it.
+fn render_name(name: &str) -> Markup {
+    html! { bdi { (escape_word(name)) } }
+}
+
+/// Renders a sentence of etcdsh, whose commands are in backticks.
+fn render_message(text: &str) -> Markup {
+    let has_pairs = text.matches('`').count().is_multiple_of(2);
+    html! {
+        @for (number, part) in text.split(|character| character == '`' && has_pairs).enumerate() {
+            @if number % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+fn render_word(word: &str) -> Markup {
+    let class = Judgement::of_word(word).map_or("plain", |judgement| match judgement {
+        Judgement::Good => "good",
+        Judgement::Warning => "risky",
+        Judgement::Error => "bad",
+    });
+    html! { span.word.(class) { (word.replace('_', " ")) } }
+}
+
+/// Renders a value that is not broken across lines, or nothing.
+fn render_value(value: Option<impl std::fmt::Display>) -> Markup {
+    html! { @if let Some(value) = value { span.value { (value) } } }
+}
+
+/// Renders a table without its empty columns. A narrow screen shows each row as a block, with the titles beside the cells.
+fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [Markup; N]>) -> Markup {
+    let rows: Vec<_> = rows.collect();
+    let is_used = |at: usize| rows.iter().any(|row| row.get(at).is_some_and(|cell| !cell.0.is_empty()));
+    html! {
+        table {
+            thead { tr { @for (at, title) in titles.iter().enumerate() { @if is_used(at) { th scope="col" { (title) } } } } }
+            tbody {
+                @for row in &rows {
+                    tr {
+                        @for (at, (title, cell)) in titles.iter().zip(row).enumerate() {
+                            @if is_used(at) { td data-title=(title) { @if !cell.0.is_empty() { div { (cell) } } } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_findings(findings: &[DoctorRow]) -> Markup {
+    html! {
+        @if findings.is_empty() { p.note { "Nothing was found." } }
+        @for finding in findings {
+            article {
+                p {
+                    (render_word(finding.severity.word())) " " strong { (finding.code) }
+                    @if let Some(member) = &finding.member { " · " (render_name(member)) }
+                }
+                p { (render_message(&finding.message)) }
+                p.note { "What to do: " (render_message(&finding.remedy)) }
+            }
+        }
+    }
+}
+
+fn render_members(members: &[(HealthRow, Option<StatusRow>)]) -> Markup {
+    let name = |row: &HealthRow| render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()));
+    let render_row = |(row, status): &(HealthRow, Option<StatusRow>)| {
+        let status = status.as_ref();
+        let quota = status.and_then(|it| Some(format!("{:.0} % of {}", it.quota_usage?.0 * 100.0, it.db_quota?)));
+        [
+            name(row),
+            render_word(row.verdict.word()),
+            render_value(Some(row.role)),
+            render_value(status.and_then(|status| status.version.as_ref())),
+            render_value(status.and_then(|status| status.db_size)),
+            render_value(status.and_then(|status| status.db_free)),
+            render_value(quota),
+            render_value(status.and_then(|status| status.lag)),
+            html! { @if let Some(endpoint) = &row.endpoint { (endpoint) } },
+        ]
+    };
+    let titles = ["Member", "Health", "Role", "Version", "Database", "Free", "Quota", "Lag", "Endpoint"];
+    html! {
+        (render_table(titles, members.iter().map(render_row)))
+        @for (row, _) in members {
+            @if let Some(error) = &row.error { p.note { (name(row)) ": " (render_message(error)) } }
+        }
+    }
+}
+
+fn render_prefix(row: &UsageRow) -> Markup {
+    let Some(prefix) = &row.prefix else { return html! { "further prefixes" } };
+    let text = std::str::from_utf8(&prefix.0).map_or_else(|_| prefix.0.escape_ascii().to_string(), str::to_owned);
+    let shown: String = text.chars().take(MAX_PREFIX_LENGTH).collect();
+    html! {
+        @if text.is_empty() { "without a prefix" } @else { code { (render_name(&shown)) } }
+        @if shown.len() < text.len() { "…" }
+    }
+}
+
+fn format_change(bytes: i64) -> String {
+    format!("{}{}", if bytes > 0 { "+" } else { "" }, ByteSize(bytes))
+}
+
+fn render_space(prefixes: &[UsageRow]) -> Markup {
+    let sum = |rows: &[UsageRow]| {
+        let growth = rows.iter().filter_map(|row| row.growth).map(|growth| growth.0).reduce(i64::saturating_add);
+        (rows.iter().map(|row| row.keys).sum::<i64>(), rows.iter().map(|row| row.size.0).sum::<i64>(), growth)
+    };
+    let ((keys, total, _), (large, small)) = (sum(prefixes), prefixes.split_at(prefixes.len().min(MAX_PREFIXES)));
+    let mut groups: Vec<_> = large.iter().map(|row| (render_prefix(row), sum(std::slice::from_ref(row)))).collect();
+    groups.extend((!small.is_empty()).then(|| (html! { (small.len()) " others" }, sum(small))));
+    let percent = |size: i64| ShareOfWhole::of(size, total).map_or(0.0, |share| share.0 * 100.0);
+    let starts =
+        groups.iter().scan(0, |start, (_, (_, size, _))| Some((std::mem::replace(start, *start + size), *size)));
+    let render_row = |(number, (prefix, (keys, size, growth))): (usize, &(Markup, (i64, i64, Option<i64>)))| {
+        [
+            html! { span class={ "swatch c" (number) } {} (prefix) },
+            render_value(Some(ByteSize(*size))),
+            render_value(Some(format!("{:.1} %", percent(*size)))),
+            render_value(Some(keys)),
+            render_value(growth.map(format_change)),
+        ]
+    };
+    html! {
+        p { "Keys: " (keys) ". Their newest revisions take " (ByteSize(total)) "." }
+        @if !groups.is_empty() {
+            svg.shares role="img" aria-label="The share of each prefix, as in the table below" {
+                @for (number, (start, size)) in starts.enumerate() {
+                    rect class={ "c" (number) } x=(format!("{:.2}%", percent(start))) width=(format!("{:.2}%", percent(size))) height="100%" {}
+                }
+            }
+            (render_table(["Prefix", "Size", "Share", "Keys", "Growth"], groups.iter().enumerate().map(render_row)))
+        }
+        @if let Some(since) = prefixes.iter().find_map(|row| row.growth_since) {
+            p.note { "The growth is that since " (format_minutes(since.0)) "." }
+        }
+    }
+}
+
+fn render_growth(facts: &ClusterFacts) -> Markup {
+    let visits = facts.visits.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
+    let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
+    let points: Vec<(i64, i64)> = visits.chain(current.map(|size| (facts.now.0, size))).collect();
+    let [(start, first), .., (end, last)] = points.as_slice() else {
+        let note = "This machine has no earlier size of the database. Each `doctor` or `report` notes one, at most once an hour.";
+        return html! { p.note { (render_message(note)) } };
+    };
+    let highest = points.iter().map(|(_, size)| *size).max().unwrap_or_default();
+    let scale = |part, whole| ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0);
+    let place = |(time, size): &(i64, i64)| {
+        format!("{:.2},{:.2}", scale(time - start, end - start), 100.0 - scale(*size, highest))
+    };
+    let line = points.iter().map(place).collect::<Vec<_>>().join(" ");
+    html! {
+        p {
+            "The part of the database in use went from " (ByteSize(*first)) " to " (ByteSize(*last)) " in "
+            (ElapsedTime(end - start).to_words()) ": " (format_change(last - first)) "."
+        }
+        p.note { (ByteSize(highest)) }
+        svg.curve role="img" aria-label="The size in use over time" viewBox="0 0 100 100" preserveAspectRatio="none" {
+            polygon points={ "0,100 " (line) " 100,100" } {}
+            polyline points=(line) {}
+        }
+        p.note.axis { span { (format_minutes(*start)) } span { (format_minutes(*end)) } }
+    }
+}
+
+fn render_certificates(facts: &ClusterFacts) -> Markup {
+    let mut all: Vec<(Markup, &CertificateFacts)> = Vec::new();
+    let mut unread = Vec::new();
+    for (member, known) in facts.each_member() {
+        let name = render_name(&member.member.display_name());
+        let ports = [("client", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())];
+        for (port, presented) in ports {
+            all.extend(
+                presented.and_then(|it| it.chain.first()).map(|leaf| (html! { (name) ", " (port) " port" }, leaf)),
+            );
+        }
+        let has_tls = member.member.client_urls.iter().any(|url| url.starts_with("https"));
+        unread.extend((has_tls && !matches!(known.client_port, Some(Ok(_)))).then_some(name));
+    }
+    all.extend(facts.own_certificates.first().map(|own| (html! { "this client" }, own)));
+    all.extend(
+        facts
+            .authorities
+            .iter()
+            .filter(|it| list_used_authorities(facts).contains(it))
+            .map(|authority| (html! { "authority" }, authority)),
+    );
+    all.sort_by_key(|(_, certificate)| certificate.not_after);
+    let render_row = |(owner, certificate): &(Markup, &CertificateFacts)| {
+        let days = certificate.not_after.0.saturating_sub(facts.now.0) / 86_400_000_000_000;
+        let left = match days {
+            _ if certificate.not_after < facts.now => html! { span.word.bad { "expired" } },
+            _ => render_value(Some(days)),
+        };
+        let end = render_value(Some(format_minutes(certificate.not_after.0)));
+        [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, left]
+    };
+    html! {
+        @if all.is_empty() && unread.is_empty() { p.note { "No certificate was seen." } }
+        @if !all.is_empty() {
+            (render_table(["Of", "Subject", "Issuer", "Valid until", "Days left"], all.iter().map(render_row)))
+        }
+        @for name in unread { p.note { "The certificate of the client port of " (name) " could not be read." } }
+    }
+}
+
+fn render_changes(runs: &[ChangeRunRow]) -> Markup {
+    let render_row = |run: &ChangeRunRow| {
+        [
+            render_value(Some(format_minutes(run.started.0))),
+            render_name(&run.operation),
+            render_word(run.state.word()),
+            render_value(Some(format!("{} of {}", run.done, run.steps))),
+            html! { code { (run.id) } },
+        ]
+    };
+    html! {
+        p.note { "Changes that etcdsh has made to this cluster, by this user on this machine: " (runs.len()) "." }
+        @if !runs.is_empty() {
+            (render_table(["Started", "Command", "State", "Steps", "Run"], runs.iter().take(MAX_ROWS).map(render_row)))
+        }
+    }
+}
+
+fn render_backups(backups: &[BackupRow], notes: &[String], now: UtcTimestamp) -> Markup {
+    let is_sound = |backup: &&BackupRow| backup.verified && backup.error.is_none();
+    let sound = || backups.iter().filter(is_sound);
+    let render_row = |backup: &BackupRow| {
+        let state = match &backup.error {
+            Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error)) },
+            None => render_word(if backup.verified { "sound" } else { "damaged" }),
+        };
+        let time = render_value(backup.time.map(|time| format_minutes(time.0)));
+        [time, state, render_value(backup.revision), render_value(backup.size), html! { code { (backup.path) } }]
+    };
+    html! {
+        @match sound().find_map(|backup| backup.time) {
+            Some(time) => p {
+                "Sound backups: " (sound().count()) " of " (backups.len()) ". The newest is "
+                (ElapsedTime(now.0.saturating_sub(time.0).max(0)).to_words()) " old."
+            },
+            None => p { "The folder has no sound backup of this cluster." },
+        }
+        @for note in notes.iter().rev().take(MAX_ROWS) { p { (render_message(note)) } }
+        @if !backups.is_empty() {
+            (render_table(["Time", "State", "Revision", "Size", "File"], backups.iter().take(MAX_ROWS).map(render_row)))
+        }
+    }
+}
