@@ -190,6 +190,11 @@ pub fn summarize_clusters(results: &[ClusterResult]) -> String {
     format!("{} cluster{}: {}", results.len(), if results.len() == 1 { "" } else { "s" }, counts.join(", "))
 }
 
+/// Returns true for such a count. The summary of a single cluster begins with its name.
+pub fn is_count_of_clusters(summary: &str) -> bool {
+    summary.split_once(" cluster").is_some_and(|(count, _)| count.parse::<usize>().is_ok())
+}
+
 /// Returns the columns of the rows of a table inside a result.
 fn find_inner_columns(column: &Column) -> Option<&'static [Column]> {
     match column.kind {
@@ -198,6 +203,6 @@ fn find_inner_columns(column: &Column) -> Option<&'static [Column]> {
     }
 }
 
-fn has_verdict(columns: &[Column]) -> bool {
+pub(crate) fn has_verdict(columns: &[Column]) -> bool {
     columns.iter().any(|column| column.role == ColumnRole::Verdict)
 }

@@ -18,7 +18,7 @@ use crate::data_source::{ClusterFailure, DataSource, SelectedProfile};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::id::ClusterId;
-use crate::many_clusters::{ClusterResult, ClusterState, join_clusters, summarize_clusters};
+use crate::many_clusters::{ClusterResult, ClusterState, has_verdict, join_clusters, summarize_clusters};
 use crate::operation::CatalogueEntry;
 use crate::profile::Profile;
 use crate::report::OperationOutput;
@@ -211,7 +211,7 @@ impl SharedCall<'_> {
             subject: Some(DataSource::Cluster(profile.clone())),
             places: self.places,
             hooks: &[],
-            events: &|event| name_event(name, event).iter().for_each(events),
+            events: &|event| name_event(self.entry, name, event).iter().for_each(events),
             input: None,
             output: None,
             secrets: &refuse_secret,
@@ -302,12 +302,13 @@ fn append_name(argument: &str, folder: &mut Value, name: &str) -> Result<(), Bad
     }
 }
 
-/// Returns an event of one cluster with its name. Its summary is left out, because there is one for all.
-fn name_event(name: &str, event: &OperationEvent) -> Option<OperationEvent> {
+/// Returns an event of one cluster with its name. The summary of a verdict is left out, because there is one for all.
+fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Option<OperationEvent> {
     let mut event = event.map_messages(|text| add_profile(text, name));
     match &mut event {
-        OperationEvent::Summary { .. } => return None,
-        OperationEvent::Warning { message: text }
+        OperationEvent::Summary { .. } if has_verdict(entry.shape.columns()) => return None,
+        OperationEvent::Summary { message: text }
+        | OperationEvent::Warning { message: text }
         | OperationEvent::Step { step: text, .. }
         | OperationEvent::Intent { step: text, .. }
         | OperationEvent::Acted { step: text, .. }

@@ -14,8 +14,8 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::judgement::Judgement;
-use etcdsh_core::many_clusters::has_failure;
 use etcdsh_core::many_clusters::overview::build_overview;
+use etcdsh_core::many_clusters::{has_failure, is_count_of_clusters};
 use etcdsh_core::monitoring::has_news;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
@@ -119,7 +119,8 @@ impl PlainRunner<'_> {
                 }
                 // The overview of many clusters begins with their summary, and monitoring systems get their own.
                 let has_summary = call.is_many && (call.is_for_people(call.output) || call.output.is_for_monitoring());
-                let is_repeated = has_summary && matches!(event, OperationEvent::Summary { .. });
+                let is_repeated = has_summary
+                    && matches!(event, OperationEvent::Summary { message } if is_count_of_clusters(message));
                 if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }

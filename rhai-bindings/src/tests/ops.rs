@@ -35,6 +35,7 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         target: OperationTarget::Nothing,
         reads_backup: false,
         read_at: &[],
+        runs_until_stopped: false,
         many: None,
         examples: &[],
         listed_by: &[],
