@@ -39,7 +39,6 @@ const fn card(name: &'static str, capability: Capability) -> OperationCard {
         many: None,
         examples: &[],
         listed_by: &[],
-        runs_until_stopped: false,
     }
 }
 

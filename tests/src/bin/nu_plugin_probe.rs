@@ -43,7 +43,6 @@ const fn card(name: &'static str) -> OperationCard {
         many: None,
         examples: &[],
         listed_by: &[],
-        runs_until_stopped: false,
     }
 }
 
