@@ -2,13 +2,14 @@
 //! encrypted one stays encrypted. The copy serves later calls while the store shows the same object.
 
 use std::fs::{DirBuilder, File, FileTimes, OpenOptions};
+use std::io::{Read, Seek};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::digest::{Context as Digest, SHA256, digest};
 
 use crate::caller_dirs::split_store_address;
 use crate::context::CallContext;
@@ -78,8 +79,38 @@ pub(crate) async fn fetch_object(
         check_free_space(&file, &folder, needed).map_err(|error| error.with_help(help))?;
     }
     ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
+    // Damage on the way here would stay in the copy, and make a sound backup look damaged.
+    if ctx.run_cancellable(async { Ok(differs_from_note(location, &object.name, &part.0).await) }).await? {
+        file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
+        ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
+    }
     file.sync_all().and_then(|()| std::fs::rename(&part.0, &path)).map_err(failed)?;
     Ok(DatabaseFile::from_copy(&address, path, file))
+}
+
+/// Returns true if the object is a backup, and its note has another SHA-256 than the copy.
+async fn differs_from_note(location: &Location, name: &str, copy: &Path) -> bool {
+    let Some(stem) = name.trim_end_matches(".age").strip_suffix(".db") else { return false };
+    let Ok(Some(note)) = location.read(&format!("{stem}.json"), 1 << 16).await else { return false };
+    let note: serde_json::Value = serde_json::from_slice(&note).unwrap_or_default();
+    let Some(expected) = note.get("sha256").and_then(|sum| sum.as_str()) else { return false };
+    hash_file(copy).await.is_ok_and(|sum| sum != expected)
+}
+
+/// Computes the SHA-256 of a file, in hex.
+pub(crate) async fn hash_file(path: &Path) -> std::io::Result<String> {
+    let (mut file, (sender, result)) = (File::open(path)?, tokio::sync::oneshot::channel());
+    tokio::task::spawn_blocking(move || {
+        let (mut sum, mut chunk) = (Digest::new(&SHA256), vec![0; 1 << 20]);
+        let end = loop {
+            match file.read(&mut chunk) {
+                Ok(length @ 1..) if !sender.is_closed() => sum.update(chunk.get(..length).unwrap_or_default()),
+                end => break end,
+            }
+        };
+        sender.send(end.map(|_| to_hex(sum.finish().as_ref())))
+    });
+    result.await.map_err(std::io::Error::other)?
 }
 
 async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFile, file: &mut File) -> Result<()> {

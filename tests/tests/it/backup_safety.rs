@@ -8,6 +8,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::units::{UtcTimestamp, format_rfc3339};
 use etcdsh_tests::fake_etcd::wire::SnapshotMessage;
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, snapshot_messages};
+use etcdsh_tests::s3::{S3Proxy, S3Server};
 use etcdsh_tests::{TestCaller, TestCluster, get_column, json_to_record, value_to_json as shown, wait_until};
 use h2::Reason;
 use serde_json::{Value as Json, json};
@@ -119,6 +120,35 @@ fn an_interrupted_backup_leaves_no_file() {
 fn send_database(data: &[u8]) -> Vec<AnswerStep> {
     let sum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, data);
     [data, sum.as_ref()].map(|blob| send_step(&SnapshotMessage { blob: blob.to_vec(), ..Default::default() })).into()
+}
+
+#[test]
+fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
+    let (etcd, store, mut caller) = (FakeEtcd::new(), S3Server::start(), TestCaller::new());
+    let (proxy, rest) = (S3Proxy::start(&store), std::sync::Arc::new(tokio::sync::Notify::new()));
+    let variables = proxy.variables();
+    let read = move |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
+    caller.dirs = caller.dirs.clone().with_variables(read);
+    let path = save_snapshot(&start_with_data("3.6", SandboxOptions::default()), "good.db");
+    let mut data = std::fs::read(path).unwrap();
+    data.truncate(data.len() - 32);
+    // Each value gets a length beyond the end of its row. The SHA-256 is right.
+    let places: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
+    places.iter().for_each(|at| data[at - 1] = 100);
+    data.resize(10 << 20, 0);
+    let sum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &data);
+    let send = |blob: &[u8], left: u64| {
+        send_step(&SnapshotMessage { blob: blob.to_vec(), remaining: left << 20, ..Default::default() })
+    };
+    let mut steps: Vec<_> = data.chunks(1 << 20).zip((0..10).rev()).map(|(blob, left)| send(blob, left)).collect();
+    steps.extend([AnswerStep::Hold(rest.clone()), send(sum.as_ref(), 0)]);
+    etcd.set_answer("Snapshot", steps);
+    // The snapshot ends only when a part of it is on its way.
+    proxy.set_rule(move |request| request.target.contains("partNumber=").then(|| rest.notify_one()).and(None));
+    let profile = test_profile(&caller, &server_url(&etcd), &[]);
+    let error = caller.call(&profile, "backup run", json!({ "folder": "s3://bucket/prod" })).unwrap_err();
+    assert_eq!(error.code(), "backup_unsound", "{}", error_text(&error));
+    assert_eq!((store.list_names("s3://bucket/prod").len(), store.count_uploads("bucket")), (0, 0));
 }
 
 #[test]

@@ -11,9 +11,7 @@ use super::folder::{
     BackupFile, BackupFileName, BackupFolderError, FolderContents, MAX_NOTE_SIZE, NoteError, UnnotedFile,
     find_invalid_name, is_snapshot_name, judge_backup, note_path, parse_note,
 };
-use crate::caller_dirs::is_store_address;
 use crate::file::ABANDONED_AFTER;
-use crate::format::archive::DatabaseFile;
 use crate::location::{Location, StoredFile};
 use crate::ops::prelude::*;
 
@@ -92,13 +90,6 @@ pub(super) async fn find_object(ctx: &CallContext<'_>, address: &Path) -> Result
     match address.parent().filter(|_| address.components().count() > 2) {
         Some(parent) => ctx.open_location(parent)?.find(&file_name(address)).await,
         None => Ok(None),
-    }
-}
-
-/// Removes the local copy of an object that looks damaged. The damage may have happened on its way here.
-pub(super) fn forget_copy(fetched: &DatabaseFile) {
-    if is_store_address(fetched.path()) {
-        let _ = std::fs::remove_file(fetched.data_path());
     }
 }
 

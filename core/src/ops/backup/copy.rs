@@ -1,6 +1,6 @@
 //! `backup copy`: copies the backups that another folder or store lacks.
 
-use super::bucket::{clear_uploads, forget_copy};
+use super::bucket::clear_uploads;
 use super::folder::{BackupFile, has_backup_name, note_path, read_backups, read_backups_if_any};
 use super::list::{BackupRow, SAVED_DAMAGED, build_row, is_backup_gone};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
@@ -152,11 +152,7 @@ async fn copy_all(
 
 async fn copy_backup(ctx: &CallContext<'_>, backup: &BackupFile, target: &BackupTarget) -> Result<BackupFile> {
     let fetched = fetch_file(ctx, &backup.path).await?;
-    let copied = target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await;
-    if copied.as_ref().is_err_and(|error| error.code() == "backup_changed") {
-        forget_copy(&fetched);
-    }
-    copied
+    target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -1,12 +1,10 @@
 //! `backup list`: lists the backups in a folder or a store, or finds the one for a point in time.
 
 use std::collections::BTreeSet;
-use std::io::Read;
 
-use aws_lc_rs::digest::{Context as Digest, SHA256};
 use chrono::{DateTime, Utc};
 
-use super::bucket::{find_object, find_snapshot_objects, forget_copy};
+use super::bucket::{find_object, find_snapshot_objects};
 use super::chain::{ChainBase, ChainListing};
 use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_backups};
 use super::retention::{warn_future_times, warn_lost_revisions};
@@ -14,9 +12,8 @@ use crate::caller_dirs::is_store_address;
 use crate::context::CallContext;
 use crate::context::NotRecorded;
 use crate::error::Result;
-use crate::fetch::fetch_file;
-use crate::file::to_hex;
-use crate::file_source::{StopOnDrop, find_snapshots, modified_time, suggest_file};
+use crate::fetch::{fetch_file, hash_file};
+use crate::file_source::{find_snapshots, modified_time, suggest_file};
 use crate::format::archive::ArchiveKind;
 use crate::format::check::check_file;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
@@ -250,51 +247,17 @@ pub(super) async fn is_backup_gone(ctx: &CallContext<'_>, path: &Path) -> bool {
     }
 }
 
-/// Computes the SHA-256 of a file, in hex.
-async fn hash_file(path: &Path) -> std::io::Result<String> {
-    let (mut file, stopping) = (std::fs::File::open(path)?, StopOnDrop::default());
-    let control = stopping.read_control();
-    let hash = move || {
-        let (mut sum, mut chunk) = (Digest::new(&SHA256), vec![0; 1 << 20]);
-        while let length @ 1.. = file.read(&mut chunk)?
-            && !control.is_stopped()
-        {
-            sum.update(chunk.get(..length).unwrap_or_default());
-        }
-        Ok(to_hex(sum.finish().as_ref()))
-    };
-    tokio::task::spawn_blocking(hash).await?
-}
-
 /// Reads a backup, and returns its problem, if any.
 ///
 /// # Errors
 /// The backup cannot be fetched. That is no damage, and must not make an older one pass for the newest.
-async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<String>> {
-    let mut problem = None;
-    // A damaged object is fetched once more, in case that the damage happened on its way here.
-    for _ in 0..if is_store_address(&backup.path) { 2 } else { 1 } {
-        let fetched = match fetch_file(ctx, &backup.path).await {
-            Err(error) if is_backup_gone(ctx, &backup.path).await => return Ok(Some(error.to_single_line())),
-            fetched => fetched?,
-        };
-        problem = check_backup(ctx, backup, fetched.data_path()).await?;
-        if problem.is_none() {
-            break;
-        }
-        forget_copy(&fetched);
-    }
-    Ok(problem)
-}
-
-/// Returns the problem of a backup whose stored bytes are in the file `local`.
-async fn check_backup(
-    ctx: &CallContext<'_>,
-    BackupFile { path, note }: &BackupFile,
-    local: &Path,
-) -> Result<Option<String>> {
+async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupFile) -> Result<Option<String>> {
+    let fetched = match fetch_file(ctx, path).await {
+        Err(error) if is_backup_gone(ctx, path).await => return Ok(Some(error.to_single_line())),
+        fetched => fetched?,
+    };
     if note.is_encrypted() {
-        match hash_file(local).await {
+        match hash_file(fetched.data_path()).await {
             Ok(sum) if sum == note.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
             Ok(sum) if sum == note.sha256 => {}
             Ok(_) => return Ok(Some("it is damaged: its SHA-256 is not that of its note".to_owned())),

@@ -132,6 +132,30 @@ fn next_run_removes_leftovers_of_a_killed_one() {
     }
 }
 
+#[test]
+fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let plain = save_backup_at(folder.path(), 1);
+    // A user's own encrypted copy is no backup.
+    std::fs::write(plain.path.with_added_extension("age"), b"x").unwrap();
+    let (lock, before) = (BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap(), names(folder.path()));
+    let start = || {
+        let pending = lock.start_named_backup(&choose_tagged_name(CLUSTER, time(2), "db.age")).unwrap();
+        std::fs::write(pending.snapshot_path(), b"secret").unwrap();
+        pending
+    };
+    let note = BackupNote { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.note.clone() };
+    let (encrypted, killed) = (start().commit(&lock, note.clone()).unwrap(), start());
+    write_note(&killed.path, &note).unwrap();
+    std::fs::write(killed.snapshot_path().with_added_extension("0123456789abcdef.part"), b"s").unwrap();
+    std::mem::forget(killed);
+    let found = read_folder(folder.path()).unwrap();
+    assert_eq!((found.backups, found.invalid), (vec![encrypted.clone(), plain], vec![]));
+    assert_eq!(remove_leftovers(&lock).len(), 2);
+    lock.delete_backup(&encrypted).unwrap();
+    assert_eq!(names(folder.path()), before);
+}
+
 /// Many network shares lock only within one machine.
 #[test]
 fn unfinished_backups_of_other_machines_are_kept() {
