@@ -105,7 +105,11 @@ fn resolve_value(
             (None, true) => Err(BadArgument::Missing { name: param.name, doc: param.doc }),
             (None, false) => Ok(absent_value(param.kind)),
         },
-        Some(Value::Text(path)) if matches!(param.kind, Kind::Path | Kind::SecretFile) => {
+        Some(Value::List(paths)) if matches!(param.kind, Kind::List(Kind::Path)) => {
+            let paths = paths.into_iter().map(|path| resolve_value(param, Some(path), absolute));
+            paths.collect::<Result<_, _>>().map(Value::List)
+        }
+        Some(Value::Text(path)) if matches!(param.kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) => {
             if path.is_empty() {
                 return Err(BadArgument::invalid(param.name, "is an empty path", "give a file or folder"));
             }

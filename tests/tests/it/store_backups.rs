@@ -31,6 +31,7 @@ impl StoreSetup {
     fn program(&self, program: PathBuf) -> Command {
         let mut command = self.cluster.command(program);
         command.envs(self.proxy.variables()).env("ETCDSH_PROFILE", "sandbox");
+        command.env("ETCDSH_ETCD_DIR", self.cluster.tools.folder.parent().unwrap());
         command.env("ETCDSH_LOG", "trace").env("ETCDSH_LOG_FILE", self.cluster.home().join("state/etcdsh/test.log"));
         command
     }
@@ -295,7 +296,7 @@ fn doctor_hints_recordings_and_scripts_know_a_store() {
     }
     assert!(script("backup.nu", &["s3://bucket/nu"]).stdout.starts_with("s3://bucket/nu/"));
     cluster.run_etcdctl(&["del", "/counter"]);
-    let revision = cluster.call("status", json!({})).unwrap()[0]["revision"].as_i64().unwrap();
+    let revision = cluster.observe().unwrap().newest_revision().unwrap().0;
     cluster.run_etcdctl(&["put", "/later", "v"]);
     cluster.run_etcdctl(&["compact", &(revision + 1).to_string()]);
     setup.check_failure("undelete /counter --yes", &["--snapshot s3://bucket/nu/"]);

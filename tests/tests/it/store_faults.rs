@@ -93,6 +93,7 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let address = "s3://bucket/prod";
     let (line, copy) =
         (format!("backup run {address} --keep-last 1 --encrypt-to {key}"), old.replace("/first/", "/prod/"));
+    let plain_line = "backup run s3://bucket/prod --keep-last 1";
     let reset = || {
         for name in server.list_names(address) {
             server.request("DELETE", &format!("/bucket/prod/{name}"), &[], b"");
@@ -109,7 +110,8 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     for number in 1..=requests.len() {
         for case in list_cases(number) {
             reset();
-            let output = case.run(&setup, number, &line);
+            // Encryption changes no request, and takes long in a debug build.
+            let output = case.run(&setup, number, if is_full_run() { &line } else { plain_line });
             let whole = list_whole_backups(&setup, address);
             let context = format!("{case:?} at {:?}: {whole:?}, {output:?}", requests[number - 1]);
             assert!(!whole.is_empty(), "{context}");

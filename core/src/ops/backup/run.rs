@@ -206,7 +206,10 @@ impl BackupJob<'_> {
         ctx: &CallContext<'_>,
         places: &[PathBuf],
     ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
-        choose_member(self.view, self.member, None)?;
+        if places.len() > 1 {
+            // Otherwise each place would report that no member can send a snapshot.
+            choose_member(self.view, self.member, None)?;
+        }
         let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
         for (number, place) in places.iter().enumerate() {
             match self.save_in(ctx, place, &mut saved).await {
