@@ -129,8 +129,9 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
     let variables = proxy.variables();
     let read = move |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
     caller.dirs = caller.dirs.clone().with_variables(read);
-    let path = save_snapshot(&start_with_data("3.6", SandboxOptions::default()), "good.db");
-    let mut data = std::fs::read(path).unwrap();
+    let cluster = start_plain_member("3.6");
+    cluster.run_etcdctl(&["put", "/k", "value 2"]);
+    let mut data = std::fs::read(save_snapshot(&cluster, "good.db")).unwrap();
     data.truncate(data.len() - 32);
     // Each value gets a length beyond the end of its row. The SHA-256 is right.
     let places: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();

@@ -242,7 +242,7 @@ fn all_commands_read_an_encrypted_backup_from_a_store() {
     let plan = call("snapshot restore plan FILE");
     assert_eq!(plan["snapshot_revision"], row["revision"]);
     assert_eq!((setup.count_fetches(), setup.find_text("plain-text-marker")), (1, String::new()));
-    call("undelete /secret --snapshot FILE --yes");
+    call("undelete /secret --snapshot FILE");
     assert!(cluster.run_etcdctl(&["get", "/secret"]).contains("plain-text-marker"));
     call("snapshot restore FILE --data-dir restored");
     assert_eq!(setup.call("snapshot status restored")["total_keys"], row["total_keys"]);
@@ -299,7 +299,7 @@ fn doctor_hints_recordings_and_scripts_know_a_store() {
     let revision = cluster.observe().unwrap().newest_revision().unwrap().0;
     cluster.run_etcdctl(&["put", "/later", "v"]);
     cluster.run_etcdctl(&["compact", &(revision + 1).to_string()]);
-    setup.check_failure("undelete /counter --yes", &["--snapshot s3://bucket/nu/"]);
+    setup.check_failure("undelete /counter", &["--snapshot s3://bucket/nu/"]);
 }
 
 #[test]
