@@ -146,7 +146,7 @@ pub(super) async fn find_snapshot_objects(ctx: &CallContext<'_>, address: &Path)
         let is_snapshot = file.size > 4096 && file.size % 4096 == 32;
         is_snapshot
             || file.name.ends_with(".db.age")
-            || is_packed && !name.contains(".tar.") && !name.contains(".events")
+            || is_packed && !name.contains(".tar.") && !name.ends_with(".pb.gz")
     });
     all.sort_by_key(|(path, file)| std::cmp::Reverse((file.modified, path.clone())));
     Ok(all)
