@@ -111,6 +111,9 @@ fn of_two_runs_one_works_and_a_killed_one_blocks_nobody() {
     assert!(report["steps"][3]["detail"].as_str().unwrap().contains("no drill"), "{report}");
     assert!(!cluster.run_etcdctl(&["lease", "list"]).contains(DUTY_LEASE), "the lock is released");
     assert_eq!(read_revision(), revision, "the lock has written no key");
+    std::fs::remove_dir_all(other.path().join("backups")).unwrap();
+    let report = parse_report(&run_line(&other, "maintain --profile prod -o json"));
+    assert_eq!(list_pairs(&report["news"], "state", "code"), ["new backup_warning"], "{report}");
 }
 
 #[test]
@@ -160,4 +163,19 @@ fn report_says_how_far_an_encrypted_backup_in_a_store_was_checked() {
         ["backup failed", "doctor done", "defrag skipped", "verify done"],
         "{without_copy}"
     );
+}
+
+#[test]
+fn user_without_rights_gets_the_lock_and_the_check_but_no_installation() {
+    let cluster =
+        TestCluster::start("3.7", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() }).unwrap();
+    cluster.run_etcdctl(&["user", "add", "ann:secret"]);
+    let home = create_machine(&cluster, "");
+    home.write_file("password", "secret");
+    let line = "maintain --profile prod --user ann --password-file password -o json";
+    let report = parse_report(&run_line(&home, line));
+    assert_eq!(list_steps(&report)[..2], ["backup failed", "doctor done"], "{report}");
+    assert_eq!(report["notes"], serde_json::json!([]), "{report}");
+    let refused = run_line(&home, &format!("{line} --install --units units"));
+    assert!(refused.status.code() == Some(1) && refused.stderr.contains("role root"), "{refused:?}");
 }

@@ -25,7 +25,9 @@ const KUBEADM_FILES: [(&str, &str); 3] = [
     ("key", "/etc/kubernetes/pki/etcd/healthcheck-client.key"),
 ];
 const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
-const DEFAULT_BACKUPS: &str = "/var/backups/etcd";
+/// The folder of the backups if none is named, and the rules for it. Without rules, it would fill the disk of the control plane.
+const DEFAULT_BACKUPS: &str = "/var/backups/etcdsh";
+const DEFAULT_KEEP_RULES: [(&str, i64); 2] = [("keep_hourly", 24), ("keep_daily", 7)];
 const STATE_FOLDER: &str = "/var/lib/etcdsh";
 /// Kubernetes adds a suffix to the name of a CronJob, and allows 63 characters.
 const MAX_NAME_LENGTH: usize = 30;
@@ -152,6 +154,9 @@ impl PodProfile {
         let mut rules = convert_table(&profile.maintain);
         // The image has no etcd.
         rules.remove("etcd");
+        if profile.backups.is_none() && !rules.keys().any(|name| name.starts_with("keep_")) {
+            rules.extend(DEFAULT_KEEP_RULES.map(|(name, count)| (name.to_owned(), count.into())));
+        }
         pod.add_setting("maintain", rules);
         Ok(pod)
     }
@@ -325,6 +330,7 @@ mod tests {
     fn without_a_cluster_the_settings_are_those_of_kubeadm() {
         let pod = PodProfile::from_profile(&Profile { assumed: true, ..Profile::default() }).unwrap();
         assert_eq!(pod.table["endpoints"][0].as_str(), Some(KUBEADM_ENDPOINT));
+        assert_eq!(pod.table["maintain"]["keep_daily"].as_integer(), Some(7));
         assert_eq!((pod.files.len(), pod.folders.len()), (3, 2));
         assert_eq!(name_object("prod-1"), "etcdsh-prod-1");
         assert_ne!(name_object("Prod 1"), name_object("prod_1"));

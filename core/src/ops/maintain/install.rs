@@ -64,12 +64,13 @@ pub(super) async fn install_duty(
     profile: Profile,
     rules: &MaintainRules,
 ) -> Result<MaintainReport> {
+    let has_own_folder = profile.backups.is_some();
     let mut report = if args.cronjob {
         cronjob::print_cronjob(ctx, args, profile, rules).await?
     } else {
         install_units(ctx, args, &profile, rules).await?
     };
-    if rules.list_keep_rules().is_empty() {
+    if rules.list_keep_rules().is_empty() && has_own_folder {
         let note = "no backup will ever be deleted: set rules such as keep_hourly = 24 and keep_daily = 7 in the table maintain";
         report.notes.push(note.to_owned());
     }
@@ -130,7 +131,7 @@ async fn install_units(
 fn check_systemd() -> Result<()> {
     if !Path::new("/run/systemd/system").is_dir() {
         let remedy =
-            "add `--cronjob` for Kubernetes, or `--units FOLDER` for the files alone; cron can run `maintain --quiet`";
+            "add `--cronjob` for Kubernetes, or `--units FOLDER` for the files alone; cron can run the command itself";
         return Err(refuse_install("this machine does not run systemd", remedy));
     }
     if !rustix::process::geteuid().is_root() {

@@ -163,6 +163,11 @@ impl<'r> DutyRun<'r> {
             );
             return ((Failed, cause.to_owned()), None);
         }
+        if self.is_dry
+            && let Some(refusal) = find_missing_rights(cluster, view).await
+        {
+            return (self.fail_backup(&refusal), None);
+        }
         let mut args: Record = [("dry_run", self.is_dry.into())].into_iter().collect();
         // A member without a quorum may be behind the others, so its backup replaces none.
         match find_lone_member(view) {
@@ -182,7 +187,9 @@ impl<'r> DutyRun<'r> {
             return ((Skipped, format!("would save a backup, and delete {removed}")), None);
         };
         self.found.checked.extend([BACKUP_FAILED, BACKUP_WARNING]);
-        if report.verdict != BackupVerdict::Done {
+        // The earlier backups are gone, as with a share that is no longer mounted.
+        let is_alone = self.memory.last_backup.is_some() && kept + removed == 1;
+        if report.verdict != BackupVerdict::Done || is_alone {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(
                 ReleaseSeverity::Warning,
@@ -385,6 +392,12 @@ fn find_lone_member(view: &ClusterView) -> Option<MemberId> {
     let sound = view.voters().filter(|member| !view.has_alarm(member.member.id, AlarmKind::Corrupt));
     let newest = sound.filter_map(|member| Some((member.known_status()?.revision, member.member.id))).max();
     newest.map(|(_, id)| id).filter(|_| view.list_serving_voters().is_empty())
+}
+
+/// Returns the refusal that a request for a snapshot would get. The list of users needs the same role, and costs nothing.
+async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Error> {
+    let node = cluster.node(view.list_serving_voters().first()?.endpoint.as_ref()?).ok()?;
+    node.user_names(cluster.call_deadline()).await.err().filter(|error| error.code() == "permission_denied")
 }
 
 /// Returns the quota for a rule, if the members tell it only in their metrics.

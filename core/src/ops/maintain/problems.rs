@@ -62,7 +62,7 @@ record! {
         /// What was found.
         #[serde(serialize_with = "crate::value::serialize_message")]
         message: String,
-        /// What to do; empty once it has ended.
+        /// What to do.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
         /// Stable code: that of a finding of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed, drill_failed or
@@ -194,7 +194,7 @@ impl DutyMemory {
                     state: ProblemState::Ended,
                     severity,
                     message,
-                    remedy: String::new(),
+                    remedy: "none is needed".to_owned(),
                     ..known
                 });
             } else {

@@ -1,9 +1,11 @@
 //! `maintain --install`: units under a real systemd, and the CronJob.
 
 use etcdsh_tests::machines::RealMachines;
+use etcdsh_tests::wait_until_within;
 
 use super::*;
 
+const PATIENCE: Duration = Duration::from_secs(180);
 const MACHINE_PROFILE: &str = r#"[profiles."lab 1%"]
 endpoints = "https://10.99.0.1:2379"
 cacert = "/etc/etcd/lab-ca.crt"
@@ -23,7 +25,8 @@ fn machine_runs_the_installed_units() {
     }
     machines
         .run_shell(1, &format!("mkdir /etc/etcdsh /srv/metrics; echo '{MACHINE_PROFILE}' > /etc/etcdsh/config.toml"));
-    let install = "etcdsh maintain --install --profile 'lab 1%' --metrics-file '/srv/metrics/a $b.prom' --run-as etcd";
+    let install =
+        "etcdsh maintain --install --profile 'lab 1%' --metrics-file '/srv/metrics/a $b.prom' --run-as etcd --follow";
     for (repair, expected) in [
         ("chown root /etc/etcd/lab-client.key; chmod 600 /etc/etcd/lab-client.key", "lab-client.key"),
         ("chown etcd /etc/etcd/lab-client.key", "/srv"),
@@ -35,10 +38,22 @@ fn machine_runs_the_installed_units() {
     machines.run_shell(1, &format!("chown etcd /srv /srv/metrics; {install}; {install}"));
     let unit = r"'etcdsh-maintain@lab\x201\x25'";
     machines.run_shell(1, &format!("systemctl is-enabled {unit}.timer; systemctl is-active {unit}.timer"));
-    // The result of a busy machine may be an error.
-    machines.try_shell(1, &format!("systemctl start {unit}.service"));
-    let log = machines.run_shell(1, "journalctl --sync; journalctl -o cat -t etcdsh");
-    assert!(log.contains("saved /srv/backups/") && log.contains("served the restored data"), "{log}");
+    // The machine has just booted, so the timer would wait.
+    let folder = format!("/etc/systemd/system/{unit}.timer.d");
+    machines.run_shell(1, &format!(r"mkdir {folder}; printf '[Timer]\nOnActiveSec=1s\n' > {folder}/now.conf"));
+    let read_log = |words: &[&str]| {
+        let log = machines.run_shell(1, "journalctl -o cat -t etcdsh");
+        if words.iter().all(|word| log.contains(word)) { Ok(()) } else { Err(log) }
+    };
+    wait_until_within(PATIENCE, "the follower runs", || read_log(&["saved the base"]));
+    machines.run_shell(1, &format!("systemctl daemon-reload; systemctl restart {unit}.timer"));
+    wait_until_within(PATIENCE, "the timer has run it", || {
+        read_log(&["saved /srv/backups/", "served the restored data"])
+    });
+    wait_until("the metrics are there", || {
+        let listed = machines.run_shell(1, "ls /srv/metrics");
+        if listed == "a $b.prom" { Ok(()) } else { Err(listed) }
+    });
     let metrics = machines.run_shell(1, "runuser -u nobody -- cat '/srv/metrics/a $b.prom'");
     assert!(metrics.contains(r#"etcdsh_backup_last_result{cluster="lab 1%",operation="maintain"} 1"#), "{metrics}");
     let timer = machines.run_shell(1, &format!("systemctl show -p TimersMonotonic {unit}.timer"));
