@@ -35,7 +35,10 @@ impl<'a> FlowChecker<'a> {
         let args = site.args.get(1..).unwrap_or_default();
         let given = self.inspect_arguments(entry.card.name, entry.param_list, args, site.place);
         let is_many = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
-        if is_many && entry.card.many.is_none() && entry.card.target == OperationTarget::Cluster {
+        if is_many
+            && entry.card.many.is_none()
+            && matches!(entry.card.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
+        {
             self.report_error(refuse_many(&entry.card), site.place);
         }
         for (name, columns) in CLOSURE_RECORDS {

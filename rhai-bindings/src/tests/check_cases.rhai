@@ -391,4 +391,4 @@ for one in fleet.quorum() {
     print(one.clster); //~ unknown_field did you mean cluster?
 }
 fleet.member_list(); //~ invalid_argument works on one at a time
-print(etcd.health()[0].cluster); //~ unknown_field
+print(etcd.health()[0].cluster); //~ unknown_field available fields

@@ -117,7 +117,9 @@ fn check_backups(home: &TestHome) {
     let (code, output) = run(home, "backup run backups --profiles prod-1,twin --keep-last 1");
     assert!(code == 0 && output.stderr.contains("prod-1, twin have the same cluster ID"), "{output:?}");
     assert!(output.stderr.contains("warning: twin: "), "{output:?}");
-    assert_eq!(file_names(&home.path().join("backups")), ["prod-1", "prod-3", "twin"]);
+    let mut folders = file_names(&home.path().join("backups"));
+    folders.sort();
+    assert_eq!(folders, ["prod-1", "prod-3", "twin"]);
     let rows = parse_rows(&run(home, "backup list backups --profiles prod-1,prod-3,twin --check -o json").1);
     let is_own =
         |row: &Value| row["path"].as_str().unwrap().contains(&format!("/{}/", row["cluster"].as_str().unwrap()));
@@ -218,15 +220,20 @@ fn ctrl_c_ends_the_calls_on_all_clusters() {
 #[cfg(target_os = "linux")]
 fn measure_command(home: &TestHome, line: &str) -> (Vec<Value>, Duration, u64) {
     let script = format!("ulimit -n 1024 && exec \"$0\" {line} --profiles all -o json > rows.json 2> errors.txt");
-    let (start, mut memory) = (Instant::now(), 0);
+    let (start, mut memory, mut code) = (Instant::now(), 0, 0);
     let mut child = home.command("sh".into()).args(["-c", &script]).arg(find_program("etcdsh")).spawn().unwrap();
     wait_until_within(Duration::from_secs(120), "the command has ended", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
-        memory = peak.map_or(memory, |kilobytes: u64| kilobytes * 1024);
+        let read = |name: &str| {
+            let kilobytes =
+                status.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse().ok());
+            kilobytes.unwrap_or(0_u64) * 1024
+        };
+        (memory, code) = (read("VmHWM:").max(memory), read("RssFile:").max(code));
         child.try_wait().unwrap().ok_or_else(|| "it runs".to_owned())
     });
+    // The code of an unoptimized build alone takes over 50 MB. That of a release build counts.
+    let memory = if cfg!(debug_assertions) { memory - code } else { memory };
     let (took, read) = (start.elapsed(), |name| std::fs::read_to_string(home.path().join(name)).unwrap());
     (serde_json::from_str(&read("rows.json")).unwrap_or_else(|_| panic!("{}", read("errors.txt"))), took, memory)
 }

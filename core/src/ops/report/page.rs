@@ -158,7 +158,7 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
 
 fn render_findings(findings: &[DoctorRow]) -> Markup {
     html! {
-        @if findings.is_empty() { p.note { "Nothing was found." } }
+        p.note { @if findings.is_empty() { "Nothing was found." } @else { "The commands are those of etcdsh." } }
         @for finding in findings {
             article {
                 p {
@@ -217,7 +217,10 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
         let growth = rows.iter().filter_map(|row| row.growth).map(|growth| growth.0).reduce(i64::saturating_add);
         (rows.iter().map(|row| row.keys).sum::<i64>(), rows.iter().map(|row| row.size.0).sum::<i64>(), growth)
     };
-    let ((keys, total, _), (large, small)) = (sum(prefixes), prefixes.split_at(prefixes.len().min(MAX_PREFIXES)));
+    let ((keys, total, _), (large, small)) = (
+        sum(prefixes),
+        prefixes.split_at(if prefixes.len() > MAX_PREFIXES + 1 { MAX_PREFIXES } else { prefixes.len() }),
+    );
     let mut groups: Vec<_> = large.iter().map(|row| (render_prefix(row), sum(std::slice::from_ref(row)))).collect();
     groups.extend((!small.is_empty()).then(|| (html! { (small.len()) " others" }, sum(small))));
     let percent = |size: i64| ShareOfWhole::of(size, total).map_or(0.0, |share| share.0 * 100.0);
