@@ -5,7 +5,7 @@ mod segments;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use self::segments::{HistoryOutput, StoredHistory};
+use self::segments::{HistoryOutput, StoredHistory, check_folder_spans};
 use super::backup::chain::ChainListing;
 use super::backup::moment::{MomentError, is_folder, list_profile_chains, warn_not_read};
 use super::backup::suggest_backup_before;
@@ -265,7 +265,7 @@ async fn list_folder_chains(
         return Ok(None);
     }
     match ChainListing::read_with_unsent(ctx, address).await? {
-        chains if !chains.spans.is_empty() => Ok(Some(chains)),
+        chains if !chains.spans.is_empty() => check_folder_spans(ctx, &chains.spans, filter).map(|()| Some(chains)),
         _ if filter.until.is_some() => Err(MomentError::NotFollowed { address: address.to_owned() }.into()),
         _ => Ok(None),
     }

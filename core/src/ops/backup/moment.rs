@@ -12,9 +12,10 @@ use crate::caller_dirs::is_store_address;
 use crate::change::engine::journal::list_runs;
 use crate::context::PastMoment;
 use crate::data_source::{DbFile, name_moment, split_moment};
-use crate::file::FileWriteError;
+use crate::file::{FileWriteError, check_free_space};
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore};
+use crate::format::storage_error::{FileLocation, StorageError, StorageFileError};
 use crate::operation::CatalogueEntry;
 use crate::ops::prelude::*;
 use crate::report::OperationOutput;
@@ -207,7 +208,8 @@ async fn open_from_profile(
 /// The folder or store cannot be read.
 async fn list_chains(ctx: &CallContext<'_>, address: &Path) -> Result<(ChainListing, Option<String>)> {
     if !is_store_address(address) {
-        address.metadata().map_err(|source| FileWriteError::from_io("read", address, source))?;
+        let unreadable = |source| StorageError::new(FileLocation::for_file(address), StorageFileError::Read(source));
+        address.metadata().map_err(unreadable)?;
     }
     let Some((folder, name)) = address.parent().zip(address.file_name()).filter(|_| !is_folder(address)) else {
         return Ok((ChainListing::read_with_unsent(ctx, address).await?, None));
@@ -353,6 +355,11 @@ pub(super) async fn write_route(
     warn_of_pause(ctx, route.limit, &segments);
     let file = File::options().read(true).write(true).truncate(true).open(to);
     let file = file.map_err(|source| FileWriteError::from_io("write", to, source))?;
+    if compaction == PastCompaction::Keep {
+        // The rows of the changes are larger still, but a base may have free pages.
+        let sizes = route.segments.iter().map(|segment| segment.name.size);
+        check_free_space(&file, to, sizes.fold(route.base.size, u64::saturating_add))?;
+    }
     let (until, path, base_time) = (route.limit, to.to_owned(), route.base.time);
     let write = move |base: &BoltFile| {
         let snapshot = PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction)?;

@@ -20,6 +20,9 @@ use crate::ops::prelude::*;
 use crate::stream::PageSender;
 use crate::units::format_seconds;
 
+/// The age up to which the last stored change may be that of a running follower.
+const USUAL_DELAY_NS: i64 = 60_000_000_000;
+
 /// The files of a span without a gap.
 struct HistorySpan {
     span: RestorableSpan,
@@ -195,6 +198,26 @@ impl HistorySpan {
         }
         Ok(())
     }
+}
+
+/// Checks that a folder has one history, and says where it ends: without the cluster, nothing shows later changes.
+///
+/// # Errors
+/// Several clusters were followed at the same time.
+pub(super) fn check_folder_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &ChangeFilter) -> Result<()> {
+    let overlaps = |span: &RestorableSpan| {
+        spans.iter().any(|other| other.cluster_id != span.cluster_id && (other.from..other.to).contains(&span.from))
+    };
+    if spans.iter().any(overlaps) {
+        let help = "leave out `--db`, and use the profile of one cluster with this folder as `backups`";
+        return Err(BadArgument::invalid("db", "has the changes of several clusters", help).into());
+    }
+    let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(USUAL_DELAY_NS)));
+    if let Some(end) = spans.iter().map(|span| span.to).max().filter(|end| *end < wanted) {
+        let message = format!("the stored changes end at {}; later ones are missing", format_seconds(end.0));
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
+    Ok(())
 }
 
 /// Describes the times between two others for which no changes are stored.
