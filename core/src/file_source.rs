@@ -332,6 +332,7 @@ fn file_name(path: &Path) -> String {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the folder {} has no etcd database", path.display())]
 #[info(code = "no_database")]
+#[help(if path.join("changes").is_dir(), "a follower writes here: add `--at TIME`, or pass a file of `backup list`")]
 #[help(if let Some(snapshot) = snapshot, suggest_file(snapshot))]
 #[help("pass a snapshot file, or a data dir, which contains member/snap/db")]
 struct DatabaseNotFound {

@@ -162,7 +162,9 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
             "$elapsed" => parse_elapsed(&self.0)
                 .ok_or_else(|| self.type_error("a duration such as \"250ms\", \"30s\" or \"5min\""))?,
             "$time" => parse_time(&self.0).or_else(|| parse_time_ago(&self.0)).ok_or_else(|| {
-                self.type_error("a time such as \"2024-05-06T07:08:09Z\", or a duration before now such as \"10min\"")
+                self.type_error(
+                    "a time such as \"2024-05-06T07:08:09Z\" or \"14:05\", or a duration before now such as \"10min\"",
+                )
             })?,
             "$hook" => match self.0 {
                 Value::Closure(v) => i64::try_from(v).unwrap_or(i64::MAX),
