@@ -168,6 +168,19 @@ tests:
           - { labels: '{alertname="EtcdshBackupFailed", cluster="a"}', value: 1 }
           - { labels: '{alertname="EtcdshBackupOld", cluster="a"}', value: 1 }
 
+  - name: a follower that has stopped has one alert
+    interval: 1m
+    input_series:
+      - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
+        values: 0+60x200
+      - series: 'etcdsh_finding{cluster="a", operation="maintain", code="follower_stopped", severity="warning"}'
+        values: 1x200
+    promql_expr_test:
+      - eval_time: 2h
+        expr: group by (alertname, cluster) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="EtcdshFollowerStopped", cluster="a"}', value: 1 }
+
   - name: a certificate that ends has one alert
     interval: 1m
     input_series:

@@ -58,6 +58,16 @@ groups:
           summary: "{{ $labels.cluster }} has no backup from the last 26 hours"
           description: "Save one with etcdsh backup run, and check the timer."
 
+      - alert: EtcdshFollowerStopped
+        expr: |
+          group by (cluster) (
+            etcdsh_finding{code="follower_stopped"} and ignoring (member, code, severity) etcdsh:newest_run:timestamp_seconds
+          )
+        labels: { severity: warning }
+        annotations:
+          summary: "The changes of {{ $labels.cluster }} are no longer backed up"
+          description: "Start etcdsh backup follow, or read its log."
+
       - alert: EtcdshCertificateEnds
         # Certificates with a short life are renewed shortly before their end.
         expr: |
@@ -88,7 +98,7 @@ groups:
       - alert: EtcdshFoundWarning
         expr: |
           group by (cluster, member, code) (
-            etcdsh_finding{severity="warning", code!="backup_old"}
+            etcdsh_finding{severity="warning", code!~"backup_old|follower_stopped"}
               and ignoring (member, code, severity) etcdsh:newest_run:timestamp_seconds
           )
         # Two hourly runs have to agree.

@@ -72,6 +72,9 @@ impl Operation for DoctorOperation {
             |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
         findings.sort_by_key(|found| (found.severity, found.code));
+        if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_restorable()) {
+            ctx.send_event(&OperationEvent::Summary { message: times.to_string() });
+        }
         let (name, members) = (escape_word(&reading.cluster), facts.map_or(0, |facts| facts.members.len()));
         reading.findings = findings.iter().filter_map(convert_finding).collect();
         if reading.findings.is_empty() && members > 0 {
@@ -208,11 +211,25 @@ pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
 }
 
 fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<ReadingGauge> {
-    let BackupFacts::Listed { folder, sound } = backups else { return Vec::new() };
+    let BackupFacts::Listed { folder, sound, restorable } = backups else { return Vec::new() };
     let (newest, failure) =
         (sound.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), folder.as_ref()));
     // Another machine may have saved one since.
-    vec![describe_backup_time(newest), describe_backup_result(newest > failure)]
+    let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
+    if let Some(times) = restorable {
+        let (from, to) = times.find_current_span().unzip();
+        let from = from.map(|from| UtcTimestamp(from.0.saturating_add(999_999_999)));
+        gauges.extend([
+            ReadingGauge::from_time(
+                "restorable_from_timestamp_seconds",
+                "First restorable second after the last gap, or 0.",
+                from,
+            ),
+            ReadingGauge::from_time("restorable_to_timestamp_seconds", "Last restorable second, or 0.", to),
+            ReadingGauge::new("restorable_gaps", "Number of gaps in the restorable time.", times.list_gaps().len()),
+        ]);
+    }
+    gauges
 }
 
 pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument> {
@@ -259,8 +276,14 @@ pub(super) async fn read_backups(
     view: &ClusterView,
 ) -> BackupFacts {
     let Some(folder) = folder else { return BackupFacts::NoFolder };
-    match list_sound_backups(ctx, folder, view.cluster_id).await {
-        Ok(sound) => BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound },
+    let (sound, times) = (
+        list_sound_backups(ctx, folder, view.cluster_id),
+        super::backup::read_restorable_times(ctx, folder, view.cluster_id),
+    );
+    match futures_util::future::try_join(sound, times).await {
+        Ok((sound, restorable)) => {
+            BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound, restorable }
+        }
         Err(error) => BackupFacts::Unreadable(error.to_single_line()),
     }
 }

@@ -27,6 +27,7 @@ mod drills;
 mod error_advice;
 mod error_codes;
 mod faults;
+mod follow;
 mod foreign_backups;
 mod formats;
 mod hash;

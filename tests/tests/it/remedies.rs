@@ -29,7 +29,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 6] = [
          peer_cert_expiring client_cert_expiring disk_almost_full member_lagging leader_unstable heartbeats_late proposals_failing \
          applies_slow cpu_full memory_short peer_slow clock_off backup_folder_missing metrics_unreadable host_unreadable \
          version_faulty version_unsupported versions_differ upgrade_unfinished upgrade_blocked settings_unfit client_port_open \
-         traffic_unencrypted values_large many_watchers_or_leases corruption_checks_off not_checked",
+         traffic_unencrypted values_large many_watchers_or_leases corruption_checks_off not_checked changes_gap",
     ),
     (
         "its restart only applies a setting that the user edits first",
@@ -40,8 +40,8 @@ const NOT_CARRIED_OUT: [(&str, &str); 6] = [
         "data_differs member_lists_differ cert_name_mismatch no_tolerance voters_on_one_host url_only_local even_voters",
     ),
     (
-        "the state takes an hour, 100,000 revisions or a constant load",
-        "db_full_soon history_not_compacted requests_failing",
+        "the state takes a minute or more, 100,000 revisions or a constant load",
+        "db_full_soon history_not_compacted requests_failing follower_stopped",
     ),
     ("its command only limits the harm, and the finding stays", "disk_slow"),
 ];

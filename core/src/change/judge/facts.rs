@@ -76,6 +76,9 @@ pub(crate) enum BackupFacts {
     Listed {
         folder: String,
         sound: Vec<SoundBackup>,
+        /// None if `backup follow` has not written there.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restorable: Option<RestorableTimes>,
     },
 }
 
@@ -94,9 +97,27 @@ pub(crate) struct RestorableTimes {
     pub(crate) spans: Vec<(UtcTimestamp, UtcTimestamp)>,
     /// The follower was ended on purpose.
     pub(crate) was_stopped: bool,
+    /// The time of the listing.
+    pub(crate) listed: UtcTimestamp,
+}
+
+impl BackupFacts {
+    pub(crate) fn find_restorable(&self) -> Option<&RestorableTimes> {
+        if let BackupFacts::Listed { restorable, .. } = self { restorable.as_ref() } else { None }
+    }
 }
 
 impl RestorableTimes {
+    /// Returns the newest span. One that ends in the future is from a wrong clock, and must not hide a follower that has stopped.
+    pub(crate) fn find_current_span(&self) -> Option<(UtcTimestamp, UtcTimestamp)> {
+        self.spans.iter().rfind(|(_, to)| to.0 <= self.listed.0.saturating_add(60_000_000_000)).copied()
+    }
+
+    /// Returns true if the last restorable second is at most a minute old.
+    pub(crate) fn is_current(&self) -> bool {
+        self.find_current_span().is_some_and(|(_, to)| self.listed.0 - to.0 <= 60_000_000_000)
+    }
+
     /// Lists the last restorable time before each gap, and the first one after it.
     pub(crate) fn list_gaps(&self) -> Vec<(UtcTimestamp, UtcTimestamp)> {
         self.spans.iter().zip(self.spans.iter().skip(1)).map(|(before, after)| (before.1, after.0)).collect()
@@ -116,7 +137,7 @@ impl RestorableTimes {
 impl std::fmt::Display for RestorableTimes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
-            return f.write_str("not restorable to any second: the changes have no base");
+            return f.write_str("not restorable to any second: no base has changes after it");
         };
         write!(f, "restorable {}, ", Self::describe_span((first.0, last.1)))?;
         match self.list_gaps().as_slice() {

@@ -131,7 +131,14 @@ fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
         time: UtcTimestamp(now().0 - age),
         revision: Revision(*revision),
     };
-    BackupFacts::Listed { folder: "/b".to_owned(), sound: all.iter().map(build).collect() }
+    BackupFacts::Listed { folder: "/b".to_owned(), sound: all.iter().map(build).collect(), restorable: None }
+}
+
+/// Adds restorable spans by the ages of their ends.
+fn set_spans(facts: &mut ClusterFacts, ages: &[(i64, i64)]) {
+    let spans = ages.iter().map(|(from, to)| (UtcTimestamp(now().0 - from), UtcTimestamp(now().0 - to))).collect();
+    let BackupFacts::Listed { restorable, .. } = &mut facts.backups else { panic!("no backups") };
+    *restorable = Some(super::facts::RestorableTimes { spans, was_stopped: false, listed: now() });
 }
 
 fn codes(facts: &ClusterFacts) -> Vec<(ReleaseSeverity, FindingCode)> {
@@ -338,6 +345,10 @@ type Fault = fn(&mut ClusterFacts);
 #[case::backup_old(Error, FindingCode::BACKUP_OLD, |f: &mut ClusterFacts| {
     f.backups = list_backups(&[(3 * DAY, 5)]);
 })]
+#[case::follower_stopped(Warning, FindingCode::FOLLOWER_STOPPED, |f: &mut ClusterFacts| set_spans(f, &[(DAY, DAY / 24)]))]
+#[case::follower_in_future(Warning, FindingCode::FOLLOWER_STOPPED, |f: &mut ClusterFacts| set_spans(f, &[(DAY, -DAY)]))]
+#[case::new_gap(Warning, FindingCode::CHANGES_GAP, |f: &mut ClusterFacts| set_spans(f, &[(2 * DAY, DAY), (DAY / 2, 0)]))]
+#[case::old_gap(Info, FindingCode::CHANGES_GAP, |f: &mut ClusterFacts| set_spans(f, &[(4 * DAY, 3 * DAY), (2 * DAY, 0)]))]
 #[case::no_backup(Error, FindingCode::BACKUP_OLD, |f: &mut ClusterFacts| {
     f.backups = list_backups(&[]);
 })]

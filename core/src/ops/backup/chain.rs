@@ -549,6 +549,12 @@ impl ChainListing {
         let is_wanted = |id: ClusterId| cluster.is_none_or(|cluster| cluster == id);
         let limit = match limit {
             PastLimit::End => {
+                // After a jump of the clock, the newest changes do not have the latest time.
+                let is_head = |id: ChainId| is_wanted(id.cluster_id) && self.heads.iter().any(|head| head.id == id);
+                let mut current = self.bases.iter().rev().filter(|base| is_head(base.id));
+                if let Some(route) = current.find_map(|base| self.find_route_from(base, limit)) {
+                    return Some(route);
+                }
                 let spans = self.spans.iter().filter(|span| is_wanted(span.cluster_id));
                 PastLimit::Time(UtcTimestamp(spans.map(|span| span.to.0).max()?))
             }
@@ -613,7 +619,8 @@ impl ChainListing {
             }
         }
         let has_segments = self.segments.iter().any(|segment| segment.name.id.cluster_id == cluster_id);
-        let times = RestorableTimes { spans, was_stopped: head.is_some_and(|head| head.stopped) };
+        let times =
+            RestorableTimes { spans, was_stopped: head.is_some_and(|head| head.stopped), listed: UtcTimestamp::now() };
         (has_segments || !times.spans.is_empty()).then_some(times)
     }
 

@@ -24,7 +24,7 @@ use futures_util::future::join_all;
 
 use crate::caller_dirs::{CallerDirs, is_store_address};
 use crate::change::actions::save_snapshot::list_saved_snapshots;
-use crate::change::judge::facts::SoundBackup;
+use crate::change::judge::facts::{RestorableTimes, SoundBackup};
 use crate::context::{CallContext, PastMoment};
 use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
@@ -157,6 +157,26 @@ pub(crate) async fn list_sound_backups(
     cluster: ClusterId,
 ) -> Result<Vec<SoundBackup>> {
     Ok(select_sound_backups(&read_backups_within(ctx, folder, CHECK_TIME).await?.backups, cluster, chrono::Utc::now()))
+}
+
+/// Returns the times to which `backup follow` can restore a cluster; none if it has not written there.
+///
+/// # Errors
+/// The folder cannot be read.
+pub(crate) async fn read_restorable_times(
+    ctx: &CallContext<'_>,
+    folder: &Path,
+    cluster: ClusterId,
+) -> Result<Option<RestorableTimes>> {
+    let location = ctx.open_location(folder)?;
+    let read = tokio::time::timeout(CHECK_TIME, ctx.run_cancellable(chain::ChainListing::read(&location))).await;
+    let listing = read.map_err(|_| ListingTimedOut { address: folder.to_owned(), time: CHECK_TIME.into() })??;
+    let times = listing.summarize_cluster(cluster);
+    // A restored cluster has a new ID, so a follower that has not come back shows only by the chain of the old one.
+    let none = RestorableTimes { spans: Vec::new(), was_stopped: false, listed: UtcTimestamp::now() };
+    let is_current = |other: &ClusterId| listing.summarize_cluster(*other).is_some_and(|times| times.is_current());
+    let others = listing.list_clusters();
+    Ok(times.or((!others.is_empty() && !others.iter().any(is_current)).then_some(none)))
 }
 
 fn select_sound_backups(

@@ -42,7 +42,9 @@ impl Replay {
     pub(super) fn replace_backups(&self, folder: &Path, contents: &FolderContents, now: DateTime<Utc>) {
         let mut recording = self.lock();
         let sound = select_sound_backups(&contents.backups, recording.facts.view.cluster_id, now);
-        recording.facts.backups = BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound };
+        let restorable = recording.facts.backups.find_restorable().cloned();
+        recording.facts.backups =
+            BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound, restorable };
         recording.store(CONTENTS, Ok(contents));
     }
 

@@ -28,6 +28,8 @@ finding_codes! {
     270 DISK_SLOW = "disk_slow",
     390 MEMORY_SHORT = "memory_short",
     420 BACKUP_OLD = "backup_old",
+    424 FOLLOWER_STOPPED = "follower_stopped",
+    426 CHANGES_GAP = "changes_gap",
     430 BACKUP_FOLDER_MISSING = "backup_folder_missing",
     520 HISTORY_NOT_COMPACTED = "history_not_compacted",
     530 DB_FRAGMENTED = "db_fragmented",
@@ -39,6 +41,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     check_space(facts, found);
     check_disks(facts, found);
     check_backups(facts, found);
+    check_changes(facts, found);
 }
 
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -119,7 +122,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let remedy = "check that the disk is mounted and the folder is readable, or correct `backups` in the profile";
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
     }
-    let BackupFacts::Listed { folder, sound } = &facts.backups else { return };
+    let BackupFacts::Listed { folder, sound, .. } = &facts.backups else { return };
     let remedy = format!("run `backup run {}`, and let a timer repeat it", quote_argument(folder));
     let Some(SoundBackup { time, revision, .. }) = sound.first() else {
         let message = format!("{folder} has no sound backup of this cluster");
@@ -139,6 +142,25 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         format!("the newest sound backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
     let finding = ClusterFinding::new(severity, FindingCode::BACKUP_OLD, message, remedy);
     found.push(finding.with_evidence("age", Value::Elapsed(age)).with_evidence("missing_revisions", missing));
+}
+
+/// Checks the changes from `backup follow`.
+fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let BackupFacts::Listed { folder, restorable: Some(times), .. } = &facts.backups else { return };
+    if !times.is_current() {
+        let cause = if times.was_stopped { "was stopped" } else { "sends no changes" };
+        let message = format!("the follower of the backups {cause}; {times}");
+        let remedy = format!("run `backup follow {}`, or read its log if it runs", quote_argument(folder));
+        let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
+        found.push(
+            ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
+        );
+    }
+    if let Some((_, end)) = times.list_gaps().last() {
+        let severity = if times.listed.0 - end.0 > 24 * HOUR { Info } else { Warning };
+        let remedy = "the follower's log has the reason. Keep it running, and compact the cluster's history later";
+        found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, times.to_string(), remedy));
+    }
 }
 
 /// Checks that the revision has never gone back. A member that starts without its data dir begins at 1, with the same cluster ID.

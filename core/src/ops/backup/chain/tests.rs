@@ -80,7 +80,7 @@ impl TestChain {
 #[tokio::test]
 async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
     let chain = TestChain::new([(0, 1), (10, 5), (20, 9), (30, 12), (40, 20)]);
-    assert_eq!(chain.describe().await, "not restorable to any second: the changes have no base");
+    assert_eq!(chain.describe().await, "not restorable to any second: no base has changes after it");
     let first = chain.add_base(2, 3);
     chain.add_base(25, 10);
     assert_eq!(chain.describe().await, "restorable from 08:00:02 to 08:00:40 UTC, no gap");

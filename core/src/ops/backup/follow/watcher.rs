@@ -137,7 +137,12 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, stop: CancelToken)
         if let Err(error) = &ended {
             failure.report(&shared, "no changes are recorded until this is over", error);
         }
-        let pause = Duration::from_millis(if ended.is_ok() { 50 } else { 300 });
+        let pause = Duration::from_millis(match &ended {
+            Ok(()) => 50,
+            // Each new watch makes the member read all that is missing.
+            Err(error) if matches!(error.code(), "disk_full" | "file_failed") => 3_000,
+            Err(_) => 300,
+        });
         if stop.run_until_cancelled(sleep(pause)).await.is_none() {
             return;
         }
