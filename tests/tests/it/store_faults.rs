@@ -183,7 +183,10 @@ fn measure(command: &mut Command) -> (f64, f64) {
 fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
     let setup = StoreSetup::start();
     let usual = if cfg!(debug_assertions) { 100 } else { 500 };
-    put_megabytes(&setup, std::env::var("ETCDSH_TEST_MEGABYTES").map_or(usual, |text| text.parse().unwrap()));
+    put_megabytes(
+        &setup,
+        std::env::var_os("ETCDSH_TEST_MEGABYTES").map_or(usual, |text| text.to_str().unwrap().parse().unwrap()),
+    );
     let (key, mut misses) = (setup.create_key("key.txt"), Vec::new());
     for (rate, flags) in
         [(50, String::new()), (50, format!(" --encrypt-to {key}")), (200, String::new()), (0, String::new())]

@@ -365,6 +365,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
     async fn files_of_a_folder_appear_whole_and_once() {
         let home = tempfile::tempdir().unwrap();
         let top = Location::open(home.path(), None, &CallerDirs::from_env("/".into(), |_| None)).unwrap();

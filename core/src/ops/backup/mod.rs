@@ -221,6 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
     async fn a_link_to_the_latest_backup_is_that_backup() {
         let folder = tempfile::tempdir().unwrap();
         let [file, latest] = ["abc-20261127T123001Z.db", "latest.db"].map(|name| folder.path().join(name));

@@ -212,6 +212,9 @@ fn format_change(bytes: i64) -> String {
     format!("{}{}", if bytes > 0 { "+" } else { "" }, ByteSize(bytes))
 }
 
+/// The keys, the size and the growth of some prefixes.
+type PrefixSums = (i64, i64, Option<i64>);
+
 fn render_space(prefixes: &[UsageRow]) -> Markup {
     let sum = |rows: &[UsageRow]| {
         let growth = rows.iter().filter_map(|row| row.growth).map(|growth| growth.0).reduce(i64::saturating_add);
@@ -226,7 +229,7 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
     let percent = |size: i64| ShareOfWhole::of(size, total).map_or(0.0, |share| share.0 * 100.0);
     let starts =
         groups.iter().scan(0, |start, (_, (_, size, _))| Some((std::mem::replace(start, *start + size), *size)));
-    let render_row = |(number, (prefix, (keys, size, growth))): (usize, &(Markup, (i64, i64, Option<i64>)))| {
+    let render_row = |(number, (prefix, (keys, size, growth))): (usize, &(Markup, PrefixSums))| {
         [
             html! { span class={ "swatch c" (number) } {} (prefix) },
             render_value(Some(ByteSize(*size))),

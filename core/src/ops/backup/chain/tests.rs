@@ -78,6 +78,7 @@ impl TestChain {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
     let chain = TestChain::new([(0, 1), (10, 5), (20, 9), (30, 12), (40, 20)]);
     assert_eq!(chain.describe().await, "not restorable to any second: no base has changes after it");
@@ -113,6 +114,7 @@ async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn joined_segment_replaces_its_parts_and_keeps_their_hashes() {
     let chain = TestChain::new([(0, 1), (10, 5), (20, 9), (30, 12)]);
     chain.add_base(0, 1);

@@ -160,7 +160,8 @@ impl<'k> ChainKeeper<'k> {
         };
         if let Some(end) = listing.find_end(id) {
             self.shared.lock_state().rejected = Some(end.id);
-            return Ok(sleep(MAX_PAUSE).await);
+            sleep(MAX_PAUSE).await;
+            return Ok(());
         }
         if is_cut_off(&listing, &route.base) {
             self.shared.warn("there is a gap, and a new base is saved: a segment is missing".to_owned());
@@ -189,13 +190,15 @@ impl<'k> ChainKeeper<'k> {
     /// Saves a snapshot of the cluster as a base.
     async fn save_base(&mut self, id: ChainId, reason: &str) -> Result<()> {
         if Instant::now() < self.next_base {
-            return Ok(sleep(Duration::from_secs(1)).await);
+            sleep(Duration::from_secs(1)).await;
+            return Ok(());
         }
         self.update_access().await;
         let (start, unchecked) = (Instant::now(), self.shared.lock_state().unchecked);
         let view = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?;
         if view.cluster_id != id.cluster_id {
-            return Ok(sleep(MAX_PAUSE).await);
+            sleep(MAX_PAUSE).await;
+            return Ok(());
         }
         let target = BackupTarget::open(self.ctx, self.location.address(), id.cluster_id, self.recipients)?;
         let (backup, snapshot) = target.save_from_cluster(self.ctx, &view, None).await?;
@@ -613,6 +616,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
     async fn expiry_keeps_every_second_of_the_period_whatever_the_clock_says() {
         let chain = TestChain::new((0..=10).map(|step| (step * 10, step + 1)));
         let bases = [(0, 1), (35, 4), (75, 8)].map(|(second, revision)| chain.add_base(second, revision));
@@ -629,6 +633,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
     async fn only_past_periods_are_joined_and_never_across_a_branch() {
         let chain = TestChain::new((0..=14).map(|step| (step * 10, step + 1)));
         let mut segments = chain.list().await.segments;

@@ -404,7 +404,7 @@ impl PastLeases {
 
     fn write_rows(
         &self,
-        push: &mut dyn FnMut(&[u8], &[u8]) -> storage_error::Result<()>,
+        mut push: impl FnMut(&[u8], &[u8]) -> storage_error::Result<()>,
         snapshot: &mut PastSnapshot,
     ) -> storage_error::Result<()> {
         for (id, lease) in self.leases.iter().filter(|(_, lease)| lease.has_keys || !lease.had_keys) {
