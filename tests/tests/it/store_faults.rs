@@ -164,13 +164,14 @@ fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
 
 /// Runs a command, and returns its seconds and its largest memory in MB.
 fn measure(command: &mut Command) -> (f64, f64) {
+    // The code of a debug build alone takes 50 MB.
+    let field = if cfg!(debug_assertions) { "RssAnon:" } else { "VmHWM:" };
     let (start, mut memory) = (Instant::now(), 0.0);
     let mut child = command.env_remove("ETCDSH_LOG").stdout(std::process::Stdio::null()).spawn().unwrap();
     while child.try_wait().unwrap().is_none() {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
-        memory = peak.map_or(memory, |kilobytes: f64| kilobytes * 1024.0 / 1e6);
+        let peak = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB")?.parse().ok());
+        memory = peak.map_or(memory, |kilobytes: f64| (kilobytes * 1024.0 / 1e6).max(memory));
         std::thread::park_timeout(Duration::from_millis(5));
     }
     assert!(child.wait().unwrap().success(), "{command:?}");
@@ -205,9 +206,12 @@ fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
         );
         eprintln!("{result}");
         // Without a limit, etcd, the store and etcdsh wait for the same processors.
-        misses.extend((memory >= 64.0 || rate > 0 && ratio > 1.15).then_some(result));
+        misses.extend((memory >= 64.0 || rate > 0 && ratio > 1.15 && !cfg!(debug_assertions)).then_some(result));
         let folders = ["s3://bucket/a", "s3://bucket/b"].map(|address| setup.server.path_of(address));
         run_command(Command::new("rm").arg("-r").args(folders).arg(setup.cluster.home().join("local")), "").unwrap();
+    }
+    if cfg!(debug_assertions) {
+        eprintln!("NOT TESTED: the times, which need a release build");
     }
     assert_eq!(misses, [""; 0]);
 }

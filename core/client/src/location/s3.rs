@@ -45,8 +45,8 @@ const RETRIES: usize = 6;
 const MAX_SILENCES: u32 = 3;
 /// The size of the parts of an upload. S3 takes 10,000 of them.
 const PART_SIZE: usize = 8 << 20;
-/// The number of parts that are sent while the next one is filled.
-const PARTS_IN_FLIGHT: usize = 2;
+/// The number of parts in memory, each being filled or sent.
+const PARTS_IN_MEMORY: usize = 2;
 /// The time for removing an upload that has failed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The name of the metadata by which an upload recognizes its own object.
@@ -420,7 +420,7 @@ pub(super) struct BucketUpload {
     id: Option<String>,
     buffer: Vec<u8>,
     size: u64,
-    sending: JoinSet<Result<(usize, PartId)>>,
+    sending: JoinSet<Result<(usize, PartId, PutPayload)>>,
     sent: Vec<(usize, PartId)>,
     /// A write has failed, or was dropped halfway.
     is_broken: bool,
@@ -461,19 +461,24 @@ impl BucketUpload {
             let id = retry_cut_answer(|| bucket.store.create_multipart_opts(&key, options.clone())).await;
             self.id = Some(id.map_err(|error| bucket.explain("write", &path, &error))?);
         }
-        self.wait_for_parts(PARTS_IN_FLIGHT - 1).await?;
         let (id, number) = (self.id.clone().unwrap_or_default(), self.sent.len() + self.sending.len());
         let payload = PutPayload::from(std::mem::take(&mut self.buffer));
         self.sending.spawn(async move {
-            let part = bucket.store.put_part(&key, &id, number, payload).await;
-            Ok((number, part.map_err(|error| bucket.explain("write", &path, &error))?))
+            let part = bucket.store.put_part(&key, &id, number, payload.clone()).await;
+            Ok((number, part.map_err(|error| bucket.explain("write", &path, &error))?, payload))
         });
-        Ok(())
+        self.wait_for_parts(PARTS_IN_MEMORY - 1).await
     }
 
     async fn wait_for_parts(&mut self, left: usize) -> Result<()> {
         while self.sending.len() > left {
-            self.sent.extend(self.sending.join_next().await.transpose().map_err(Error::internal)?.transpose()?);
+            let Some(joined) = self.sending.join_next().await else { break };
+            let (number, part, payload) = joined.map_err(Error::internal)??;
+            self.sent.push((number, part));
+            // The next part takes its buffer. The allocator would keep several freed ones.
+            let bytes = payload.into_iter().next();
+            self.buffer = bytes.map(Vec::from).unwrap_or_default();
+            self.buffer.clear();
         }
         Ok(())
     }
