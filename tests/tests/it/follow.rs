@@ -230,7 +230,8 @@ fn cluster_restored_in_place_starts_a_new_chain() {
     cluster.kill(&["infra1"]);
     copy_folder(&data, &copy);
     restart(&cluster, "infra1");
-    let write = |values: &[&str]| values.iter().map(|value| put_and_hash(&cluster, "k", value)).last().unwrap();
+    let write =
+        |values: &[&str]| values.iter().map(|value| put_and_hash(&cluster, "k", value)).reduce(|_, last| last).unwrap();
     let rewrite = |values: &[&str]| {
         cluster.kill(&["infra1"]);
         copy_folder(&copy, &data);
@@ -276,7 +277,7 @@ fn old_changes_are_folded_joined_and_deleted() {
             let _ = client.lease_revoke(77).await;
             client.lease_grant(ttl, Some(etcd_client::LeaseGrantOptions::new().with_id(77))).await.unwrap();
             client.put("leased", "v", Some(etcd_client::PutOptions::new().with_lease(77))).await.unwrap();
-            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+            etcdsh_core::wait::sleep(std::time::Duration::from_millis(300)).await;
         }
     });
     let mut has_joined = false;

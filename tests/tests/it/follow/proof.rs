@@ -16,7 +16,7 @@ async fn change_keys(client: &mut Client, leases: &mut Vec<i64>) -> Result<(), e
     let nest = |operation| TxnOp::txn(Txn::new().and_then([operation]));
     match random_number() % 10 {
         0 => leases.push(client.lease_grant(i64::try_from(random_number() % 20).unwrap() + 2, None).await?.id()),
-        1 if leases.len() > 5 => drop(client.lease_revoke(leases.remove(0)).await?),
+        1 if leases.len() > 5 => client.lease_revoke(leases.remove(0)).await.map(drop)?,
         2 | 3 => {
             let options = leases.last().map(|lease| PutOptions::new().with_lease(*lease));
             client.put(key(), value(), options).await?;
@@ -40,7 +40,7 @@ fn write_until_stopped(url: &str, count: &AtomicU64, is_stopped: &AtomicBool) {
         while !is_stopped.load(Ordering::Relaxed) {
             let changed = tokio::time::timeout(Duration::from_secs(2), change_keys(&mut client, &mut leases)).await;
             count.fetch_add(u64::from(matches!(changed, Ok(Ok(())))), Ordering::Relaxed);
-            tokio::time::sleep(pause).await;
+            etcdsh_core::wait::sleep(pause).await;
         }
     });
 }
