@@ -26,7 +26,7 @@ const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{problem}")]
+#[error("cannot install: {problem}")]
 #[info(code = "install_failed")]
 #[help(remedy.clone())]
 pub(super) struct InstallFailed {

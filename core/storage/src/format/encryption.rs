@@ -230,9 +230,6 @@ impl DecryptedFile {
     }
 }
 
-/// The help for a damaged encrypted file.
-pub(super) const DAMAGE_HELP: &str = "use another backup, or another copy of this one";
-
 /// An encrypted file cannot be read.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 pub(super) enum DecryptionError {
@@ -242,7 +239,7 @@ pub(super) enum DecryptionError {
     IdentityMissing { path: PathBuf },
     #[error("{} is encrypted to other keys than the given ones, or its header is damaged", path.display())]
     #[info(code = "identity_wrong", argument = "identity")]
-    #[help("pass another private key as `--identity`; the note of a backup lists its public keys")]
+    #[help("pass the private key of one of the public keys that it was encrypted to as `--identity`")]
     IdentityWrong { path: PathBuf },
     #[error("{} is no file of private keys: {problem}", path.display())]
     #[info(code = "identity_invalid", argument = "identity")]
@@ -250,7 +247,7 @@ pub(super) enum DecryptionError {
     InvalidIdentity { path: PathBuf, problem: String },
     #[error("{} cannot be decrypted: it was changed or cut off", path.display())]
     #[info(code = "encryption_damaged")]
-    #[help("{DAMAGE_HELP}")]
+    #[help("use another backup, or another copy of this one")]
     Damaged { path: PathBuf },
 }
 

@@ -5,7 +5,6 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::encryption::DAMAGE_HELP;
 use super::{bolt, changes, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
@@ -114,7 +113,7 @@ pub enum StorageFileError {
     Read(#[source] std::io::Error),
     #[error("the file cannot be decrypted: it was changed or cut off")]
     #[info(code = "encryption_damaged")]
-    #[help("{DAMAGE_HELP}")]
+    #[help("use another backup, or another copy of this one")]
     Undecryptable,
     #[error("cannot write the file")]
     #[info(code = crate::file::io_error_code(_0))]

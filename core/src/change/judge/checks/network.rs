@@ -51,19 +51,16 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 pub(crate) fn judge_silence(why: &str, has_asked_all: bool) -> ClusterFinding {
     if has_asked_all {
         let remedy = "start the members; `profile show` names the endpoints that were asked";
-        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("{ALL_SILENT}: {why}"), remedy);
+        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member answers: {why}"), remedy);
     }
-    let message = format!("{ENDPOINT_SILENT}: {why}");
+    let message = format!("the endpoint does not answer, which says nothing about other members: {why}");
     let remedy = "check that etcd runs there, and pass the client URLs of all members with `--endpoints`";
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
 }
 
-const ALL_SILENT: &str = "no member answers";
-const ENDPOINT_SILENT: &str = "the endpoint does not answer, which says nothing about other members";
-
 /// Returns true for the message of such a finding. Its code alone does not tell: members that answer may lack a quorum too.
 pub(crate) fn is_about_silence(message: &str) -> bool {
-    message.starts_with(ALL_SILENT) || message.starts_with(ENDPOINT_SILENT)
+    message.starts_with("no member answers: ") || message.starts_with("the endpoint does not answer, ")
 }
 
 fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
