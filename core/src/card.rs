@@ -23,7 +23,7 @@ pub struct OperationCard {
     pub read_at: &'static [&'static str],
     /// It runs until Ctrl-C, which is then its usual end and no failure.
     pub runs_until_stopped: bool,
-    /// How it runs on many clusters in one call; `None` if it does not.
+    /// Its way of running on many clusters in one call; `None` if it has none.
     pub many: Option<ManyClusters>,
     /// Example calls.
     pub examples: &'static [OperationExample],
@@ -100,7 +100,7 @@ pub enum OperationTarget {
     Nothing,
 }
 
-/// How an operation runs on the clusters that `--profiles` or `--label` select.
+/// The way in which an operation runs on the clusters that `--profiles` or `--label` select.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ManyClusters {
     pub pace: ClusterPace,

@@ -1,4 +1,4 @@
-//! What an operation has found and measured in a cluster, for monitoring systems.
+//! The findings and figures of a cluster, for monitoring systems.
 
 use serde::Serialize;
 

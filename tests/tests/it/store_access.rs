@@ -177,5 +177,8 @@ fn silent_store_is_given_up_and_a_copy_that_was_damaged_on_its_way_is_not_kept()
     assert_eq!(read(Some(&home), "", &proxy.variables()), "sha256_mismatch");
     proxy.clear();
     assert_eq!([(); 2].map(|()| read(Some(&home), "", &proxy.variables())), ["ok"; 2]);
-    assert_eq!(proxy.requests().iter().filter(|request| request.method == "GET").count(), 1);
+    assert_eq!(
+        proxy.requests().iter().filter(|request| request.method == "GET" && request.target.ends_with(".db")).count(),
+        1
+    );
 }

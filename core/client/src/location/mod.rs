@@ -300,7 +300,12 @@ fn create_folder(folder: &Path) -> std::io::Result<()> {
 
 fn list_folder(folder: &Path) -> std::io::Result<Listing> {
     let mut listing = Listing::default();
-    for entry in unless_missing(std::fs::read_dir(folder))?.into_iter().flatten() {
+    let entries = match std::fs::read_dir(folder) {
+        // A backup folder may have a file with the name of a subfolder.
+        Err(error) if error.kind() == ErrorKind::NotADirectory => None,
+        entries => unless_missing(entries)?,
+    };
+    for entry in entries.into_iter().flatten() {
         let path = entry?.path();
         match find_file(&path)? {
             Some(file) => listing.files.push(file),
@@ -384,6 +389,7 @@ mod tests {
         for _ in 0..2 {
             folder.delete("a").await.unwrap();
         }
+        assert!(folder.join("b").list().await.unwrap().files.is_empty());
         let names: Vec<_> = folder.list().await.unwrap().files.into_iter().map(|file| file.name).collect();
         assert_eq!((names, top.list().await.unwrap().folders), (vec!["b".to_owned()], vec!["new".to_owned()]));
     }

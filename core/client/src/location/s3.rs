@@ -347,7 +347,7 @@ impl Bucket {
     }
 }
 
-/// What the library writes before the status of an answer. The type of that error is private.
+/// The words of the library before the status of an answer. The type of that error is private.
 const STATUS_PREFIX: &str = "non-2xx status code: ";
 
 /// Returns the status of an error answer, such as `403 Forbidden`.

@@ -54,7 +54,7 @@ record! {
         /// The SHA-256 of the data, in hex; the file has it at its end.
         #[role(Detail)]
         data_sha256: String,
-        /// What the file may not have exactly as it was.
+        /// The things that the file may not have exactly as they were.
         #[serde(serialize_with = "crate::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.

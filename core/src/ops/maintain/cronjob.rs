@@ -18,7 +18,7 @@ use crate::ops::prelude::*;
 use crate::profile::{ConnectionSettings, Profile, StoreSettings, read_config_files};
 use crate::units::escape_json;
 
-/// What kubeadm has on each node of the control plane.
+/// The settings of kubeadm on each node of the control plane.
 const KUBEADM_FILES: [(&str, &str); 3] = [
     ("cacert", "/etc/kubernetes/pki/etcd/ca.crt"),
     ("cert", "/etc/kubernetes/pki/etcd/healthcheck-client.crt"),

@@ -180,7 +180,7 @@ fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
     Ok(flags)
 }
 
-/// How systemd runs etcdsh.
+/// The settings with which systemd runs etcdsh.
 struct ServiceSetup {
     program: PathBuf,
     /// A user other than the caller.

@@ -86,7 +86,7 @@ record! {
         step: String,
         /// The outcome: done, skipped or failed.
         outcome: StepOutcome,
-        /// What was done, or why not.
+        /// The result, or the reason why it was left out.
         #[serde(serialize_with = "crate::value::serialize_message")]
         detail: String,
         /// The duration.

@@ -35,7 +35,7 @@ const FROM_METRICS: [FindingCode; 9] = [
 ];
 
 choice! {
-    /// How a problem has changed since the last run.
+    /// The change of a problem since the last run.
     pub enum ProblemState {
         /// It has begun.
         New = "new",
@@ -59,10 +59,10 @@ record! {
         severity: ReleaseSeverity,
         /// Affected member; null if it concerns the whole cluster.
         member: Option<String>,
-        /// What was found.
+        /// The description of the problem.
         #[serde(serialize_with = "crate::value::serialize_message")]
         message: String,
-        /// What to do.
+        /// The remedy.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
         /// Stable code: that of a finding of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed, drill_failed or
@@ -96,7 +96,7 @@ impl ProblemRow {
     }
 }
 
-/// What a run has found, and what it could look at. What it could not see has not ended.
+/// The problems that a run has found, and the parts that it could see. A problem of another part has not ended.
 #[derive(Debug, Default)]
 pub(super) struct FoundProblems {
     problems: Vec<ProblemRow>,
@@ -159,7 +159,7 @@ pub(super) struct BackupProof {
     pub(super) method: String,
 }
 
-/// What a run leaves for the next one.
+/// The state that a run leaves for the next one.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct DutyMemory {
     form: u32,

@@ -67,7 +67,7 @@ struct PageContent {
     cluster_id: Option<ClusterId>,
     time: UtcTimestamp,
     findings: Fact<Vec<DoctorRow>>,
-    /// What `doctor` has gathered, with the certificates and its earlier visits.
+    /// The facts of `doctor`, with the certificates and its earlier visits.
     facts: Fact<ClusterFacts>,
     members: Fact<Vec<(HealthRow, Option<StatusRow>)>>,
     prefixes: Fact<Vec<UsageRow>>,

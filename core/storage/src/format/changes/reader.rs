@@ -39,7 +39,7 @@ pub struct SegmentFile {
     pub identities: Identities,
 }
 
-/// What a segment has up to its first damage.
+/// The content of a segment up to its first damage.
 #[derive(Debug, Default)]
 pub struct SegmentSummary {
     /// Length of the content up to the end of the last whole revision, answer or mark.
