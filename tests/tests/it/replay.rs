@@ -24,6 +24,12 @@ fn run_plain(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(line.split(' ')))
 }
 
+/// Removes the sizes from a plan of `defrag`. They change in an idle cluster too, because each list of alarms is a commit.
+fn hide_free_space(plan: &str) -> String {
+    let Some((before, rest)) = plan.split_once(" are free") else { return plan.to_owned() };
+    format!("{}{rest}", before.rsplit_once("; ").unwrap().0)
+}
+
 /// Records the cluster, and compares the replay of commands with their real results.
 fn compare_replay(cluster: &TestCluster, lines: &[String]) {
     let version = &cluster.tools.version;
@@ -46,8 +52,8 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
             .map(|source| run_plain(cluster, &format!("{line} {source} -o json")));
         assert!(real.stdout.starts_with(['{', '[']), "{version} {line}: {}", real.stderr);
         assert_eq!(
-            (real.status.code(), real.stdout),
-            (replayed.status.code(), replayed.stdout),
+            (real.status.code(), hide_free_space(&real.stdout)),
+            (replayed.status.code(), hide_free_space(&replayed.stdout)),
             "{version} {line}: {}",
             replayed.stderr
         );
