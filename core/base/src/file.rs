@@ -32,7 +32,7 @@ pub struct NewFile {
     force: bool,
     done: bool,
     size: u64,
-    whole: Digest,
+    /// The digest of all bytes but the tail, which may be the trailer.
     data: Digest,
     tail: Vec<u8>,
     /// For a stream, the last bytes: they are written once all is checked.
@@ -113,7 +113,6 @@ impl NewFile {
             force,
             done: false,
             size: 0,
-            whole: Digest::new(&SHA256),
             data: Digest::new(&SHA256),
             tail: Vec::with_capacity(TRAILER_LEN),
             held: None,
@@ -164,8 +163,6 @@ impl NewFile {
             let (doing, path) = if self.has_part_file() { ("write", &self.part) } else { ("write to", &self.path) };
             self.file.write_all(bytes).map_err(|source| FileWriteError::from_io(doing, path, source))?;
         }
-        self.whole.update(bytes);
-        // The last bytes may be the trailer, which is not part of the data's digest.
         self.tail.extend_from_slice(bytes);
         let sure = self.tail.len().saturating_sub(TRAILER_LEN);
         self.data.update(self.tail.get(..sure).unwrap_or_default());
@@ -184,7 +181,7 @@ impl NewFile {
         if self.size % PAGE_SIZE_FACTOR != TRAILER_LEN as u64 {
             return Err(FileWriteError::NoTrailer { size: self.size }.into());
         }
-        let data = std::mem::replace(&mut self.data, Digest::new(&SHA256)).finish();
+        let data = self.data.clone().finish();
         if data.as_ref() != self.tail.as_slice() {
             return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
         }
@@ -193,7 +190,8 @@ impl NewFile {
         } else if self.has_part_file() {
             self.finish()?;
         }
-        let whole = std::mem::replace(&mut self.whole, Digest::new(&SHA256)).finish();
+        self.data.update(&self.tail);
+        let whole = self.data.clone().finish();
         Ok(SavedFileInfo { size: self.size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()) })
     }
 

@@ -6,6 +6,7 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+pub mod allocator;
 pub mod args;
 pub mod caller_dirs;
 pub mod endpoint;

@@ -89,7 +89,7 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let (server, key) = (&setup.server, setup.create_key("key.txt"));
     let old = setup.save("s3://bucket/first");
     // The upload has two parts.
-    put_megabytes(&setup, 9);
+    put_megabytes(&setup, 6);
     let address = "s3://bucket/prod";
     let (line, copy) =
         (format!("backup run {address} --keep-last 1 --encrypt-to {key}"), old.replace("/first/", "/prod/"));
@@ -162,56 +162,106 @@ fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
     assert_eq!(list_whole_backups(&setup, "s3://bucket/prod"), [file]);
 }
 
-/// Runs a command, and returns its seconds and its largest memory in MB.
-fn measure(command: &mut Command) -> (f64, f64) {
-    // The code of a debug build alone takes 50 MB.
-    let field = if cfg!(debug_assertions) { "RssAnon:" } else { "VmHWM:" };
-    let (start, mut memory) = (Instant::now(), 0.0);
+/// What a command has cost.
+struct CommandCost {
+    seconds: f64,
+    /// The share of the time in which the processors of the machine were busy, with this command or others.
+    busy: f64,
+    megabytes: f64,
+}
+
+/// Returns the busy and the total ticks of all processors.
+fn read_machine_ticks() -> (f64, f64) {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap();
+    let ticks: Vec<f64> = stat.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().unwrap()).collect();
+    let total: f64 = ticks.iter().sum();
+    (total - ticks[3] - ticks[4], total)
+}
+
+fn measure(setup: &StoreSetup, line: &str) -> CommandCost {
+    // A debug build has far more code. It counts as the 32 MB that a release build uses.
+    let (field, code) = if cfg!(debug_assertions) { ("RssAnon:", 32.0) } else { ("VmHWM:", 0.0) };
+    run_command(&mut Command::new("sync"), "").unwrap();
+    let (mut command, start, before, mut memory) = (setup.command(line), Instant::now(), read_machine_ticks(), 0.0);
     let mut child = command.env_remove("ETCDSH_LOG").stdout(std::process::Stdio::null()).spawn().unwrap();
     while child.try_wait().unwrap().is_none() {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
         let peak = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB")?.parse().ok());
         memory = peak.map_or(memory, |kilobytes: f64| (kilobytes * 1024.0 / 1e6).max(memory));
-        std::thread::park_timeout(Duration::from_millis(5));
+        std::thread::park_timeout(Duration::from_millis(10));
     }
     assert!(child.wait().unwrap().success(), "{command:?}");
-    (start.elapsed().as_secs_f64(), memory)
+    let after = read_machine_ticks();
+    let busy = (after.0 - before.0) / (after.1 - before.1);
+    CommandCost { seconds: start.elapsed().as_secs_f64(), busy, megabytes: memory + code }
 }
 
-/// The snapshot alone is a backup to a folder, and the upload alone a copy of that backup.
+/// They write a million keys of 300 bytes, or a tenth of them in a debug build.
+const TRANSACTIONS: usize = if cfg!(debug_assertions) { 800 } else { 8_000 };
+
+fn start_with_many_keys() -> StoreSetup {
+    let setup = StoreSetup::start();
+    put_small_keys(&setup, 0..TRANSACTIONS);
+    setup
+}
+
+/// Writes 125 keys in each of these transactions.
+fn put_small_keys(setup: &StoreSetup, transactions: std::ops::Range<usize>) {
+    let list_keys = |number: usize| {
+        let folder = transactions.start + number;
+        (0..125).map(|key| (format!("/small/{folder}/{key}"), format!("{:0300}", folder * key))).collect()
+    };
+    setup.cluster.put_together(list_keys, |written| written < transactions.len());
+}
+
+/// The upload alone is a copy of a backup from a folder.
 #[test]
 #[ignore = "takes minutes, and needs a quiet machine"]
 fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
-    let setup = StoreSetup::start();
-    let usual = if cfg!(debug_assertions) { 100 } else { 500 };
-    put_megabytes(
-        &setup,
-        std::env::var_os("ETCDSH_TEST_MEGABYTES").map_or(usual, |text| text.to_str().unwrap().parse().unwrap()),
-    );
-    let (key, mut misses) = (setup.create_key("key.txt"), Vec::new());
-    for (rate, flags) in
-        [(50, String::new()), (50, format!(" --encrypt-to {key}")), (200, String::new()), (0, String::new())]
-    {
+    let setup = start_with_many_keys();
+    let (encrypt, mut misses) = (format!(" --encrypt-to {}", setup.create_key("key.txt")), Vec::new());
+    setup.call("backup run local");
+    for (rate, flags) in [(50, ""), (50, &encrypt), (100, ""), (100, &encrypt), (200, ""), (0, "")] {
         setup.proxy.limit_upload(rate * 1_000_000);
-        let lines =
-            ["run local".to_owned(), format!("copy local s3://bucket/a{flags}"), format!("run s3://bucket/b{flags}")];
-        let [snapshot, upload, (both, memory)] =
-            lines.map(|line| measure(&mut setup.command(&format!("backup {line}"))));
-        let ratio = both / snapshot.0.max(upload.0);
+        let (copy, run) =
+            (format!("backup copy local s3://bucket/a{flags}"), format!("backup run s3://bucket/b{flags}"));
+        let [snapshot, upload, both] = ["snapshot save s.db --force", &copy, &run].map(|line| measure(&setup, line));
+        let ratio = both.seconds / snapshot.seconds.max(upload.seconds);
         let result = format!(
-            "limit {rate} MB/s, encrypted {}: snapshot {:.2} s, upload {:.2} s, both {both:.2} s = {ratio:.2} times, {memory:.0} MB",
+            "limit {rate} MB/s, encrypted {}: snapshot {:.2} s, upload {:.2} s, both {:.2} s = {ratio:.2} times; {:.0} % busy, {:.0} MB",
             !flags.is_empty(),
-            snapshot.0,
-            upload.0
+            snapshot.seconds,
+            upload.seconds,
+            both.seconds,
+            both.busy * 100.0,
+            both.megabytes
         );
         eprintln!("{result}");
-        // Without a limit, etcd, the store and etcdsh wait for the same processors.
-        misses.extend((memory >= 64.0 || rate > 0 && ratio > 1.15 && !cfg!(debug_assertions)).then_some(result));
+        // On a faster link, etcd, the store and etcdsh wait for the same processors.
+        let is_slow = ratio > 1.15 && rate == 50 && !cfg!(debug_assertions);
+        misses.extend((both.megabytes >= 64.0 || is_slow).then_some(result));
         let folders = ["s3://bucket/a", "s3://bucket/b"].map(|address| setup.server.path_of(address));
-        run_command(Command::new("rm").arg("-r").args(folders).arg(setup.cluster.home().join("local")), "").unwrap();
+        run_command(Command::new("rm").arg("-r").args(folders), "").unwrap();
     }
     if cfg!(debug_assertions) {
         eprintln!("NOT TESTED: the times, which need a release build");
     }
     assert_eq!(misses, [""; 0]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn follower_of_many_keys_folds_in_64_mb_by_the_clock() {
+    let setup = start_with_many_keys();
+    setup.cluster.run_etcdctl(&["compact", "500"]);
+    let line =
+        "backup follow s3://bucket/a --duration 60s --fold-every 10s --join-every 10s --keep-changes 10s --keep-last 1";
+    let cost = std::thread::scope(|scope| {
+        scope.spawn(|| put_small_keys(&setup, TRANSACTIONS..TRANSACTIONS * 3 / 2));
+        measure(&setup, line)
+    });
+    eprintln!("memory of a follower that saves, hashes, folds and joins: {:.0} MB", cost.megabytes);
+    let bases = setup.call("backup list s3://bucket/a");
+    let is_folded = |base: &Json| base["revision"].as_u64() > u64::try_from(TRANSACTIONS * 5 / 4).ok();
+    assert!(cost.megabytes < 64.0 && bases.as_array().unwrap().iter().any(is_folded), "{bases}");
 }

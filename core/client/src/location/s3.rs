@@ -43,8 +43,9 @@ use crate::units::{UtcTimestamp, escape_text};
 const RETRIES: usize = 6;
 /// The number of tries in a row without any progress after which a store counts as silent.
 const MAX_SILENCES: u32 = 3;
-/// The size of the parts of an upload. S3 takes 10,000 of them.
-const PART_SIZE: usize = 8 << 20;
+/// The size of the parts of an upload: the least that S3 allows.
+const PART_SIZE: usize = 5 << 20;
+const MAX_PARTS: usize = 10_000;
 /// The number of parts in memory, each being filled or sent.
 const PARTS_IN_MEMORY: usize = 2;
 /// The time for removing an upload that has failed.
@@ -462,6 +463,9 @@ impl BucketUpload {
             self.id = Some(id.map_err(|error| bucket.explain("write", &path, &error))?);
         }
         let (id, number) = (self.id.clone().unwrap_or_default(), self.sent.len() + self.sending.len());
+        if number >= MAX_PARTS {
+            return Err(bucket.report("write", &path, StoreProblem::TooLarge));
+        }
         let payload = PutPayload::from(std::mem::take(&mut self.buffer));
         self.sending.spawn(async move {
             let part = bucket.store.put_part(&key, &id, number, payload.clone()).await;
@@ -670,6 +674,10 @@ enum StoreProblem {
     #[info(code = "store_region")]
     #[help("set region = \"{_0}\" in the table store, or AWS_REGION")]
     Region(String),
+    #[error("an upload can have at most 48 GiB")]
+    #[info(code = "store_failed")]
+    #[help("save the backup to a folder, or make the database smaller with `compact` and `defrag`")]
+    TooLarge,
     #[error("the store failed: {0}")]
     #[info(code = "store_failed")]
     #[help(

@@ -28,8 +28,8 @@ const PING_ANSWERED_WITHIN: Duration = Duration::from_secs(6);
 /// Maximum idle time before a new connection is made. Firewalls and load balancers silently drop idle connections after some
 /// minutes, and etcd allows no pings without a call. During a call, ping responses keep the connection active.
 const IDLE_FOR: Duration = Duration::from_secs(60);
-/// HTTP/2 flow control windows, large enough for large responses at full speed.
-const STREAM_WINDOW: u32 = 8 << 20;
+/// HTTP/2 flow control windows. A slow reader has that of its stream in memory, and a stream gets at most that much in a round trip.
+const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// HTTP/2 connection on which the server has responded.

@@ -261,7 +261,7 @@ async fn copy_stream(
 /// The length of the SHA-256 after the announced data.
 const SHA256_BYTES: u64 = 32;
 /// The maximum number of chunks of 32 kB between network and disk.
-const CHUNKS_AHEAD: usize = 64;
+const CHUNKS_AHEAD: usize = 16;
 /// The number of bytes between two progress reports.
 const PROGRESS_INTERVAL: u64 = 8 << 20;
 

@@ -83,6 +83,19 @@ pub(super) fn create_work_file(ctx: &CallContext<'_>) -> Result<(DatabaseFile, F
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
 }
 
+/// Reads a snapshot beside an upload or a watch, which need memory too.
+pub(super) async fn read_in_little_memory<T: Send + 'static>(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    work: impl FnOnce(&BoltFile) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let work = |image: &BoltFile| {
+        image.read_control().save_memory();
+        work(image)
+    };
+    file_source::create_from_file(ctx, "folder", path, work).await
+}
+
 /// A local file with the note that describes it.
 pub(crate) struct CheckedSnapshot {
     pub(crate) note: BackupNote,
@@ -98,7 +111,7 @@ impl CheckedSnapshot {
     /// # Errors
     /// The file cannot be read. Damage is no error: the note says it.
     pub(crate) async fn check(ctx: &CallContext<'_>, path: &Path, origin: BackupNote) -> Result<Self> {
-        let checked = file_source::read_file(ctx, "folder", path, check_file).await?;
+        let checked = read_in_little_memory(ctx, path, |image| Ok(check_file(image)?)).await?;
         let size = path.metadata().map_err(|source| BackupFolderError::from_io("read", path, source))?.len();
         let (revision, hash, total_keys) = match &checked.figures {
             // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
@@ -162,6 +175,7 @@ impl BackupTarget {
         cluster_id: ClusterId,
         recipients: &Recipients,
     ) -> Result<Self> {
+        crate::allocator::return_freed_memory();
         let location = ctx.open_location(address)?;
         let lock = if location.is_remote() { None } else { Some(lock_folder(ctx, address, cluster_id)?) };
         Ok(BackupTarget { address: address.to_owned(), location, lock, cluster_id, recipients: recipients.clone() })
@@ -460,7 +474,7 @@ async fn send_chunks(
     is_alone: &std::cell::Cell<bool>,
 ) -> Result<SentSums> {
     let file = source.file.try_clone().map_err(BackupTargetError::Unreadable)?;
-    let (chunks, mut received) = tokio::sync::mpsc::channel(4);
+    let (chunks, mut received) = tokio::sync::mpsc::channel(2);
     let reader =
         tokio::task::spawn_blocking(move || encode_file(&source, &recipients, ChunkSender { chunks, sum: None }));
     let (mut done, mut reported) = (0, Instant::now());

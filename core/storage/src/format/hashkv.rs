@@ -72,7 +72,7 @@ pub(super) fn hash_rows<E: From<StorageError>>(
         _ => {}
     }
     let upto = revision.unwrap_or(i64::MAX);
-    let keys = || BoundedKeyMap::new(image.active_meta().data_length());
+    let keys = || BoundedKeyMap::for_file(image);
     let kept = compacted.map(|compacted| RetainedRows::find_newest_rows(walk, upto, compacted, keys())).transpose()?;
     let mut hash = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
     walk(&mut |key, value, change, _| {
@@ -267,7 +267,7 @@ mod tests {
                     .unwrap()
             };
             // One table has room for six keys, the other for all.
-            assert_eq!(find(BoundedKeyMap::with_room(0, 128)), find(BoundedKeyMap::new(1 << 20)), "{at}");
+            assert_eq!(find(BoundedKeyMap::with_room(0, 128)), find(BoundedKeyMap::with_room(0, 1 << 20)), "{at}");
         }
     }
 

@@ -37,7 +37,7 @@ pub struct LeaseTotals {
 /// # Errors
 /// The file is damaged, or it changed while it was read.
 pub fn read_leases(image: &BoltFile, take: impl FnMut(Vec<LeaseKeyCount>) -> bool) -> Result<LeaseTotals> {
-    read_leases_with(image, MAX_LEASES_IN_MEMORY, || BoundedKeyMap::new(image.active_meta().data_length()), take)
+    read_leases_with(image, MAX_LEASES_IN_MEMORY, || BoundedKeyMap::for_file(image), take)
 }
 
 fn read_leases_with(

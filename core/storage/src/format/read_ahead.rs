@@ -26,6 +26,7 @@ pub struct ReadControl {
     skip_hash_check: bool,
     skips_damage: bool,
     has_skipped_damage: AtomicBool,
+    saves_memory: AtomicBool,
 }
 
 impl ReadControl {
@@ -48,6 +49,15 @@ impl ReadControl {
     /// Stops the reading, which soon returns an error.
     pub fn stop_reading(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Keeps fewer keys in memory from now on. A file with many keys is then read more often.
+    pub fn save_memory(&self) {
+        self.saves_memory.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn saves_memory(&self) -> bool {
+        self.saves_memory.load(Ordering::Relaxed)
     }
 
     /// Returns whether damaged parts are skipped.

@@ -61,7 +61,7 @@ pub struct StoreUsage {
 /// # Errors
 /// The file is damaged, or it changed while it was read.
 pub fn measure_usage(image: &BoltFile, grouping: KeyGrouping) -> Result<StoreUsage> {
-    measure_usage_with(image, PrefixGroups::new(grouping), BoundedKeyMap::new(image.active_meta().data_length()))
+    measure_usage_with(image, PrefixGroups::new(grouping), BoundedKeyMap::for_file(image))
 }
 
 /// Facts about the newest row of a key. They are packed, because there are many.

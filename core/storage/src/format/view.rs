@@ -1,12 +1,12 @@
 //! The existing keys of a store at a revision, in the order of keys.
 //!
 //! A file stores rows in the order of revisions, so the keys have to be sorted in bounded memory. One walk through all rows keeps the
-//! smallest keys that fit, and the next walk continues behind them. A store of a million keys takes about three walks. In reading order:
+//! smallest keys that fit, and the next walk continues behind them. A store of a million keys takes about four walks. In reading order:
 //! the keys that one walk keeps (`SmallestKeys`), the pages of keys ([`KeyView`]), and the history of one key ([`read_key_history`]).
 //!
 //! The row that `--bump-revision` creates has an empty key, which no request to etcd can name. It is left out.
 //!
-//! Memory: 32 MB for keys, 8 MB for keys that are being sorted, a page of 1 MB and one value.
+//! Memory: 24 MB for keys, 6 MB for keys that are being sorted, a page of 1 MB and one value.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +20,7 @@ use super::snapshot_stats::read_compactions;
 use super::storage_error::{Result, StorageError, StorageFileError};
 
 /// Memory for the keys of one walk.
-const WALK_BYTES: usize = 32 << 20;
+const WALK_BYTES: usize = 24 << 20;
 /// Memory for a page of keys and values, without its last value. Up to five pages are processed at once. Without values, their rows take
 /// twice as much.
 const PAGE_BYTES: usize = 1 << 20;

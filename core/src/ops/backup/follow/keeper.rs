@@ -13,7 +13,7 @@ use super::super::chain::{
 };
 use super::super::folder::{BackupFile, BackupFolderError, BackupNote, read_backups};
 use super::super::retention::{RetentionRules, apply_rules};
-use super::super::target::{BackupTarget, CheckedSnapshot, create_work_file};
+use super::super::target::{BackupTarget, CheckedSnapshot, create_work_file, read_in_little_memory};
 use super::sender::SMALL_FILE;
 use super::watcher::{FollowShared, IDLE_SEAL_AGE, MILLISECOND, RepeatedFailure, build_probe, read_clock};
 use crate::format::changes::{PastCompaction, PastLimit, PastStore};
@@ -320,7 +320,7 @@ impl<'k> ChainKeeper<'k> {
                 PastStore { base, segments: &segments.files, until: PastLimit::Revision(revision.0) }
                     .compute_hashkv(compacted)
             };
-            let own = file_source::create_from_file(self.ctx, "folder", &route.base_address, compute).await?;
+            let own = read_in_little_memory(self.ctx, &route.base_address, compute).await?;
             match (own.compacted == compacted, own.hash == live) {
                 (true, true) => return Ok(HashOutcome::Equal),
                 (true, false) => outcome = HashOutcome::Different,
@@ -367,7 +367,7 @@ impl<'k> ChainKeeper<'k> {
             let store = PastStore { base, segments: &segments.files, until: PastLimit::Revision(revision.0) };
             store.write_snapshot(&file, &shown, compaction)
         };
-        file_source::create_from_file(self.ctx, "folder", &route.base_address, write).await?;
+        read_in_little_memory(self.ctx, &route.base_address, write).await?;
         let origin = BackupNote { time: chrono::DateTime::from_timestamp_nanos(time.0), ..old.note };
         let snapshot = CheckedSnapshot::check(self.ctx, work.data_path(), origin).await?;
         if !snapshot.note.verified || snapshot.note.revision != revision {

@@ -117,6 +117,7 @@ impl Operation for BackupFollow {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<FollowReport> {
         let (start, rules) = (Instant::now(), parse_rules(&args)?);
+        crate::allocator::return_freed_memory();
         let cluster = Arc::clone(ctx.require_cluster()?);
         let address = choose_folder(ctx, args.folder)?;
         let (location, recipients) = (ctx.open_location(&address)?, choose_recipients(ctx, &args.encrypt_to)?);

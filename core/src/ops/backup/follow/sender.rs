@@ -14,7 +14,7 @@ use crate::wait::sleep;
 const HEAD_INTERVAL: Duration = Duration::from_secs(3);
 const SEND_PAUSE: Duration = Duration::from_millis(250);
 /// The size up to which a file is held in memory.
-pub(super) const SMALL_FILE: u64 = 8 << 20;
+pub(super) const SMALL_FILE: u64 = 5 << 20;
 
 /// Sends all sealed segments in order, and deletes them here. The note follows the data, because it makes the segment count.
 pub(super) async fn send_segments(spool: &SpoolFolder, folder: &Location) -> Result<()> {

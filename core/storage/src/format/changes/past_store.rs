@@ -160,7 +160,7 @@ impl PastStore<'_> {
         if at <= read_applied_state(self.base)?.compacted_range().compacted_revision().unwrap_or(1) {
             return Ok(None);
         }
-        let keys = BoundedKeyMap::new(self.base.active_meta().data_length());
+        let keys = BoundedKeyMap::for_file(self.base);
         RetainedRows::find_newest_rows(&mut |take| self.walk_rows(take, &mut |_| ()).map(drop), at, at, keys).map(Some)
     }
 
@@ -360,7 +360,7 @@ impl PastLeases {
             leases.insert(id.0, PastLease { ttl, remaining, since: Some(0), ..PastLease::default() });
             Ok(())
         })?;
-        Ok(PastLeases { leases, keys: BoundedKeyMap::new(0), base_revision, is_after_base: false })
+        Ok(PastLeases { leases, keys: BoundedKeyMap::for_some_keys(base), base_revision, is_after_base: false })
     }
 
     fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {

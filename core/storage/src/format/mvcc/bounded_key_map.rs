@@ -8,12 +8,16 @@
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 
+use crate::format::bolt::BoltFile;
+
 /// Size limit of the table in bytes. Without facts, it holds three million keys.
 const MAX_TABLE_BYTES: usize = 28 << 20;
+/// The same limit for a reader that saves memory. Without facts, it holds 570,000 keys.
+const SMALL_TABLE_BYTES: usize = 5 << 20;
 /// Typical number of bytes in a file for each key.
 const BYTES_PER_KEY: u64 = 512;
 /// Number of changes that are collected before they are applied.
-const BATCH_SIZE: usize = 64 << 10;
+const BATCH_SIZE: usize = 32 << 10;
 /// No file is large enough for a store that needs more shares.
 const MAX_SHARE_BITS: u32 = 20;
 
@@ -39,6 +43,10 @@ impl FingerprintShare {
     }
 }
 
+fn choose_room(image: &BoltFile) -> usize {
+    if image.read_control().saves_memory() { SMALL_TABLE_BYTES } else { MAX_TABLE_BYTES }
+}
+
 /// A map from keys to facts in bounded memory.
 #[derive(Debug)]
 pub struct BoundedKeyMap<T> {
@@ -52,11 +60,20 @@ pub struct BoundedKeyMap<T> {
 }
 
 impl<T: Copy + Default> BoundedKeyMap<T> {
-    /// Creates an empty map with room for the expected number of keys in a file of so many bytes. A table that grows needs half as much
-    /// memory again while it is copied.
-    pub fn new(bytes: u64) -> Self {
-        let most = FingerprintTable::<T>::key_capacity(MAX_TABLE_BYTES);
-        Self::with_room(usize::try_from(bytes / BYTES_PER_KEY).unwrap_or(most).min(most), MAX_TABLE_BYTES)
+    /// Creates an empty map with room for the expected number of keys in a file. A table that grows needs half as much memory again
+    /// while it is copied.
+    pub fn for_file(image: &BoltFile) -> Self {
+        let expected = usize::try_from(image.active_meta().data_length() / BYTES_PER_KEY).unwrap_or(usize::MAX);
+        let room = choose_room(image);
+        let most = FingerprintTable::<T>::key_capacity(room);
+        // A small table that could grow once, or not at all, takes all its room from the start.
+        let takes_all = image.read_control().saves_memory() && expected > most / 4;
+        Self::with_room(if takes_all { most } else { expected.min(most) }, room)
+    }
+
+    /// Creates an empty map for keys of which most files have few.
+    pub(crate) fn for_some_keys(image: &BoltFile) -> Self {
+        Self::with_room(0, choose_room(image))
     }
 
     pub(in crate::format) fn with_room(keys: usize, room: usize) -> Self {
@@ -229,10 +246,11 @@ impl<T: Copy + Default> FingerprintTable<T> {
 
     /// Removes all fingerprints for which `keeps` returns `false`.
     pub(super) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
-        let kept: Vec<(u64, T)> = self.iter().filter(|(print, _)| keeps(*print)).collect();
-        self.clear();
-        for (print, fact) in kept {
-            self.insert(print, fact);
+        for at in 0..self.prints.len() {
+            // A removal moves later entries up, but none to a position that was already passed.
+            while self.fingerprint_at(at) != FREE && !keeps(self.fingerprint_at(at)) {
+                self.remove(self.fingerprint_at(at));
+            }
         }
     }
 
@@ -367,7 +385,7 @@ mod tests {
 
     #[test]
     fn last_change_of_a_key_wins() {
-        let mut keys = BoundedKeyMap::new(1000);
+        let mut keys = BoundedKeyMap::with_room(0, MAX_TABLE_BYTES);
         for round in 0..3_u64 {
             for number in 0..40_000_u32 {
                 keys.insert(&number.to_be_bytes(), round);

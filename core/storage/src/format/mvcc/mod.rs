@@ -466,7 +466,7 @@ pub(crate) struct ExistingKeyCounter {
 impl ExistingKeyCounter {
     /// Creates a counter for the keys of a file.
     pub(crate) fn new(image: &BoltFile) -> Self {
-        ExistingKeyCounter { keys: BoundedKeyMap::new(image.active_meta().data_length()) }
+        ExistingKeyCounter { keys: BoundedKeyMap::for_file(image) }
     }
 
     #[cfg(test)]
