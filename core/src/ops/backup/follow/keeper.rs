@@ -77,6 +77,8 @@ pub(super) struct ChainKeeper<'k> {
     access_asked: Option<Instant>,
     next_base: Instant,
     next_check: Instant,
+    /// The last warning of a problem that the next base ends.
+    warning: String,
 }
 
 impl<'k> ChainKeeper<'k> {
@@ -103,6 +105,14 @@ impl<'k> ChainKeeper<'k> {
             access_asked,
             next_base,
             next_check,
+            warning: String::new(),
+        }
+    }
+
+    fn warn_once(&mut self, message: String) {
+        if self.warning != message {
+            self.warning.clone_from(&message);
+            self.shared.warn(message);
         }
     }
 
@@ -164,7 +174,7 @@ impl<'k> ChainKeeper<'k> {
             return Ok(());
         }
         if is_cut_off(&listing, &route.base) {
-            self.shared.warn("there is a gap, and a new base is saved: a segment is missing".to_owned());
+            self.warn_once("there is a gap, and a new base is saved: a segment is missing".to_owned());
             return self.save_base(id, "a segment is missing").await;
         }
         let marker = self.folder.read(&route.base.marker_file(), MAX_NOTES_SIZE).await?.unwrap_or_default();
@@ -247,6 +257,7 @@ impl<'k> ChainKeeper<'k> {
         let marker = serde_json::to_string(&BaseMarker { form: CHAIN_FORMAT, access }).map_err(Error::internal)?;
         self.folder.replace(&base.marker_file(), (marker + "\n").into_bytes()).await?;
         self.shared.lock_state().bases += 1;
+        self.warning.clear();
         self.last_pass = Some((id, Instant::now()));
         let protected = list_protected_bases(self.location).await?;
         apply_rules(self.ctx, target, (backup, snapshot), self.rules.backups, &protected).await.map(drop)
@@ -278,7 +289,7 @@ impl<'k> ChainKeeper<'k> {
                 };
             }
             Err(error) if is_damage(&error) => {
-                self.shared.warn(format!("the changes since {} are damaged: {}", base.backup, error.to_single_line()));
+                self.warn_once(format!("the changes since {} are damaged: {}", base.backup, error.to_single_line()));
                 return self.save_base(base.id, "the last one cannot be continued").await;
             }
             outcome => outcome?,
@@ -556,10 +567,14 @@ fn list_expired(listing: &ChainListing, current: ChainId, rules: KeeperRules, no
         old_bases.clone().filter(|base| alive.contains(&base.id)).map(|base| (base.id, base)).collect();
     let lost = listing.lost_bases.iter().filter(|base| is_old(base.id, base.time));
     let markers = old_bases.filter(|base| kept.get(&base.id) != Some(base)).chain(lost);
-    let is_needed = |name: &SegmentName| match kept.get(&name.id) {
-        _ if !is_old(name.id, name.to) || listing.find_last_time(name).0 > horizon => true,
-        Some(base) => name.last_revision > base.revision || name.to >= base.time,
-        None => false,
+    // A base has the revision of its start and the time of its end. So a young one may need old segments too.
+    let young = listing.bases.iter().filter(|base| !is_old(base.id, base.time));
+    let staying: Vec<&ChainBase> = kept.values().copied().chain(young).collect();
+    let is_needed = |name: &SegmentName| {
+        let continues = |base: &&ChainBase| name.last_revision > base.revision || name.to >= base.time;
+        !is_old(name.id, name.to)
+            || listing.find_last_time(name).0 > horizon
+            || staying.iter().filter(|base| base.id == name.id).any(continues)
     };
     let mut files: Vec<String> = markers.map(ChainBase::marker_file).collect();
     files.extend(names().filter(|name| !is_needed(name)).flat_map(|name| [name.data_file(), name.note_file()]));
@@ -630,6 +645,20 @@ mod tests {
             chain.remove(&file);
             assert_eq!(chain.describe().await, "restorable from 08:00:35 to 08:01:40 UTC, no gap");
         }
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+    async fn changes_from_the_time_of_a_slow_snapshot_stay_with_it() {
+        let chain = TestChain::new((0..=10).map(|step| (step * 10, step + 1)));
+        let (base, backups, hour) = (chain.add_base(75, 3), RetentionRules::default(), seconds(3600));
+        let rules = KeeperRules { backups, keep_changes: seconds(30), fold_every: hour, join_every: hour };
+        let expired = list_expired(&chain.list().await, base.id, rules, at(100));
+        expired.iter().for_each(|file| chain.remove(file));
+        assert_eq!(
+            (expired.len(), &*chain.describe().await),
+            (2 * 3, "restorable from 08:01:15 to 08:01:40 UTC, no gap")
+        );
     }
 
     #[tokio::test]
