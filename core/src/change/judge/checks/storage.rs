@@ -159,7 +159,8 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if let Some((_, end)) = times.list_gaps().last() {
         let severity = if times.listed.0 - end.0 > 24 * HOUR { Info } else { Warning };
         let remedy = "the follower's log has the reason. Keep it running, and compact the cluster's history later";
-        found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, times.to_string(), remedy));
+        let message = format!("some seconds cannot be restored; {times}");
+        found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, message, remedy));
     }
 }
 
