@@ -381,10 +381,12 @@ impl S3ProxyState {
         };
         let now = Instant::now();
         let mut free = self.link_free.lock().expect("the link");
-        let end = free.map_or(now, |free| free.max(now)) + Duration::from_nanos(nanos);
+        // A link has a queue, and goes on sending while this thread waits for a processor.
+        let queued = now - Duration::from_millis(10);
+        let end = free.map_or(now, |free| free.max(queued)) + Duration::from_nanos(nanos);
         *free = Some(end);
         drop(free);
-        std::thread::sleep(end - now);
+        std::thread::sleep(end.saturating_duration_since(now));
     }
 
     fn pass_answer(&self, server: TcpStream, mut client: &TcpStream, fault: Option<S3Fault>) -> io::Result<()> {

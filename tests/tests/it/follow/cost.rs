@@ -7,16 +7,18 @@ use etcdsh_core::units::UtcTimestamp;
 use super::proof::find_watched;
 use super::*;
 
-const MEASURED_TIME: Duration = Duration::from_secs(20);
-
 /// Puts keys through the leader at a rate, while `meanwhile` runs. Returns the time and revision of each answer, and its duration.
-fn write_at_rate(cluster: &TestCluster, per_second: u32, meanwhile: impl FnOnce()) -> Vec<(i64, i64, Duration)> {
+fn write_at_rate(
+    cluster: &TestCluster,
+    (per_second, seconds): (u32, u32),
+    meanwhile: impl FnOnce(),
+) -> Vec<(i64, i64, Duration)> {
     let url = cluster.member(&cluster.wait_for_leader()).client_url().to_owned();
     let write = || {
         shared_runner().block_on(async {
             let (client, start) = (etcd_client::Client::connect([url], None).await.unwrap(), Instant::now());
             let mut puts = tokio::task::JoinSet::new();
-            for number in 0..per_second * u32::try_from(MEASURED_TIME.as_secs()).unwrap() {
+            for number in 0..per_second * seconds {
                 tokio::time::sleep_until((start + Duration::from_secs(1) * number / per_second).into()).await;
                 let mut client = client.kv_client();
                 puts.spawn(async move {
@@ -83,21 +85,19 @@ fn loss_and_cost_of_a_follower_by_the_clock() {
     let (cluster, server) = (start_without_tls(3), S3Server::start());
     let setup =
         FollowSetup { cluster: &cluster, address: "s3://bucket/etcd".to_owned(), variables: server.variables() };
-    let alone = summarize_waits(&write_at_rate(&cluster, 300, || ()));
     let mut follower = setup.start(&[]);
     follower.wait_for("saved the base", 1);
     let watched = find_watched(&follower);
     let other = cluster.list_followers().into_iter().find(|name| *name != watched).unwrap();
     let read_ticks = || [&watched, &other].map(|member| f64::from(read_cpu_ticks(&cluster, member)));
     let before = read_ticks();
-    let followed = summarize_waits(&write_at_rate(&cluster, 300, || ()));
+    write_at_rate(&cluster, (300, 20), || ());
     let after = read_ticks();
     let more_cpu = ((after[0] - before[0]) / (after[1] - before[1]) - 1.0) * 100.0;
     eprintln!("at 300 writes a second: {more_cpu:.1} % more CPU on the watched member");
-    eprintln!("writers wait (median, 99 %): {alone:?} alone, {followed:?} with a follower");
 
     let (mut killed, mut memory) = (0, 0);
-    let writes = write_at_rate(&cluster, 1_000, || {
+    let writes = write_at_rate(&cluster, (1_000, 20), || {
         // A segment is sealed every 5 seconds, so this is close to the worst moment.
         shared_runner().block_on(etcdsh_core::wait::sleep(Duration::from_millis(14_900)));
         let status = std::fs::read_to_string(format!("/proc/{}/status", follower.child.id())).unwrap();
@@ -121,4 +121,28 @@ fn loss_and_cost_of_a_follower_by_the_clock() {
     assert!(listing < Duration::from_secs(2));
     assert!(on_machine <= Duration::from_secs(1) && in_store <= Duration::from_secs(10));
     assert!(more_cpu <= 15.0 && memory < 64_000);
+}
+
+/// The waits drift with the disk, so rounds with and without a follower take turns.
+#[test]
+#[ignore = "it measures, and needs a quiet machine"]
+fn writers_wait_no_longer_with_a_follower_by_the_clock() {
+    let (cluster, server) = (start_without_tls(3), S3Server::start());
+    let setup =
+        FollowSetup { cluster: &cluster, address: "s3://bucket/etcd".to_owned(), variables: server.variables() };
+    let measure = |is_followed: bool| {
+        let follower = is_followed.then(|| setup.start(&[]));
+        follower.iter().for_each(|follower| setup.wait_until_stored(follower));
+        run_command(&mut Command::new("sync"), "").unwrap();
+        // The hash is compared after each start.
+        shared_runner().block_on(etcdsh_core::wait::sleep(Duration::from_secs(3)));
+        let waits = summarize_waits(&write_at_rate(&cluster, (300, 10), || ()));
+        eprintln!("writers wait (median, 99 %), followed {is_followed}: {waits:.2?}");
+        follower.map(RunningFollower::stop);
+        waits[0].as_secs_f64()
+    };
+    let mut ratios: Vec<f64> = (0..7).map(|_| measure(true) / measure(false)).collect();
+    ratios.sort_by(f64::total_cmp);
+    eprintln!("ratios of the medians: {ratios:.2?}");
+    assert!(ratios[3] < 1.15);
 }
