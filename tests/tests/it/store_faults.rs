@@ -88,8 +88,9 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let setup = StoreSetup::start();
     let (server, key) = (&setup.server, setup.create_key("key.txt"));
     let old = setup.save("s3://bucket/first");
-    // The upload has two parts.
+    // The upload has two parts. The number of free pages would depend on the timing of the commits.
     put_megabytes(&setup, 6);
+    setup.cluster.run_etcdctl(&["defrag", "--command-timeout=60s"]);
     let address = "s3://bucket/prod";
     let (line, copy) =
         (format!("backup run {address} --keep-last 1 --encrypt-to {key}"), old.replace("/first/", "/prod/"));
