@@ -238,8 +238,8 @@ fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
             both.megabytes
         );
         eprintln!("{result}");
-        // On a faster link, etcd, the store and etcdsh wait for the same processors.
-        let is_slow = ratio > 1.15 && rate == 50 && !cfg!(debug_assertions);
+        // Without a limit, etcd, the store and etcdsh wait for the same processors.
+        let is_slow = ratio > 1.15 && rate > 0 && !cfg!(debug_assertions);
         misses.extend((both.megabytes >= 64.0 || is_slow).then_some(result));
         let folders = ["s3://bucket/a", "s3://bucket/b"].map(|address| setup.server.path_of(address));
         run_command(Command::new("rm").arg("-r").args(folders), "").unwrap();
