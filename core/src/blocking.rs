@@ -19,8 +19,9 @@ use crate::catalogue::CATALOGUE;
 use crate::change::replay::Replay;
 use crate::change::report::interrupted_after_end;
 use crate::change::unreachable_cluster::{advise_start, find_other_members};
+use crate::codes;
 use crate::context::NotRecorded;
-use crate::context::{CallContext, ClosureFn, InputFn, SecretFn, UnpackedFiles};
+use crate::context::{CallContext, ClosureFn, InputFn, SecretFn, UnpackedFiles, refuse_secret};
 use crate::data_source::DataSource;
 use crate::error::{CallInterrupted, Error, Result, SendState};
 use crate::event::OperationEvent;
@@ -51,8 +52,10 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
         password.trim().len() != password.len()
     });
     let advice = match error.code() {
-        "unauthenticated" if has_blanks => PASSWORD_HELP,
-        "tls_unknown_authority" | "tls_expired" | "tls_name" | "tls_certificate" if profile.wants_no_verify => {
+        codes::UNAUTHENTICATED if has_blanks => PASSWORD_HELP,
+        codes::TLS_UNKNOWN_AUTHORITY | codes::TLS_EXPIRED | codes::TLS_NAME | codes::TLS_CERTIFICATE
+            if profile.wants_no_verify =>
+        {
             VERIFY_HELP
         }
         _ if profile.assumed && error.send_state() == Some(SendState::Never) => DEFAULT_ENDPOINT_HELP,
@@ -105,6 +108,7 @@ pub struct OperationRunner {
     replay: Option<Replay>,
 }
 
+/// An operation with its arguments, and what the caller provides for it.
 pub struct OperationCall<'a> {
     /// Operation to run.
     pub entry: &'a CatalogueEntry,
@@ -126,6 +130,24 @@ pub struct OperationCall<'a> {
     pub secrets: SecretFn<'a>,
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
+}
+
+impl<'a> OperationCall<'a> {
+    /// Creates a call without a data source, closures, standard streams or a user to ask. Its events are dropped.
+    pub fn new(entry: &'a CatalogueEntry, args: Record, places: &'a CallerDirs) -> Self {
+        OperationCall {
+            entry,
+            args,
+            subject: None,
+            places,
+            hooks: &[],
+            events: &|_| {},
+            input: None,
+            output: None,
+            secrets: &refuse_secret,
+            cancel: CancellationToken::new(),
+        }
+    }
 }
 
 impl OperationRunner {
@@ -210,7 +232,7 @@ impl OperationRunner {
                 cluster,
                 settings,
                 file,
-                replay: replay.as_ref().map(|replay| replay as &dyn std::any::Any),
+                replay: replay.as_ref(),
                 places,
                 cancel: cancel.clone(),
                 hooks,

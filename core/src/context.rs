@@ -109,14 +109,24 @@ pub fn refuse_secret(_: &str) -> Result<SecretText> {
     Err(SecretUnavailable.into())
 }
 
+/// Names the types in a context that are defined above this module: a replay holds views and applies actions, which need a context.
+pub(crate) trait UpperLayers {
+    type Replay;
+}
+
+/// The type for which `change` implements [`UpperLayers`].
+pub(crate) enum CoreLayers {}
+
+type ContextReplay = <CoreLayers as UpperLayers>::Replay;
+
 pub struct CallContext<'a> {
     pub(crate) cluster: Option<Arc<Cluster>>,
     /// Settings of a cluster, if the operation does not connect to it.
     pub(crate) settings: Option<Arc<Profile>>,
     /// File to read instead of a cluster.
     pub(crate) file: Option<DbFile>,
-    /// Recording in place of a cluster. Its type belongs to `change`, which is above this module.
-    pub(crate) replay: Option<&'a dyn std::any::Any>,
+    /// Recording in place of a cluster.
+    pub(crate) replay: Option<&'a ContextReplay>,
     pub(crate) places: &'a CallerDirs,
     pub(crate) cancel: CancellationToken,
     pub(crate) hooks: &'a [ClosureFn<'a>],
@@ -159,6 +169,11 @@ impl<'a> CallContext<'a> {
 }
 
 impl CallContext<'_> {
+    /// Returns the recording, if the call runs on one.
+    pub(crate) fn replay(&self) -> Option<&ContextReplay> {
+        self.replay
+    }
+
     /// Returns the cluster of the call.
     ///
     /// # Errors
@@ -264,7 +279,7 @@ impl CallContext<'_> {
     }
 
     /// Returns a context with a recording, and without a cluster.
-    pub(crate) fn with_replay<'r>(&'r self, replay: &'r dyn std::any::Any) -> CallContext<'r> {
+    pub(crate) fn with_replay<'r>(&'r self, replay: &'r ContextReplay) -> CallContext<'r> {
         CallContext { cluster: None, replay: Some(replay), ..self.derive() }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::caller_dirs::CallerDirs;
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::event::OperationEvent;
@@ -374,7 +375,7 @@ fn is_snapshot(path: &Path) -> bool {
 
 /// Suggests the newest snapshot in a folder whose own database is unusable.
 pub(super) fn suggest_snapshot(folder: &Path, source: Error) -> Error {
-    if !folder.is_dir() || source.code() == "file_in_use" {
+    if !folder.is_dir() || source.code() == codes::FILE_IN_USE {
         return source;
     }
     match find_snapshots(folder).next() {

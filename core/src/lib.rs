@@ -24,6 +24,7 @@ pub mod foreign_words;
 pub mod host;
 pub mod judgement;
 mod line_file;
+pub mod logging;
 pub mod many_clusters;
 pub mod monitoring;
 pub mod operation;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use crate::args::{Column, ColumnRole, Kind};
-use crate::change::judge::checks::is_about_silence;
 use crate::data_source::ClusterFailure;
 use crate::judgement::Judgement;
 use crate::operation::CatalogueEntry;
@@ -65,11 +64,12 @@ pub struct ClusterResult {
 }
 
 impl ClusterResult {
-    /// Judges the result of a call that succeeded.
-    pub(crate) fn from_value(name: &str, columns: &[Column], value: Value) -> Self {
+    /// Derives the state from the result of a call that succeeded. `is_unreachable` is that of the call's reading.
+    pub(crate) fn from_value(name: &str, columns: &[Column], value: Value, is_unreachable: bool) -> Self {
         let has_error = |row: &Record| find_cell(row, ERROR).is_some();
         let state = match Judgement::of_result(columns, &value) {
-            _ if shows_silence(&value) => ClusterState::Unreachable,
+            _ if has_only_unreachable_members(&value) => ClusterState::Unreachable,
+            Some(Judgement::Error) if is_unreachable => ClusterState::Unreachable,
             Some(Judgement::Error) => ClusterState::Error,
             Some(Judgement::Warning) => ClusterState::Warning,
             // A result without a verdict, such as that of `status`, names its problems only in this column.
@@ -85,16 +85,9 @@ impl ClusterResult {
     }
 }
 
-/// Returns true if a result says that no member answers: in the rows of all members, or in a finding.
-fn shows_silence(value: &Value) -> bool {
-    let is_silent = |row: &Record| row.get("reachable") == Some(&Value::Bool(false));
-    let is_finding = |row: &Record| {
-        row.get("severity") == Some(&ERROR.into())
-            && row.get("message").and_then(Value::as_text).is_some_and(is_about_silence)
-    };
-    let inner = value.as_record().into_iter().flat_map(Record::iter).flat_map(|(_, cell)| list_rows(cell));
-    list_rows(value).chain(inner).any(is_finding)
-        || (list_rows(value).next().is_some() && list_rows(value).all(is_silent))
+fn has_only_unreachable_members(value: &Value) -> bool {
+    let is_unreachable = |row: &Record| row.get("reachable") == Some(&Value::Bool(false));
+    list_rows(value).next().is_some() && list_rows(value).all(is_unreachable)
 }
 
 /// Returns the rows of a table, or the only one of a record.
@@ -188,11 +181,6 @@ pub fn summarize_clusters(results: &[ClusterResult]) -> String {
     };
     let counts: Vec<String> = ClusterState::ALL.iter().filter_map(describe).collect();
     format!("{} cluster{}: {}", results.len(), if results.len() == 1 { "" } else { "s" }, counts.join(", "))
-}
-
-/// Returns true for such a count. The summary of a single cluster begins with its name.
-pub fn is_count_of_clusters(summary: &str) -> bool {
-    summary.split_once(" cluster").is_some_and(|(count, _)| count.parse::<usize>().is_ok())
 }
 
 /// Returns the columns of the rows of a table inside a result.

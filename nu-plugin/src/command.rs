@@ -81,19 +81,15 @@ impl OperationCommand {
         let hooks: Vec<ClosureFn<'_>> =
             hooks.iter().map(|closure| closure_callback(engine, closure, &notices)).collect();
         let answer = plugin.driver()?.run_call(OperationCall {
-            entry: self.entry,
-            args,
             subject: subject.transpose()?,
-            places: &shell.places,
             hooks: &hooks,
             events: &|event| notices.show_event(event),
-            input: None,
-            output: None,
             secrets: &|what| {
                 notices.clear_line();
                 read_secret(engine, &input, what, call.head)
             },
             cancel,
+            ..OperationCall::new(self.entry, args, &shell.places)
         });
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =

@@ -12,6 +12,7 @@ use clap::FromArgMatches;
 use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::codes;
 use etcdsh_core::data_source::{DataSource, selects_many};
 use etcdsh_core::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
@@ -34,10 +35,10 @@ use crate::language::CommandLanguage;
 use crate::output::OutputStreams;
 use crate::plain_syntax::translate_text;
 use crate::rehearsal::{Rehearsal, RehearsedCluster};
+use crate::repl;
 use crate::result_output::OutputFormat;
 use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
 use crate::signals::{self, ExitFn, ReceivedSignals};
-use crate::{logging, repl};
 use scripts::{ScriptJob, read_script};
 
 /// Exit codes for failures. A script can choose its own with `exit`, and a plain command has more for its result.
@@ -161,7 +162,7 @@ fn completion_session() -> Arc<ScriptSession> {
 }
 
 fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, leave: ExitFn) -> Result<i32, String> {
-    logging::start_logging(read_env)?;
+    etcdsh_core::logging::start_logging(read_env)?;
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
     let shell = terminal && matches!(&command, ParsedCommand::Program(CliArgs { command: None, .. }));
@@ -315,7 +316,7 @@ impl CommandRunner {
                 runner.report_error(&call, &error);
                 if call.output == OutputFormat::Nagios { NagiosState::Unknown.exit_code() } else { EXIT_FAILURE }
             }
-            Err(PlainFailure::Operation(error)) if error.code() == "output_closed" => EXIT_BROKEN_PIPE,
+            Err(PlainFailure::Operation(error)) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
             Err(PlainFailure::Unsuitable(problem)) => {
                 self.output.write_problem(problem);
                 EXIT_USAGE
@@ -326,7 +327,7 @@ impl CommandRunner {
                         self.output.note_echoed_keys();
                         self.received.exit_code()
                     }
-                    "invalid_argument" => EXIT_USAGE,
+                    codes::INVALID_ARGUMENT => EXIT_USAGE,
                     _ => EXIT_FAILURE,
                 };
                 let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);

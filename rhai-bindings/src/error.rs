@@ -1,6 +1,7 @@
 //! Converts errors of core into maps that scripts can catch. They have the form of Rhai's own error maps.
 
 use etcdsh_core::Error;
+use etcdsh_core::codes;
 use etcdsh_core::error::ErrorInfo;
 use rhai::{Dynamic, EvalAltResult, Map, NativeCallContext, Position};
 
@@ -28,7 +29,7 @@ pub fn to_engine_error(
         Some(own) => return with_change_report(&own, to_error_map(&error, place)),
         None => {}
     }
-    if error.code() == "interrupted" && session.interrupt.is_cancelled() {
+    if error.code() == codes::INTERRUPTED && session.interrupt.is_cancelled() {
         let has_report = error.partial_report().is_some() || error.outcome_text().is_some();
         return StopReason::Interrupted(has_report.then(|| to_error_map(&error, place))).into_error();
     }

@@ -20,7 +20,6 @@ pub mod functions;
 pub mod interrupt;
 pub mod json;
 pub mod language;
-pub mod logging;
 pub mod memory;
 pub mod operations;
 pub mod options;

@@ -86,16 +86,12 @@ fn run_operation(
         .then(|| cluster.resolve_subject())
         .transpose()?;
     let answer = session.driver()?.run_call(OperationCall {
-        entry,
-        args,
         subject,
-        places: &session.setup.places,
         hooks: &hooks,
         events: &*session.setup.events,
-        input: None,
-        output: None,
         secrets: &|what| read_secret(&session.interrupt, what),
         cancel: session.interrupt.stop_token(),
+        ..OperationCall::new(entry, args, &session.setup.places)
     })?;
     Ok(match answer {
         OperationOutput::Value(value) => to_dynamic(value),

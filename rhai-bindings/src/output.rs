@@ -108,7 +108,7 @@ impl OutputStreams {
         let out = Arc::clone(self);
         Box::new(move |event| {
             let event = event.map_messages(|text| language.translate(text));
-            if matches!(event, OperationEvent::Summary { .. }) {
+            if matches!(event, OperationEvent::Summary { .. } | OperationEvent::ClusterCount { .. }) {
                 out.has_summary.store(true, Ordering::Relaxed);
             }
             // Write errors are ignored, because they could not be reported.

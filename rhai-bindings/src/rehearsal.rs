@@ -8,7 +8,7 @@ use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::context::{CancelToken, refuse_secret};
+use etcdsh_core::context::CancelToken;
 use etcdsh_core::error::{Error, ErrorInfo, Result};
 use etcdsh_core::rpc::AlarmKind;
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
@@ -183,19 +183,7 @@ impl ScriptSurroundings for Rehearsal {
 /// The operation failed.
 pub fn run_on_sandbox(session: &ScriptSession, name: &str, args: Record, cancel: CancelToken) -> Result<()> {
     let entry = find_entry(name).ok_or_else(|| Error::internal("the operation is not in the catalogue"))?;
-    let (places, events, secrets) = (&session.setup.places, &|_: &_| {}, &refuse_secret);
-    let call = OperationCall {
-        entry,
-        args,
-        subject: None,
-        places,
-        hooks: &[],
-        events,
-        input: None,
-        output: None,
-        secrets,
-        cancel,
-    };
+    let call = OperationCall { cancel, ..OperationCall::new(entry, args, &session.setup.places) };
     session.driver()?.run_call(call).map(drop)
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::context::{CancelToken, ClosureFn, refuse_secret};
+use etcdsh_core::context::{CancelToken, ClosureFn};
 use etcdsh_core::data_source::{DataSource, DbFile};
 use etcdsh_core::error::Result;
 use etcdsh_core::event::OperationEvent;
@@ -82,16 +82,11 @@ impl TestCaller {
     ) -> Result<Value> {
         let subject = Some(DataSource::Cluster(profile.clone()));
         self.run_entry(name, |entry| OperationCall {
-            entry,
-            args,
             subject,
-            places: &self.dirs,
             hooks: closures,
             events,
-            input: None,
-            output: None,
-            secrets: &refuse_secret,
             cancel,
+            ..OperationCall::new(entry, args, &self.dirs)
         })
     }
 
@@ -102,19 +97,8 @@ impl TestCaller {
     pub fn call_on_file(&self, file: &Path, name: &str, args: serde_json::Value) -> Result<serde_json::Value> {
         let file = DbFile { path: file.to_owned(), skip_hash_check: false };
         let (args, subject) = (json_to_record(args), Some(DataSource::File(file)));
-        let (places, cancel) = (&self.dirs, CancelToken::new());
-        let answer = self.run_entry(name, |entry| OperationCall {
-            entry,
-            args,
-            subject,
-            places,
-            hooks: &[],
-            events: &|_| {},
-            input: None,
-            output: None,
-            secrets: &refuse_secret,
-            cancel,
-        });
+        let answer =
+            self.run_entry(name, |entry| OperationCall { subject, ..OperationCall::new(entry, args, &self.dirs) });
         answer.map(|value| value_to_json(&value))
     }
 

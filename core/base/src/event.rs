@@ -85,6 +85,12 @@ pub enum OperationEvent {
         /// The sentence.
         message: String,
     },
+    /// The summary of a call on multiple clusters, which counts them by state.
+    #[serde(rename = "summary")]
+    ClusterCount {
+        /// The sentence.
+        message: String,
+    },
     /// Keys are written.
     Keys {
         /// Keys so far.
@@ -115,6 +121,7 @@ impl OperationEvent {
             OperationEvent::Outcome { detail: message, .. }
             | OperationEvent::Waiting { status: message, .. }
             | OperationEvent::Summary { message }
+            | OperationEvent::ClusterCount { message }
             | OperationEvent::Warning { message } => *message = change(message),
             OperationEvent::Step { .. } | OperationEvent::Intent { .. } | OperationEvent::Acted { .. } => {}
             OperationEvent::Progress { .. } | OperationEvent::Keys { .. } | OperationEvent::Reading(_) => {}
@@ -126,6 +133,7 @@ impl OperationEvent {
     pub fn is_permanent(&self) -> bool {
         match self {
             OperationEvent::Step { .. } | OperationEvent::Summary { .. } | OperationEvent::Warning { .. } => true,
+            OperationEvent::ClusterCount { .. } => true,
             OperationEvent::Intent { .. } | OperationEvent::Acted { .. } | OperationEvent::Outcome { .. } => false,
             OperationEvent::Waiting { .. } | OperationEvent::Progress { .. } | OperationEvent::Keys { .. } => false,
             OperationEvent::Reading(_) => false,
@@ -163,7 +171,7 @@ impl fmt::Display for OperationEvent {
                 write!(f, "{what}: {} of {} MB", done.0 / 1_000_000, total.0 / 1_000_000)
             }
             OperationEvent::Progress { what, done, total: None } => write!(f, "{what}: {} MB", done.0 / 1_000_000),
-            OperationEvent::Summary { message } => f.write_str(message),
+            OperationEvent::Summary { message } | OperationEvent::ClusterCount { message } => f.write_str(message),
             OperationEvent::Keys { done, total: Some(total) } => write!(f, "{done} of {total} keys"),
             OperationEvent::Keys { done, total: None } => write!(f, "{done} keys"),
             OperationEvent::Warning { message } => write!(f, "warning: {message}"),

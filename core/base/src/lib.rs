@@ -9,6 +9,7 @@
 pub mod allocator;
 pub mod args;
 pub mod caller_dirs;
+pub mod codes;
 pub mod endpoint;
 pub mod error;
 pub mod event;

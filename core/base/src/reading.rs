@@ -14,6 +14,8 @@ pub struct ClusterReading {
     pub gauges: Vec<ReadingGauge>,
     /// Set if the work was left to another run. The findings and gauges are then those of the last run here.
     pub skip: Option<SkippedRun>,
+    /// True if no member responded. The code of the finding does not tell: members that respond may lack a quorum too.
+    pub is_unreachable: bool,
 }
 
 /// A run that has left its work to another one.

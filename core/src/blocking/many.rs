@@ -1,5 +1,6 @@
 //! Runs one call on many clusters. Each has a thread of its own, so that a slow disk or share delays no other cluster.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError, mpsc};
@@ -13,7 +14,7 @@ use crate::args::{BadArgument, DRY_RUN};
 use crate::caller_dirs::CallerDirs;
 use crate::card::{ClusterPace, ManyClusters, OperationEffect};
 use crate::change::unreachable_cluster::is_no_answer;
-use crate::context::refuse_secret;
+use crate::codes;
 use crate::data_source::{ClusterFailure, DataSource, SelectedProfile};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
@@ -85,7 +86,7 @@ pub(super) fn run_on_many(
     }
     let (results, errors): (Vec<_>, Vec<_>) = outcomes.into_iter().unzip();
     let is_argument = |error: &Error| {
-        error.code() == "invalid_argument" && error.argument_name().is_some_and(|name| args.get(name).is_some())
+        error.code() == codes::INVALID_ARGUMENT && error.argument_name().is_some_and(|name| args.get(name).is_some())
     };
     let is_misused = errors.iter().all(|error| error.as_ref().is_some_and(is_argument));
     let table = join_clusters(entry, &results);
@@ -100,7 +101,7 @@ pub(super) fn run_on_many(
         _ => {}
     }
     warn_of_shared_ids(selected, places, *events);
-    events(&OperationEvent::Summary { message: summarize_clusters(&results) });
+    events(&OperationEvent::ClusterCount { message: summarize_clusters(&results) });
     Ok(OperationOutput::Value(table))
 }
 
@@ -200,37 +201,36 @@ impl SharedCall<'_> {
         }
     }
 
-    fn call_operation(&self, name: &str, profile: &Profile, events: &dyn Fn(&OperationEvent)) -> Result<Value> {
+    fn call_operation(&self, name: &str, profile: &Profile, events: &dyn Fn(&OperationEvent)) -> Result<ClusterResult> {
         let mut args = self.args.clone();
         for argument in self.many.folders {
             args.get_mut(argument).map(|folder| append_name(argument, folder, name)).transpose()?;
         }
+        let is_unreachable = Cell::new(false);
         let call = OperationCall {
-            entry: self.entry,
-            args,
             subject: Some(DataSource::Cluster(profile.clone())),
-            places: self.places,
-            hooks: &[],
-            events: &|event| name_event(self.entry, name, event).iter().for_each(events),
-            input: None,
-            output: None,
-            secrets: &refuse_secret,
+            events: &|event| {
+                if let OperationEvent::Reading(reading) = event {
+                    is_unreachable.set(reading.is_unreachable);
+                }
+                name_event(self.entry, name, event).iter().for_each(events);
+            },
             cancel: self.cancel.clone(),
+            ..OperationCall::new(self.entry, args, self.places)
         };
-        match self.runner.run_on_one(call, ConnectionUse::Once) {
-            Ok(OperationOutput::Value(value)) => Ok(value),
-            Ok(OperationOutput::Stream(rows)) => rows.collect::<Result<_>>().map(Value::List),
-            Err(error) => error.refused_plan().cloned().ok_or(error),
-        }
+        let mut value = match self.runner.run_on_one(call, ConnectionUse::Once) {
+            Ok(OperationOutput::Value(value)) => value,
+            Ok(OperationOutput::Stream(rows)) => Value::List(rows.collect::<Result<_>>()?),
+            Err(error) => error.refused_plan().cloned().ok_or(error)?,
+        };
+        add_profile_to_messages(&mut value, name);
+        Ok(ClusterResult::from_value(name, self.entry.shape.columns(), value, is_unreachable.get()))
     }
 
-    fn judge_answer(&self, one: &SelectedProfile, answer: Result<Value>) -> ClusterOutcome {
+    fn judge_answer(&self, one: &SelectedProfile, answer: Result<ClusterResult>) -> ClusterOutcome {
         let name = one.name.clone();
         let error = match answer {
-            Ok(mut value) => {
-                add_profile_to_messages(&mut value, &name);
-                return (ClusterResult::from_value(&name, self.entry.shape.columns(), value), None);
-            }
+            Ok(result) => return (result, None),
             Err(error) => error,
         };
         let failure = one.profile.as_ref().err().cloned().unwrap_or_else(|| ClusterFailure::from_error(&error));

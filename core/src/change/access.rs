@@ -1,19 +1,27 @@
 //! Users, roles and authentication as a change sees them, and the refusals of changes that would lock somebody out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use futures_util::future::try_join;
+use futures_util::future::{try_join, try_join_all};
 
-use super::*;
+use crate::change::ChangePlan;
+use crate::change::actions::ChangeAction;
 use crate::change::actions::save_snapshot::save_snapshot;
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::keys::label_key;
 use crate::change::observe_keys::find_storage_prefixes;
-use crate::error::find_similar_name;
+use crate::change::view::ClusterView;
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result, SendState, find_similar_name};
+use crate::event::OperationEvent;
 use crate::file::StagingDir;
-use crate::format::schema::{PermissionRecord, read_password_hash};
+use crate::format::schema::{KeyAccess, PermissionRecord, read_password_hash};
 use crate::format::store::open_store;
 use crate::kube::storage_key::COMPACTION_KEY;
 use crate::profile::{SecretText, UserCredentials};
-use crate::rpc::{covers_range, find_certificate_user};
+use crate::rpc::{Cluster, Node, ReadConsistency, covers_range, find_certificate_user, find_reader, prefix_end};
+use crate::units::{escape_word, quote_argument};
 
 /// The user and the role that etcd requires before authentication can be enabled.
 pub(crate) const ROOT: &str = "root";

@@ -1,9 +1,17 @@
 //! Guards: refusals of dangerous steps, even if the server would accept them. A refusal has a message with numbers and a remedy. Only its
 //! own code overrides it.
 
-use super::*;
 use crate::change::actions::add_member::{depends_on_settings, suggest_fewer_learners};
+use crate::change::actions::{ActionTraits, ChangeAction, MemberDowntime};
+use crate::change::judge::checks::REACH_ALL;
 use crate::change::judge::finding::add_conditions;
+use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use crate::change::{ChangePlan, PlanStep};
+use crate::error::{ErrorInfo, Result};
+use crate::host::{DataOwner, HostProcessState};
+use crate::id::MemberId;
+use crate::rpc::AlarmKind;
+use crate::units::escape_word;
 
 /// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine tenths of the leader's
 /// log, so on an old cluster it could lack millions of entries.

@@ -4,10 +4,22 @@
 #[cfg(test)]
 mod tests;
 
-use super::*;
-use crate::change::view::{DataComparison, MemberAnswer};
-use crate::choice;
-use crate::rpc::{StoreHash, name_revision_argument};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use crate::change::guard::refusal;
+use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::view::{ClusterView, DataComparison, MemberAnswer, MemberFailure, MemberView};
+use crate::context::CallContext;
+use crate::error::{CallInterrupted, Error, Result};
+use crate::id::{MemberId, Revision};
+use crate::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
+use crate::version::Version;
+use crate::wait::{await_response, sleep};
+use crate::{choice, codes, record};
 
 choice! {
     /// Result of comparing the data of all members.
@@ -240,8 +252,10 @@ fn should_retry(answers: &[HashAnswer], revision: Revision, revision_is_given: b
     let failed = answers.iter().filter_map(|asked| asked.answer.as_ref().err());
     let unlike = has_unlike_revisions(answers, Some(revision));
     // A revision that all members have compacted stays unavailable.
-    let gone = revision_is_given && answers.iter().all(|asked| has_error_code(asked, "compacted"));
-    !gone && (unlike || failed.map(|failure| failure.code).any(|code| matches!(code, "future_revision" | "compacted")))
+    let gone = revision_is_given && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
+    !gone
+        && (unlike
+            || failed.map(|failure| failure.code).any(|code| matches!(code, codes::FUTURE_REVISION | codes::COMPACTED)))
 }
 
 fn has_unlike_revisions(answers: &[HashAnswer], asked: Option<Revision>) -> bool {
@@ -257,8 +271,8 @@ fn has_error_code(asked: &HashAnswer, code: &str) -> bool {
 fn find_common_error(answers: &[HashAnswer], revision_is_given: bool) -> Option<&MemberFailure> {
     let first = answers.first()?.answer.as_ref().err()?;
     let about_question = match first.code {
-        "permission_denied" | "unauthenticated" | "unsupported" => true,
-        "compacted" | "future_revision" => revision_is_given,
+        codes::PERMISSION_DENIED | codes::UNAUTHENTICATED | codes::UNSUPPORTED => true,
+        codes::COMPACTED | codes::FUTURE_REVISION => revision_is_given,
         _ => false,
     };
     (about_question && answers.iter().all(|asked| has_error_code(asked, first.code))).then_some(first)
@@ -405,7 +419,7 @@ fn describe_difference(same: &str, others: &str, majority: bool) -> String {
 /// later return the hash that they computed during the compaction, or another one if they were restarted since.
 fn is_compacted_to_newest(answers: &[HashAnswer], revision: Option<Revision>) -> bool {
     let is_at_edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
-    let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, "compacted"));
+    let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
     none || (has_unlike_revisions(answers, revision) && answers.iter().flat_map(|asked| &asked.answer).any(is_at_edge))
 }
 

@@ -1,11 +1,22 @@
 //! The members' hosts as a change uses them: by their drivers or by the caller's closures, and with the checks that all actions on a host
 //! share.
 
-use super::*;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::change::ChangePlan;
+use crate::change::actions::ChangeAction;
 use crate::change::engine::StepEffect;
-use crate::change::view::{HostObservation, MemberRole};
-use crate::host::HostView;
-use crate::units::ClosureId;
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberRole, MemberView};
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::host::{DataOwner, HostProcessState, HostView, MemberDriver};
+use crate::id::MemberId;
+use crate::member::MemberRef;
+use crate::units::{ClosureId, escape_word};
+use crate::value::Value;
 
 /// Closures that act on hosts instead of the profile's drivers.
 #[derive(Debug, Clone, Copy, Default)]

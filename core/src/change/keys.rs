@@ -2,17 +2,26 @@
 //! constant memory.
 
 use std::collections::HashSet;
-use std::hash::BuildHasher;
-use std::hash::RandomState;
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::*;
 use crate::change::observe_keys::KubernetesUse;
-use crate::rpc::{KeyChange, KeySink, NO_RANGE_END, WatchEvent, WatchScope, read_keys};
-use crate::units::printable_text;
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{CallInterrupted, ErrorInfo, Result};
+use crate::id::{LeaseId, Revision};
+use crate::rpc::{
+    Cluster, KeyChange, KeySink, KeyValue, NO_RANGE_END, Node, RangeQuery, ReadConsistency, WatchEvent, WatchScope,
+    find_reader, prefix_end, read_keys,
+};
+use crate::units::{KeyBytes, escape_word, printable_text, quote_argument};
+use crate::wait::MAX_PAUSE;
 
 /// The number of keys that a plan names.
 pub(crate) const NAMED_KEYS: usize = 5;
@@ -108,7 +117,7 @@ pub(crate) fn label_key(key: &[u8]) -> String {
     // A backtick would begin a command.
     let text = match printable_text(key) {
         Some(text) => escape_word(text).replace('`', "\\u{60}"),
-        None => key.iter().take(MAX_LABEL).fold("0x".to_owned(), |text, byte| format!("{text}{byte:02x}")),
+        None => format!("0x{}", crate::file::to_hex(key.get(..MAX_LABEL).unwrap_or(key))),
     };
     match text.char_indices().nth(MAX_LABEL) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
@@ -387,7 +396,7 @@ pub(crate) async fn is_revision_readable(cluster: &Arc<Cluster>, keys: &KeySelec
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     match node.read_range(&keys.to_probe(at), cluster.call_deadline()).await {
         Ok(_) => Ok(true),
-        Err(error) if error.code() == "compacted" => Ok(false),
+        Err(error) if error.code() == codes::COMPACTED => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -539,7 +548,9 @@ impl DeletedKeys {
         let mut parts = vec![keys.clone()];
         while let Some(part) = parts.pop() {
             match (KeyScan::new(cluster, &part, from, upto).with_deletions_only().read_changes(self).await, part) {
-                (Err(error), KeySelection::List(mut keys)) if error.code() == "permission_denied" && keys.len() > 1 => {
+                (Err(error), KeySelection::List(mut keys))
+                    if error.code() == codes::PERMISSION_DENIED && keys.len() > 1 =>
+                {
                     parts.extend([keys.split_off(keys.len() / 2), keys].map(KeySelection::List));
                 }
                 (done, _) => done?,

@@ -21,7 +21,6 @@ mod tests;
 pub(crate) mod unreachable_cluster;
 pub mod view;
 
-// The files below share these imports, by `use super::*`.
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::marker::PhantomData;

@@ -2,14 +2,21 @@
 //! respond delays no other.
 
 use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 
-use super::*;
 use crate::change::judge::evidence::add_peer_evidence;
-use crate::change::view::{DataComparison, MemberAnswer};
-use crate::member::ClusterMembership;
-use crate::rpc::{Alarm, CLUSTER_MISMATCH, StatusResponse, StrayServer};
+use crate::change::view::{ClusterView, DataComparison, MemberAnswer, MemberFailure, MemberView, PeerEvidence};
+use crate::codes;
+use crate::context::CallContext;
+use crate::endpoint::Endpoint;
+use crate::error::{Result, SendState};
+use crate::id::{MemberId, Revision};
+use crate::member::{ClusterMembership, Member};
+use crate::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
+use crate::wait::sleep;
 
 /// The amount of data to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +39,7 @@ pub enum ObserveDepth {
 pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<ClusterView> {
     let (view, answers) = observe_current(cluster, depth).await?;
     let is_elsewhere =
-        |answer: &EndpointAnswer| answer.status.as_ref().is_err_and(|error| error.code == CLUSTER_MISMATCH);
+        |answer: &EndpointAnswer| answer.status.as_ref().is_err_and(|error| error.code == codes::CLUSTER_MISMATCH);
     if !answers.iter().any(is_elsewhere) {
         return Ok(view);
     }
@@ -67,7 +74,7 @@ pub async fn observe_members(ctx: &CallContext<'_>, depth: ObserveDepth) -> Resu
 /// As for [`observe_cluster`].
 pub async fn observe_servers(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
     let unlisted = match observe_members(ctx, depth).await {
-        Err(error) if matches!(error.code(), "not_for_learners" | "grpc_proxy") => error,
+        Err(error) if matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::GRPC_PROXY) => error,
         observed => return observed,
     };
     let cluster = ctx.require_cluster()?;
@@ -104,8 +111,12 @@ fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: S
          `member replace {label} --allow data_in_use` makes it a member again"
     );
     let help = format!("run `member replace {label} --allow data_in_use`; its old data dir is renamed and kept");
-    view.status =
-        Some(Err(MemberFailure { code: CLUSTER_MISMATCH, message, help: Some(help), sent: SendState::Answered }));
+    view.status = Some(Err(MemberFailure {
+        code: codes::CLUSTER_MISMATCH,
+        message,
+        help: Some(help),
+        sent: SendState::Answered,
+    }));
     view.endpoint = Some(endpoint);
     view.evidence = PeerEvidence::None;
     (view.serializable, view.linearizable) = (None, None);
@@ -318,7 +329,7 @@ const USUAL_READ_TIME: Duration = Duration::from_millis(100);
 async fn probe_read(node: &Node, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
     loop {
         match node.probe_read(consistency, deadline).await {
-            Err(error) if error.code() == "no_leader" && Instant::now() + LEADER_RETRY_DELAY < deadline => {
+            Err(error) if error.code() == codes::NO_LEADER && Instant::now() + LEADER_RETRY_DELAY < deadline => {
                 sleep(LEADER_RETRY_DELAY).await;
             }
             answer => return answer,

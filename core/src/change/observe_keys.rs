@@ -1,15 +1,29 @@
 //! Observation of the keys that a change is about to write or delete, and the refusals for those of Kubernetes.
 
-use super::*;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+
+use crate::args::BadArgument;
 use crate::change::engine::lock::LOCK_KEY;
-use crate::change::keys::{NAMED_KEYS, ObservedKeys, PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::keys::{
+    KeySelection, NAMED_KEYS, ObservedKeys, PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key,
+};
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{ErrorInfo, Result, SendState};
+use crate::format::schema::KeyAccess;
+use crate::id::Revision;
 use crate::kube::kind_names::{is_built_in_resource, name_of_resource};
 use crate::kube::storage_key::{
     BOOTSTRAP_PREFIX, COMPACTION_KEY, KNOWN_PREFIXES, KUBE_SYSTEM_KEY, KubernetesKey, ObjectKey, SERVER_RESOURCES,
     prefix_of_kube_system,
 };
 use crate::kube::stored_value::StoredValue;
-use crate::rpc::RangePage;
+use crate::rpc::{Cluster, KeyValue, Node, RangePage, RangeQuery, ReadConsistency, find_reader, prefix_end};
+use crate::units::{KeyBytes, quote_argument};
 
 /// The beginnings of values that Kubernetes writes: protobuf, and encrypted data. Its keys can have any prefix.
 const KUBERNETES_VALUES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
@@ -55,7 +69,7 @@ pub(crate) async fn observe_keys(
             let (key, end) = keys.to_range();
             let error = node.explain_denial(error, KeyAccess::ReadWrite, &key, &end).await;
             let reason = "a change also reads its keys, so that it overwrites nothing unseen";
-            return Err(if error.code() == "permission_denied" { error.with_help(reason) } else { error });
+            return Err(if error.code() == codes::PERMISSION_DENIED { error.with_help(reason) } else { error });
         }
     };
     check_not_locked(cluster, &node, keys).await?;

@@ -3,20 +3,29 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use super::actions::start_member::build_start_config;
-use super::actions::{Action, RestartMember, StopMember};
-use super::judge::facts::{ClusterFacts, MemberFacts, PeerPort};
-use super::report::StepReport;
-use super::view::{MemberAnswer, PlanInputs};
-use super::*;
-use crate::context::NotRecorded;
-use crate::rpc::{Alarm, StatusResponse};
+use crate::change::ChangePlan;
+use crate::change::actions::start_member::build_start_config;
+use crate::change::actions::{Action, ChangeAction, RestartMember, StopMember};
+use crate::change::guard::RefusalCode;
+use crate::change::judge::facts::{ClusterFacts, MemberFacts, PeerPort};
+use crate::change::report::{ChangeReport, QuorumReport, StepReport};
+use crate::change::view::{ClusterView, HostAccess, MemberAnswer, MemberFailure, MemberView, PeerEvidence, PlanInputs};
+use crate::context::{CoreLayers, NotRecorded, UpperLayers};
+use crate::error::{Error, ErrorInfo, Result};
+use crate::event::StepOutcome;
+use crate::id::MemberId;
+use crate::member::{Member, MemberRef};
+use crate::rpc::{Alarm, AlarmKind, StatusResponse};
 use crate::text_file::decode_text;
-use crate::units::{ByteSize, UtcTimestamp};
+use crate::units::{ByteSize, ElapsedTime, UtcTimestamp, escape_word};
+use crate::value::Value;
 
 pub(crate) const RECORDING_FORMAT: u32 = 1;
 /// A recording has some 100 kB for each member.
@@ -197,10 +206,8 @@ pub(crate) fn name_host_check(view: &ClusterView, action: &ChangeAction) -> Opti
 #[derive(Debug, Clone)]
 pub struct Replay(Arc<Mutex<Recording>>);
 
-impl CallContext<'_> {
-    pub(crate) fn replay(&self) -> Option<&Replay> {
-        self.replay.and_then(|replay| replay.downcast_ref())
-    }
+impl UpperLayers for CoreLayers {
+    type Replay = Replay;
 }
 
 impl Replay {

@@ -1,8 +1,18 @@
 //! Reports of changes: real, as a dry run, or in the error of one that stopped early.
 
-use super::*;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::change::guard::{RefusalCode, StepRefusal};
+use crate::change::view::{ClusterView, MemberVerdict, MemberView};
+use crate::change::{ChangePlan, PlanStep};
+use crate::error::{CallInterrupted, Error, ErrorInfo};
+use crate::event::StepOutcome;
+use crate::id::{ClusterId, MemberId, Revision};
 use crate::releases::ReleaseSeverity;
-use crate::rpc::CLUSTER_MISMATCH;
+use crate::units::{ElapsedTime, quote_argument};
+use crate::value::{Record, Value};
+use crate::{codes, record};
 
 crate::choice! {
     /// The state of the cluster as a whole.
@@ -76,7 +86,9 @@ impl QuorumReport {
             QuorumVerdict::Degraded
         };
         let is_harmless = |m: &&MemberView| {
-            m.member.is_learner && !m.has_failed_with(&[CLUSTER_MISMATCH]) && !view.has_different_data(m.member.id)
+            m.member.is_learner
+                && !m.has_failed_with(&[codes::CLUSTER_MISMATCH])
+                && !view.has_different_data(m.member.id)
         };
         let severity = match verdict {
             QuorumVerdict::Healthy => None,

@@ -6,11 +6,20 @@
 //!
 //! A line holds the time, the revision, the raft term, the system's boot id and the nanoseconds since boot, separated by blanks.
 
-use super::*;
-use crate::context::ReadSource;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::args::BadArgument;
+use crate::caller_dirs::CallerDirs;
+use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::view::ClusterView;
+use crate::context::{CallContext, ReadSource};
+use crate::error::{ErrorInfo, Result};
+use crate::event::OperationEvent;
+use crate::id::{ClusterId, Revision};
 use crate::line_file::LineFile;
-use crate::units::{UtcTimestamp, format_minutes, format_rfc3339};
-use crate::value::parse_time;
+use crate::units::{ElapsedTime, UtcTimestamp, format_minutes, format_rfc3339};
+use crate::value::{Value, parse_time};
 
 /// The shortest time between two samples, in nanoseconds.
 const SAMPLE_INTERVAL_NS: i64 = 10_000_000_000;
@@ -339,6 +348,7 @@ impl RevisionTimeUnknown {
 mod tests {
     use super::*;
     use crate::change::exhaustive::{TestMemberState, build_member, build_view};
+    use crate::record;
     use crate::tests::summarize_errors;
 
     const HOUR: i64 = 3_600_000_000_000;

@@ -1,12 +1,29 @@
 //! The view of a cluster without a responding member. The members' hosts provide the member list on disk and the state of the processes.
 
-use super::*;
-use crate::change::view::HostObservation;
-use crate::host::StoredState;
+use futures_util::future::join_all;
+
+use crate::change::hosts::observe_hosts;
+use crate::change::observe::{ObserveDepth, observe_members};
+use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberFailure, MemberView};
+use crate::codes;
+use crate::context::CallContext;
+use crate::endpoint::Endpoint;
+use crate::error::{Error, Result};
+use crate::event::OperationEvent;
+use crate::host::{DataOwner, HostProcessState, MemberDriver, StoredState};
+use crate::id::ClusterId;
+use crate::member::Member;
+use crate::value::to_value;
 
 /// The error codes that mean that no member responded.
-pub(crate) const NO_ANSWER_CODES: [&str; 6] =
-    ["unreachable", "dns", "timeout", "handshake_timeout", "connect_timeout", "connection_lost"];
+pub(crate) const NO_ANSWER_CODES: [&str; 6] = [
+    codes::UNREACHABLE,
+    codes::DNS,
+    codes::TIMEOUT,
+    codes::HANDSHAKE_TIMEOUT,
+    codes::CONNECT_TIMEOUT,
+    codes::CONNECTION_LOST,
+];
 
 /// Returns whether an error means that no member responded.
 pub(crate) fn is_no_answer(error: &Error) -> bool {
@@ -40,7 +57,9 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
     }
     // A refused certificate or password is an answer, and may come from another cluster.
     let silence = match cluster.probe_seeds().await {
-        Err(error) if is_no_answer(&error) || matches!(error.code(), "not_for_learners" | "no_leader") => error,
+        Err(error) if is_no_answer(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
+            error
+        }
         _ => return Ok(()),
     };
     let mut reached = match noted {
@@ -118,7 +137,7 @@ pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<Cluste
 
 /// A placed manifest, or a unit between two starts, counts as running. Without a process, its member is down and not unresponsive.
 async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member: &mut MemberView) {
-    if member.has_failed_with(&["timeout"])
+    if member.has_failed_with(&[codes::TIMEOUT])
         && let Some(host) = drivers.iter().find(|host| host.member_name() == member.member.name)
         && let Ok(None) = host.process_id(ctx).await
     {
@@ -129,7 +148,7 @@ async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member
 
 /// Returns whether enough voters run for a quorum. They may serve others, although none responds here.
 pub(crate) fn has_running_quorum(view: &ClusterView) -> bool {
-    view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&["unreachable"])).count()
+    view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&[codes::UNREACHABLE])).count()
         >= view.quorum_size()
 }
 

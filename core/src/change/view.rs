@@ -1,14 +1,22 @@
 //! The state of a cluster at one moment, as plain data. All methods are pure, and so is the prediction of a step's effect. Unknown values
 //! count as bad.
 
-use super::*;
+use std::time::Duration;
+
 use crate::change::access::AccessView;
+use crate::change::actions::ChangeAction;
 use crate::change::actions::revoke_lease::LeaseView;
-use crate::change::keys::ObservedKeys;
+use crate::change::guard::refusal;
+use crate::change::keys::{NewValue, ObservedKeys};
 use crate::change::observe::collect_alarms;
-use crate::host::HostView;
-use crate::member::{ClusterMembership, NoSuchMember};
-use crate::rpc::{Alarm, StatusResponse};
+use crate::codes;
+use crate::endpoint::Endpoint;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::host::{DataOwner, HostProcessState, HostView};
+use crate::id::{ClusterId, MemberId, Revision};
+use crate::member::{ClusterMembership, Member, MemberRef, NoSuchMember};
+use crate::rpc::{Alarm, AlarmKind, StatusResponse};
+use crate::version::Version;
 
 /// A member and its responses.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -76,8 +84,8 @@ impl MemberView {
         match self.status.as_ref() {
             None => MemberVerdict::Unstarted,
             Some(Err(failure)) => match failure.code {
-                "unreachable" | "dns" => MemberVerdict::Down,
-                "timeout" | "handshake_timeout" | "connect_timeout" => MemberVerdict::Unresponsive,
+                codes::UNREACHABLE | codes::DNS => MemberVerdict::Down,
+                codes::TIMEOUT | codes::HANDSHAKE_TIMEOUT | codes::CONNECT_TIMEOUT => MemberVerdict::Unresponsive,
                 _ => MemberVerdict::Degraded,
             },
             Some(Ok(_)) if self.is_serving() && alarms.iter().all(|alarm| alarm.member_id != self.member.id) => {
@@ -272,7 +280,7 @@ impl ClusterView {
     /// # Errors
     /// The member's rejection.
     pub(crate) fn require_access(self) -> Result<Self> {
-        let about_user = |f: &&MemberFailure| matches!(f.code, "unauthenticated" | "permission_denied");
+        let about_user = |f: &&MemberFailure| matches!(f.code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED);
         let refusal = self.members.iter().filter_map(MemberView::first_failure).find(about_user);
         match refusal.filter(|_| self.healthy_voters() == 0) {
             Some(refusal) => Err(refusal.clone().into()),

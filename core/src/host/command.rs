@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
+use super::data_dirs::ArchivedData;
 use super::error::with_state_left;
 use super::machine::{CommandOutput, EtcdProcess, split_path};
 use super::settings::{
@@ -21,6 +22,7 @@ use super::{
     DataOwner, HostDriver, HostError, HostProcessState, HostWork, MemberSite, SHOWN_LOG_LINES, START_IGNORED,
     StagedData, StartConfiguration, StartProgress, wait_until_stable,
 };
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::event::OperationEvent;
@@ -130,7 +132,7 @@ impl HostDriver for CommandDriver {
         }
     }
 
-    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
         self.remove_join_guard(ctx).await?;
         if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
@@ -308,7 +310,7 @@ impl CommandDriver {
     }
 
     /// Archives the data, and moves the file that keeps etcd from starting to their place in the same command.
-    async fn replace_by_guard(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+    async fn replace_by_guard(&self, ctx: &CallContext<'_>) -> Result<Option<ArchivedData>> {
         self.create_data_dir(ctx).await?;
         let guard = self.site.dirs.stage_file(GUARD_TEXT).await?;
         let archive = async {
@@ -420,7 +422,7 @@ impl CommandDriver {
             let _ = self.archive_data(ctx, None).await;
         }
         Err(match error.code() {
-            "host_member_ended" if founder.is_none() => error.with_help(PASS_SETTINGS),
+            codes::HOST_MEMBER_ENDED if founder.is_none() => error.with_help(PASS_SETTINGS),
             _ => error,
         })
     }
@@ -473,7 +475,7 @@ impl CommandDriver {
         };
         let left = || format!("the start command of {} was run", self.site.member);
         match wait_until_stable(self, ctx, timeout, read_progress).await.map_err(with_state_left(left)) {
-            Err(error) if error.code() == "host_member_ended" => {
+            Err(error) if error.code() == codes::HOST_MEMBER_ENDED => {
                 // It may run with another data dir.
                 self.check_profile_dirs(ctx).await?;
                 let help = "make sure that the start command runs a program named etcd with the profile's `data_dir`; if it logs to a \

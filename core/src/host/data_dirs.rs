@@ -14,6 +14,21 @@ use crate::format::wal::{WalMetadata, find_metadata, parse_name};
 use crate::restore::WAL_SIZE;
 use crate::units::ByteSize;
 
+/// The paths to which the old data of a member was moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ArchivedData {
+    pub(crate) data: String,
+    /// Set if the member has a separate WAL directory.
+    pub(crate) wal: Option<String>,
+}
+
+impl std::fmt::Display for ArchivedData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.data)?;
+        self.wal.iter().try_for_each(|wal| write!(f, " and {wal}"))
+    }
+}
+
 /// The number of bytes that are read of a WAL file. The first two records are shorter.
 const WAL_HEAD_BYTES: usize = 512;
 /// The suffixes of the files that etcd has in a WAL dir: segments, preallocated segments, and backups of repaired ones.
@@ -93,7 +108,11 @@ impl MemberDirs {
 
     /// Archives the data under new names, and returns these. Only `member` in the data dir is renamed, which has all of etcd's
     /// data. The data dir itself stays, with its owner and mode: it may be a mount point, and etcd may not own its parent.
-    pub(super) async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+    pub(super) async fn archive_data(
+        &self,
+        ctx: &CallContext<'_>,
+        new: Option<&StagedData>,
+    ) -> Result<Option<ArchivedData>> {
         let stamp = current_timestamp();
         let mut moved = Vec::new();
         // The database is moved first: without its WAL it would look like that of a new member. But a new database must never be
@@ -123,7 +142,8 @@ impl MemberDirs {
             moved.push(archive);
         }
         moved.sort_by_key(|archive| !archive.starts_with(&self.member_dir()));
-        Ok((!moved.is_empty()).then(|| moved.join(" and ")))
+        let mut moved = moved.into_iter();
+        Ok(moved.next().map(|data| ArchivedData { data, wal: moved.next() }))
     }
 
     pub(super) async fn rehearse_archive(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::machine::{HostMachine, io_error, split_path};
 use super::{HostError, MemberDriver, SHOWN_LOG_LINES, StartSetting};
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
@@ -97,7 +98,7 @@ impl MemberDriver {
             available_memory: find_kilobytes(&memory, "MemAvailable:"),
             in_swap: find_kilobytes(&status, "VmSwap:"),
             old_data,
-            is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == "unit_changed"),
+            is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == codes::UNIT_CHANGED),
         })
     }
 

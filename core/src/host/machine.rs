@@ -347,7 +347,7 @@ impl HostMachine {
     /// each command opens a new connection.
     fn control_socket(&self, host: &str) -> Option<String> {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, host.as_bytes());
-        let name: String = digest.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+        let name = crate::file::to_hex(digest.as_ref().get(..6)?);
         let path = self.sockets.join(name);
         let text = path.to_str().filter(|text| text.len() <= MAX_SOCKET_PATH && !text.contains(['"', '\\', '\n']))?;
         make_folder(&self.sockets).ok()?;

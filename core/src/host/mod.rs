@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+pub(crate) use data_dirs::ArchivedData;
 pub use data_dirs::StagedData;
 pub(crate) use data_dirs::read_wal_owner;
 pub use error::HostError;
@@ -30,6 +31,7 @@ pub(crate) use settings::{StartSetting, defragment_flag, parse_command_line};
 pub use stored_state::StoredState;
 
 use crate::caller_dirs::CallerDirs;
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, MemberId};
@@ -72,7 +74,7 @@ pub trait HostDriver: Debug + Send + Sync {
 
     /// Archives the data dir and WAL dir under new names, and returns these, or none if there was no data. New data get the old names in
     /// the same command, so that the member is never left without data.
-    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
         self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
     }
@@ -391,7 +393,7 @@ impl MemberDriver {
     pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
         match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
             // A sandbox also runs where `stat` has other options, as on macOS.
-            Err(error) if error.code() != "disk_full" && self.is_sandbox() => Ok(()),
+            Err(error) if error.code() != codes::DISK_FULL && self.is_sandbox() => Ok(()),
             checked => checked,
         }
     }

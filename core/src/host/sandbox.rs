@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::data_dirs::ArchivedData;
 use super::data_dirs::{MemberDirs, StagedData, read_local_owner};
 use super::machine::{EtcdProcess, HostMachine};
 use super::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
@@ -71,12 +72,12 @@ impl HostDriver for SandboxDriver {
         self.cancellable_sandbox(ctx).start_member(&self.site.member, with, &[], timeout).await
     }
 
-    async fn archive_data(&self, ctx: &CallContext<'_>, _: Option<&StagedData>) -> Result<Option<String>> {
+    async fn archive_data(&self, ctx: &CallContext<'_>, _: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         if self.find_member()?.is_none() {
             return Ok(None);
         }
         let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
-        Ok(archive.map(|path| path.to_string_lossy().into_owned()))
+        Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
     }
 
     /// Copies the whole data dir: a sandbox archives it as a whole, not only its `member` folder.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use serde::Deserialize;
 
+use super::data_dirs::ArchivedData;
 use super::data_dirs::MemberDirs;
 use super::error::with_state_left;
 use super::machine::{EtcdProcess, current_timestamp};
@@ -162,7 +163,7 @@ impl HostDriver for StaticPodDriver {
         self.start(ctx, None, timeout).await
     }
 
-    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<String>> {
+    async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
         if new.is_none() {
             // Somebody may put the manifest back while the data dir is empty.

@@ -8,6 +8,7 @@ use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
 use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_answer;
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::ops::backup::attempts::find_last_failure;
 use crate::ops::backup::list_sound_backups;
@@ -128,6 +129,7 @@ pub(super) async fn examine_cluster(
     let cluster = ctx.require_cluster()?;
     let read_own_backups =
         async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
+    let mut is_unreachable = false;
     let findings = match facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
             let (findings, facts) = judge_and_record(ctx, facts).await?;
@@ -135,6 +137,7 @@ pub(super) async fn examine_cluster(
             return Ok(ClusterExam { findings, facts: Some(facts), reading });
         }
         Err(error) if is_no_answer(&error) => {
+            is_unreachable = true;
             vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))]
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
@@ -146,7 +149,8 @@ pub(super) async fn examine_cluster(
     if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
         gauges.extend(describe_backups(ctx, &read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
     }
-    Ok(ClusterExam { findings, facts: None, reading: build_reading(name, gauges) })
+    let reading = ClusterReading { is_unreachable, ..build_reading(name, gauges) };
+    Ok(ClusterExam { findings, facts: None, reading })
 }
 
 /// Returns an error or a warning as monitoring systems get it.
@@ -300,7 +304,7 @@ pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
         VersionSpec { version: next, exact: false },
         &ClusterInspection::default(),
     );
-    report.findings.into_iter().filter(|found| found.code == "patch_too_old").map(|found| found.message).collect()
+    report.findings.into_iter().filter(|found| found.code == codes::PATCH_TOO_OLD).map(|found| found.message).collect()
 }
 
 /// Resolves the endpoints, and limits the time for an answer.
@@ -316,7 +320,7 @@ async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Pr
 
 /// Turns an error about the caller's expired certificate into a finding. Other invalid settings stay errors.
 fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
-    if error.code() != "tls_file_expired" || error.argument_name() != Some("cert") {
+    if error.code() != codes::TLS_FILE_EXPIRED || error.argument_name() != Some("cert") {
         return Err(error);
     }
     let message = format!("no member can be asked: {}", error.to_single_line());

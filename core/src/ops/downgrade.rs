@@ -7,6 +7,7 @@ use crate::change::actions::{CancelDowngrade, EnableDowngrade};
 use crate::change::guard::StepRefusal;
 use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::observe::compare_statuses;
+use crate::codes;
 use crate::releases::FIRST_WITH_DOWNGRADE;
 use crate::releases::ReleaseSeverity;
 
@@ -116,7 +117,9 @@ impl Operation for DowngradeValidate {
 /// Turns a refusal by the server into an answer instead of an error.
 fn split_refusal(answer: Result<String>) -> Result<Result<String, Error>> {
     match answer {
-        Err(error) if matches!(error.code(), "bad_downgrade_target" | "downgrade_in_progress") => Ok(Err(error)),
+        Err(error) if matches!(error.code(), codes::BAD_DOWNGRADE_TARGET | codes::DOWNGRADE_IN_PROGRESS) => {
+            Ok(Err(error))
+        }
         answer => answer.map(Ok),
     }
 }

@@ -16,6 +16,7 @@ use crate::caller_dirs::CallerDirs;
 use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
+use crate::codes;
 use crate::data_source::split_moment;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
@@ -534,7 +535,7 @@ async fn stream_changes(
 fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) -> Result<Revision> {
     match resolve_time(ctx, view, "since", since) {
         Ok(recorded) => Ok(Revision(recorded.revision.0 + 1)),
-        Err(error) if error.code() == "time_unknown" => {
+        Err(error) if error.code() == codes::TIME_UNKNOWN => {
             let message = format!("all stored changes are shown: {error}");
             ctx.send_event(&OperationEvent::Warning { message });
             Ok(Revision(1))
@@ -669,7 +670,7 @@ impl HistoryReader {
                 match self.node.read_range(&build_version_query(&self.key, at.0), self.cluster.call_deadline()).await {
                     Ok(page) => page.items.into_iter().next(),
                     // The previous version was the oldest one that the compaction kept.
-                    Err(error) if error.code() == "compacted" && !rows.is_empty() => break,
+                    Err(error) if error.code() == codes::COMPACTED && !rows.is_empty() => break,
                     Err(error) => return Err(map_compacted_error(error)),
                 };
             match item {
@@ -781,7 +782,7 @@ impl HistoryReader {
 
 /// Replaces the error `compacted` by one that names a compaction during the read.
 fn map_compacted_error(error: Error) -> Error {
-    if error.code() == "compacted" { CompactedDuringRead.into() } else { error }
+    if error.code() == codes::COMPACTED { CompactedDuringRead.into() } else { error }
 }
 
 /// Returns the query for a key at a revision, or at the newest if it is 0. Only the newest revision needs a linearizable read.

@@ -4,6 +4,7 @@ use crate::change::actions::RestoreKeys;
 use crate::change::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
 use crate::change::revision_samples::resolve_time;
+use crate::codes;
 use crate::ops::backup::find_backup;
 use crate::ops::backup::moment::describe_moment;
 use crate::ops::backup::suggest_backup;
@@ -85,7 +86,7 @@ impl ClusterChange for UndeleteOperation {
         let mut kubernetes = observed.kubernetes;
         let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
         let missing = count_missing_keys(ctx, &keys, &choose_source(&args)?, NAMED_KEYS, check).await;
-        if missing.as_ref().is_err_and(|error| error.code() == "compacted") {
+        if missing.as_ref().is_err_and(|error| error.code() == codes::COMPACTED) {
             return Err(HistoryCompacted { keys, backup: suggest_backup(ctx, view.cluster_id).await }.into());
         }
         let missing = missing.map_err(crate::rpc::name_revision_argument)?;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::build_prefix_query;
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
+use crate::file::to_hex;
 use crate::format::prefix::KeyGrouping;
 use crate::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
 use crate::line_file::LineFile;
@@ -250,10 +251,6 @@ struct UsageLook {
     complete: bool,
     /// Size by key prefix, in hex.
     sizes: BTreeMap<String, i64>,
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Fills in the growth since the last look at the same keys, and stores this one. Errors of the file are ignored, because the sizes do not

@@ -5,6 +5,7 @@ use tokio::time::timeout_at;
 use super::history::KeyChangeKind;
 use super::keys::{check_key, check_limit};
 use super::prelude::*;
+use crate::codes;
 use crate::format::schema::KeyAccess;
 use crate::rpc::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, prefix_end};
 use crate::stream::PageSender;
@@ -273,13 +274,13 @@ impl ChangeReader {
             return Ok(());
         }
         match self.node.read_range(&query, self.cluster.call_deadline()).await {
-            Err(error) if error.code() == "compacted" => {
+            Err(error) if error.code() == codes::COMPACTED => {
                 let compacted =
                     self.node.compacted_revision(&query.key, self.cluster.call_deadline()).await.ok().flatten();
                 Err(WatchError::Compacted { next, compacted }.into())
             }
             // This member may not have reached the revision yet. Then it has not compacted it either.
-            Err(error) if error.code() == "future_revision" => Ok(()),
+            Err(error) if error.code() == codes::FUTURE_REVISION => Ok(()),
             answer => answer.map(drop),
         }
     }
@@ -322,7 +323,8 @@ impl ChangeReader {
 /// Returns whether an error passes by itself. Members that restart have forgotten the user's token, and some then deny the permission
 /// instead of asking for another one.
 fn is_passing(error: &Error) -> bool {
-    error.is_retryable() || matches!(error.code(), "not_leader" | "unauthenticated" | "permission_denied")
+    error.is_retryable()
+        || matches!(error.code(), codes::NOT_LEADER | codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
 }
 
 /// Finds a member that serves linearizable reads, and returns the newest revision.

@@ -99,7 +99,7 @@ impl Sandbox {
     async fn enable_auth(&self) -> Result<String> {
         let mut bytes = [0; 16];
         aws_lc_rs::rand::fill(&mut bytes).map_err(Error::internal)?;
-        let password: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let password = crate::file::to_hex(&bytes);
         let cluster = Cluster::new(self.profile()?)?;
         cluster
             .node(first_endpoint(&cluster)?)?

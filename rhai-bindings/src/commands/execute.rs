@@ -14,8 +14,8 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::judgement::Judgement;
+use etcdsh_core::many_clusters::has_failure;
 use etcdsh_core::many_clusters::overview::build_overview;
-use etcdsh_core::many_clusters::{has_failure, is_count_of_clusters};
 use etcdsh_core::monitoring::has_news;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
@@ -102,8 +102,6 @@ impl PlainRunner<'_> {
         let output = output.transpose().map_err(Error::internal)?;
         let show_event = self.output.event_handler(CommandLanguage::Plain);
         self.session.driver()?.run_call(OperationCall {
-            entry: call.entry,
-            args: call.args.clone(),
             subject: call
                 .entry
                 .card
@@ -111,7 +109,6 @@ impl PlainRunner<'_> {
                 .then(subject)
                 .transpose()?
                 .inspect(|source| call.readings.note_source(source)),
-            places: &self.session.setup.places,
             hooks: &hooks.collect::<Vec<_>>(),
             events: &|event| {
                 if let OperationEvent::Reading(reading) = event {
@@ -119,8 +116,7 @@ impl PlainRunner<'_> {
                 }
                 // The overview of many clusters begins with their summary, and monitoring systems get their own.
                 let has_summary = call.is_many && (call.is_for_people(call.output) || call.output.is_for_monitoring());
-                let is_repeated = has_summary
-                    && matches!(event, OperationEvent::Summary { message } if is_count_of_clusters(message));
+                let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
                 if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }
@@ -129,6 +125,7 @@ impl PlainRunner<'_> {
             input: self.has_input.then_some(&|limit| read_input(self.session, limit)),
             secrets: &|what| read_secret(&self.session.interrupt, what),
             cancel: self.session.interrupt.stop_token(),
+            ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.places)
         })
     }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::context::refuse_secret;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::list_next_level;
@@ -142,17 +141,8 @@ fn list_rows(
 ) -> Option<FoundNames> {
     let session = cluster.session();
     let answer = session.driver().ok()?.run_call(OperationCall {
-        entry: find_entry(operation)?,
-        args: Record::new(),
         subject: Some(source),
-        places: &session.setup.places,
-        hooks: &[],
-        events: &|_| {},
-        input: None,
-        output: None,
-        secrets: &refuse_secret,
-        // This does not use the token of the evaluation, because it runs in the background.
-        cancel: Default::default(),
+        ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.places)
     });
     let Ok(OperationOutput::Value(Value::List(rows))) = answer else { return None };
     let names = rows.iter().filter_map(Value::as_record).filter_map(describe);

@@ -61,7 +61,7 @@ fn format_value(value: &Value) -> String {
         Value::Time(time) => format_rfc3339(*time),
         Value::Text(text) | Value::Message(text) => text.clone(),
         // With a prefix, a spreadsheet does not take the digits for a number.
-        Value::Blob(bytes) => format!("0x{}", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        Value::Blob(bytes) => format!("0x{}", etcdsh_core::file::to_hex(bytes)),
         Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(if items.iter().any(is_nested) {
             "; "
         } else {

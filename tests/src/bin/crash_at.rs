@@ -13,7 +13,6 @@ use std::process::ExitCode;
 
 use etcdsh_core::blocking::{OperationCall, OperationRunner};
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::context::{CancelToken, refuse_secret};
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::Result;
 use etcdsh_core::event::OperationEvent;
@@ -100,12 +99,10 @@ fn run_operation(command: &CrashCommand, events: &dyn Fn(&OperationEvent)) -> Re
     let entry = etcdsh_core::catalogue::find_entry(&command.operation)
         .ok_or_else(|| etcdsh_core::Error::internal(format!("there is no operation {:?}", command.operation)))?;
     let settings = SettingLayers { flags: command.settings.clone(), env: &|_| None, shell: None };
-    let (args, cancel) = (json_to_record(command.args.clone()), CancelToken::new());
+    let args = json_to_record(command.args.clone());
     let subject =
         entry.card.target.needs_source(&args).then(|| DataSource::from_layers(settings, &places)).transpose()?;
-    let (places, secrets) = (&places, &refuse_secret);
-    let call =
-        OperationCall { entry, args, subject, places, hooks: &[], events, input: None, output: None, secrets, cancel };
+    let call = OperationCall { subject, events, ..OperationCall::new(entry, args, &places) };
     let value = match OperationRunner::new()?.run_call(call)? {
         OperationOutput::Value(value) => value,
         OperationOutput::Stream(stream) => Value::List(stream.collect::<Result<Vec<_>>>()?),

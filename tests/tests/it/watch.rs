@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::context::{CancelToken, refuse_secret};
+use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::Result;
 use etcdsh_core::profile::Profile;
@@ -35,16 +35,8 @@ const END: &str = "load/end";
 /// Starts a watch. It returns once the watch sees all further changes.
 fn start_watch(cluster: &TestCluster, profile: Profile, args: Json) -> Result<ValueStream> {
     let answer = shared_runner().run_call(OperationCall {
-        entry: find_entry("watch").unwrap(),
-        args: json_to_record(args),
         subject: Some(DataSource::Cluster(profile)),
-        places: &cluster.dirs,
-        hooks: &[],
-        events: &|_| {},
-        input: None,
-        output: None,
-        secrets: &refuse_secret,
-        cancel: CancelToken::new(),
+        ..OperationCall::new(find_entry("watch").unwrap(), json_to_record(args), &cluster.dirs)
     })?;
     match answer {
         OperationOutput::Stream(rows) => Ok(rows),

@@ -5,6 +5,7 @@ mod bad_history_answers;
 mod bad_keys_answers;
 mod bad_snapshot_answers;
 mod boundaries;
+mod error_codes;
 mod error_page;
 mod invalid_answers;
 mod layers;

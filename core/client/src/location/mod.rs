@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::caller_dirs::{CallerDirs, split_store_address};
+use crate::codes;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_folder};
 use crate::profile::{Profile, find_store_settings};
@@ -157,14 +158,14 @@ impl Location {
         let is_written = match &self.bucket {
             Some(bucket) => bucket.put(&self.address.join(name), bytes.clone(), false).await?,
             None => match self.write_file(name, bytes.clone(), false).await {
-                Err(error) if error.code() == "file_exists" => false,
+                Err(error) if error.code() == codes::FILE_EXISTS => false,
                 written => written.map(|()| true)?,
             },
         };
         // A repeated request finds the file that its first copy wrote.
         Ok(is_written
             || match self.read(name, bytes.len() as u64).await {
-                Err(error) if error.code() == "too_large" => false,
+                Err(error) if error.code() == codes::TOO_LARGE => false,
                 found => found? == Some(bytes),
             })
     }

@@ -11,6 +11,7 @@ use super::connection::SingleFlight;
 use super::error::{RpcError, RpcFailure};
 use super::node::Node;
 use super::{is_user_error, rank_error_code, try_in_order};
+use crate::codes;
 use crate::error::ErrorInfo;
 use crate::profile::{SecretText, UserCredentials};
 use crate::wait::sleep;
@@ -45,7 +46,7 @@ impl Node {
                         Err(failed) => failed,
                     };
                 // Authentication goes through raft, so it fails during an election. That passes.
-                let has_no_leader = self.select_error(&failed).code() == "no_leader";
+                let has_no_leader = self.select_error(&failed).code() == codes::NO_LEADER;
                 if !has_no_leader || Instant::now() + RETRY_INTERVAL >= deadline {
                     return Err(failed);
                 }
@@ -72,7 +73,7 @@ impl Node {
         match self.request_token(user, deadline).await {
             Ok(Some(_)) => Ok(true),
             Ok(None) => Err(self.invalid_response("authentication is not enabled").into()),
-            Err(error) if error.code() == "unauthenticated" => Ok(false),
+            Err(error) if error.code() == codes::UNAUTHENTICATED => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
@@ -102,7 +103,7 @@ impl Node {
                 Ok(Some(token))
             }
             // Without authentication, calls need no token.
-            Err(error) if error.code() == "auth_not_enabled" => Ok(None),
+            Err(error) if error.code() == codes::AUTH_NOT_ENABLED => Ok(None),
             Err(error) => Err(error),
         }
     }

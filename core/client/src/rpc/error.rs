@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 
 use super::connection::ConnectionMonitor;
 use super::tls::TlsFailure;
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, SendState};
 use crate::id::ClusterId;
@@ -102,7 +103,7 @@ pub(super) enum RpcFailure {
     #[help("try another endpoint; this member, or a proxy in front of it, returns invalid responses")]
     InvalidResponse(String),
     #[error("cluster ID is {found}, but {known} has {expected}")]
-    #[info(code = CLUSTER_MISMATCH)]
+    #[info(code = "cluster_mismatch")]
     #[help(
         if known == PROFILE_SOURCE,
         "a restored or recreated cluster has a new ID: if it is the right cluster, update cluster_id in the profile, or remove it there"
@@ -113,9 +114,6 @@ pub(super) enum RpcFailure {
     )]
     ClusterMismatch { found: ClusterId, known: String, expected: ClusterId },
 }
-
-/// Error code for an endpoint of another cluster.
-pub const CLUSTER_MISMATCH: &str = "cluster_mismatch";
 
 /// Source of an expected cluster ID that comes from the settings.
 pub(super) const PROFILE_SOURCE: &str = "the profile";
@@ -157,7 +155,7 @@ impl RpcError {
     /// been asked for it.
     pub(super) fn into_authentication_failure(self, endpoint: &Endpoint) -> Self {
         let waited = matches!(self.failure(), RpcFailure::Timeout { .. } | RpcFailure::ServerError { .. })
-            && ["timeout", "no_leader"].contains(&self.code());
+            && [codes::TIMEOUT, codes::NO_LEADER].contains(&self.code());
         let failure = || RpcFailure::Authentication { why: self.failure().to_string() };
         if waited { RpcError::never_sent(endpoint, failure()) } else { self }
     }
@@ -205,8 +203,10 @@ fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMon
     // The message is untrusted, so it must not imitate other output lines.
     let message = escape_word(status.message());
     match answer.code {
-        "not_etcd" => return RpcError::new(endpoint, SendState::Answered, RpcFailure::NotEtcd { answered: message }),
-        "protocol" => return RpcError::invalid_response(endpoint, message),
+        codes::NOT_ETCD => {
+            return RpcError::new(endpoint, SendState::Answered, RpcFailure::NotEtcd { answered: message });
+        }
+        codes::PROTOCOL => return RpcError::invalid_response(endpoint, message),
         _ => {}
     }
     let sent = if answer.maybe_done { SendState::Maybe } else { SendState::Answered };

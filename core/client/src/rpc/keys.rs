@@ -13,6 +13,7 @@ use super::error::RpcError;
 use super::message_splitter::SplitLevel;
 use super::node::{Node, ReadConsistency};
 use super::rights::ignore_denial;
+use crate::codes;
 use crate::error::{Error, Result};
 use crate::format::schema::KeyAccess;
 use crate::format::view::{KeyQuery, StoredKey};
@@ -141,7 +142,7 @@ impl Node {
 /// Names the argument `revision` in errors about the requested revision.
 pub fn name_revision_argument(error: Error) -> Error {
     match error.code() {
-        "compacted" | "future_revision" => error.for_argument("revision"),
+        codes::COMPACTED | codes::FUTURE_REVISION => error.for_argument("revision"),
         _ => error,
     }
 }
@@ -391,7 +392,7 @@ impl KeyReader {
             match self.read_part(mode, sink).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(Revision(self.query.revision)),
-                Err(error) if mode == RangeMode::Stream && error.code() == "unsupported" => self.streams = false,
+                Err(error) if mode == RangeMode::Stream && error.code() == codes::UNSUPPORTED => self.streams = false,
                 Err(error) if error.is_retryable() && self.query.revision > 0 => {
                     // If even a small page fails twice at the same key, further attempts are useless.
                     let again = failed_at.replace(self.query.key.clone()).as_ref() == Some(&self.query.key);

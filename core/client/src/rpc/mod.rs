@@ -35,6 +35,7 @@ use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout_at;
 
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::{ClusterId, MemberId};
@@ -51,7 +52,6 @@ use tls::{TlsSetup, check_endpoint};
 pub use crate::format::schema::{Alarm, AlarmKind};
 pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError, read_certificate_file};
 pub use cluster_choice::StrayServer;
-pub use error::CLUSTER_MISMATCH;
 pub use event_stream::{EncodedEvent, EventBatch, EventStream};
 pub use keys::{
     KeySink, KeyValue, NO_RANGE_END, RangePage, RangeQuery, find_reader, list_next_level, name_revision_argument,
@@ -291,7 +291,7 @@ impl Cluster {
             Err(failed) => failed,
         };
         // The cluster behind these endpoints may have been replaced.
-        if failed.iter().any(|error| error.code() == CLUSTER_MISMATCH)
+        if failed.iter().any(|error| error.code() == codes::CLUSTER_MISMATCH)
             && self.select_cluster(endpoints, deadline).await.is_ok()
             && self.cluster_id() != before
         {
@@ -321,7 +321,7 @@ impl Cluster {
         try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await.inspect_err(|failed| {
             // A token contains the raft index at which it was issued, and a member waits until it has applied that index (etcd's
             // server/auth/simple_token.go). A cluster restored since then would never respond.
-            if failed.iter().any(|error| error.code() == "timeout") {
+            if failed.iter().any(|error| error.code() == codes::TIMEOUT) {
                 self.context.token.drop_tokens();
             }
         })
@@ -406,23 +406,30 @@ where
 
 /// Returns true if the error depends on the user, not on the endpoint.
 fn is_user_error(code: &str) -> bool {
-    matches!(code, "unauthenticated" | "permission_denied")
+    matches!(code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
 }
 
 /// Most specific error codes, first to last. Codes in neither list rank between the two.
 const SPECIFIC_CODES: &[&str] = &[
-    "cluster_mismatch",
-    "unauthenticated",
-    "permission_denied",
-    "plaintext_credentials",
-    "plain_endpoint",
-    "plain_to_tls_port",
-    "tls_to_plain_port",
-    "not_etcd",
+    codes::CLUSTER_MISMATCH,
+    codes::UNAUTHENTICATED,
+    codes::PERMISSION_DENIED,
+    codes::PLAINTEXT_CREDENTIALS,
+    codes::PLAIN_ENDPOINT,
+    codes::PLAIN_TO_TLS_PORT,
+    codes::TLS_TO_PLAIN_PORT,
+    codes::NOT_ETCD,
 ];
 /// Least specific error codes, first to last. Any dead machine causes them.
-const UNSPECIFIC_CODES: &[&str] =
-    &["no_leader", "timeout", "handshake_timeout", "connect_timeout", "connection_lost", "unreachable", "dns"];
+const UNSPECIFIC_CODES: &[&str] = &[
+    codes::NO_LEADER,
+    codes::TIMEOUT,
+    codes::HANDSHAKE_TIMEOUT,
+    codes::CONNECT_TIMEOUT,
+    codes::CONNECTION_LOST,
+    codes::UNREACHABLE,
+    codes::DNS,
+];
 
 /// Returns the rank of an error code; lower ranks are more specific.
 fn rank_error_code(code: &str) -> usize {

@@ -23,6 +23,7 @@ use super::rights::ignore_denial;
 use super::writer::ClusterWriter;
 use super::writer::LeaseLock;
 use super::writer::SandboxClient;
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::format::schema::{Alarm, AlarmKind, KeyAccess, PermissionRecord, RoleRecord};
@@ -290,7 +291,7 @@ impl Node {
         let ask = || async { self.client.kv_client().get("health", Some(options.clone())).await };
         match self.send_read("Range", deadline, ask).await {
             Ok(answer) => Ok(self.check_header(answer.0.header).map(drop)?),
-            Err(error) if error.code() == "permission_denied" => Ok(()),
+            Err(error) if error.code() == codes::PERMISSION_DENIED => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -303,8 +304,8 @@ impl Node {
     pub async fn is_auth_enabled(&self, deadline: Instant) -> Result<bool> {
         let ask = || async { self.client.auth_client().authenticate(String::new(), String::new()).await };
         match self.send_read("Authenticate", deadline, ask).await {
-            Err(error) if error.code() == "auth_not_enabled" => Ok(false),
-            Err(error) if error.code() == "unauthenticated" => Ok(true),
+            Err(error) if error.code() == codes::AUTH_NOT_ENABLED => Ok(false),
+            Err(error) if error.code() == codes::UNAUTHENTICATED => Ok(true),
             answer => Ok(answer.map(|_| true)?),
         }
     }

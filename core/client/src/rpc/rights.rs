@@ -12,6 +12,7 @@ use super::keys::{NO_RANGE_END, prefix_end};
 use super::node::Node;
 use super::node::ReadConsistency;
 use super::node::StatusResponse;
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::format::schema::{KeyAccess, PermissionRecord, RoleRecord};
@@ -23,7 +24,7 @@ use crate::units::{printable_text, quote_argument};
 /// Returns none in place of a denial.
 pub fn ignore_denial<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
-        Err(error) if error.code() == "permission_denied" => Ok(None),
+        Err(error) if error.code() == codes::PERMISSION_DENIED => Ok(None),
         answer => answer.map(Some),
     }
 }
@@ -63,7 +64,7 @@ impl Cluster {
     /// [for keys](Self::for_keys) then gets the IDs, the term and the revision.
     pub async fn ask_status(&self, node: &Node, deadline: Instant) -> Result<StatusResponse> {
         match node.member_status(deadline).await {
-            Err(error) if self.is_for_keys && error.code() == "permission_denied" => {
+            Err(error) if self.is_for_keys && error.code() == codes::PERMISSION_DENIED => {
                 node.read_bare_status(deadline).await
             }
             answer => answer,
@@ -79,7 +80,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<ClusterMembership> {
         match node.list_members(consistency, deadline).await {
-            Err(error) if self.is_for_keys && error.code() == "permission_denied" => {}
+            Err(error) if self.is_for_keys && error.code() == codes::PERMISSION_DENIED => {}
             answer => return answer,
         }
         node.probe_read(consistency, deadline).await?;
@@ -120,7 +121,7 @@ impl Node {
 
     /// Names the user, its roles and the missing permission, if that is the reason for an error.
     pub async fn explain_denial(&self, error: Error, access: KeyAccess, key: &[u8], end: &[u8]) -> Error {
-        if error.code() != "permission_denied" {
+        if error.code() != codes::PERMISSION_DENIED {
             return error;
         }
         let Some((user, roles)) = Box::pin(self.read_own_roles()).await else { return error };

@@ -12,6 +12,7 @@ use super::keys::{KeyValue, RangeQuery, to_key_value};
 use super::message_splitter::{SplitLevel, SplittingService};
 use super::node::{Node, ReadConsistency, create_client};
 use super::rights::ignore_denial;
+use crate::codes;
 use crate::error::{Error, Result, SendState};
 use crate::id::{ClusterId, Revision};
 use crate::version::Version;
@@ -35,7 +36,7 @@ impl Node {
 
     async fn is_grpc_proxy(&self, deadline: Instant) -> bool {
         let listed = self.list_members(ReadConsistency::Serializable, deadline).await;
-        listed.is_err_and(|error| error.code() == "grpc_proxy")
+        listed.is_err_and(|error| error.code() == codes::GRPC_PROXY)
     }
 
     /// Watches a server that may not report its progress, so that the end of the history shows. Every revision has a change of some key,
@@ -48,7 +49,8 @@ impl Node {
         idle: Duration,
     ) -> Result<KeyChangeStream> {
         match self.watch_changes(all, from, idle).await {
-            Err(error) if error.code() == "permission_denied" && !self.is_grpc_proxy(Instant::now() + idle).await => {}
+            Err(error)
+                if error.code() == codes::PERMISSION_DENIED && !self.is_grpc_proxy(Instant::now() + idle).await => {}
             stream => return stream,
         }
         let own = if end.is_empty() { WatchScope::Key(key) } else { WatchScope::Range { key, end } };
@@ -363,7 +365,7 @@ impl Node {
         };
         match self.read_range(&first, deadline).await {
             Ok(_) => return Ok(None),
-            Err(error) if error.code() == "compacted" => {}
+            Err(error) if error.code() == codes::COMPACTED => {}
             Err(error) => return Err(error),
         }
         let ask = || async {

@@ -1,12 +1,25 @@
 //! Changes users, roles or authentication. `change/access.rs` has the refusals, which judge a plan as a whole.
 
-use super::*;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
 use crate::args::{Kind, Typed};
 use crate::change::access::{AccessView, observe_access};
-use crate::change::engine::judge_shown;
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{Executor, RunningStep, StepEffect, judge_shown};
+use crate::change::guard::RefusalCode;
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::format::schema::PermissionRecord;
 use crate::profile::{SecretText, UserCredentials};
+use crate::rpc::{AccessChange, Cluster, Node};
 use crate::text_file::read_secret;
+use crate::units::escape_word;
 
 #[async_trait(?Send)]
 impl Action for AccessChange {
@@ -49,7 +62,7 @@ impl Action for AccessChange {
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
         // Only a cluster with authentication refuses a user.
         let may_lock_out = *self == AccessChange::EnableAuth && step.allows(RefusalCode::LoginUnverified);
-        let lockout: &[&str] = if may_lock_out { &["unauthenticated", "permission_denied"] } else { &[] };
+        let lockout: &[&str] = if may_lock_out { &[codes::UNAUTHENTICATED, codes::PERMISSION_DENIED] } else { &[] };
         let judge = |view: &ClusterView| Ok(judge_shown(view, self.find_done_reason(view).is_some()));
         match step.wait_until_confirmed(step.timeout, lockout, judge).await {
             Err(source) if lockout.contains(&source.code()) => Err(CallerLockedOut { source }.into()),
@@ -232,6 +245,7 @@ struct PasswordFileUnreadable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
     use crate::rpc::AccessChange;
     use rstest::rstest;
 

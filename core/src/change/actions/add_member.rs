@@ -1,8 +1,23 @@
 //! Adds a member to the member list.
 
-use super::start_member::build_start_config;
-use super::*;
-use crate::member::find_local_only;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::start_member::build_start_config;
+use crate::change::actions::{
+    Action, ActionTraits, NOT_ENOUGH_STARTED, UNHEALTHY_CLUSTER, check_proposal, has_started, is_connected,
+};
+use crate::change::engine::{Executor, RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, refusal};
+use crate::change::report::ChangeReport;
+use crate::change::view::{ClusterView, MemberView, quorum_of};
+use crate::codes;
+use crate::error::{Error, ErrorInfo, Result};
+use crate::id::MemberId;
+use crate::member::{Member, find_local_only};
+use crate::units::escape_word;
+use crate::value::Value;
+use crate::version::Version;
 
 /// The first versions in which a member can be added while another one is down, if a quorum of the new size is connected. Before, every
 /// voter must be connected (etcd pull requests 21667 and 21669).
@@ -26,7 +41,7 @@ impl Action for AddMember {
         let remedy = "add it as a learner, start it, and promote it when it has caught up";
         // etcd derives a new member's ID from its peer URLs and the current second. So a member that is added, removed and added again
         // within one second gets the removed ID, which is rejected.
-        let temporary_codes = &["member_not_found"];
+        let temporary_codes = &[codes::MEMBER_NOT_FOUND];
         ActionTraits { quorum_risk: ("adding a voter", Some(remedy)), temporary_codes, ..ActionTraits::MEMBERSHIP }
     }
 
@@ -100,7 +115,7 @@ impl Action for AddMember {
         let added =
             step.send(async |writer, deadline| writer.add_member(&self.peer_urls, self.learner, deadline).await);
         let (member, _) = added.await.map_err(|source| match source.code() {
-            "too_many_learners" => TooManyLearners { source, remedy: suggest_fewer_learners(step.view) }.into(),
+            codes::TOO_MANY_LEARNERS => TooManyLearners { source, remedy: suggest_fewer_learners(step.view) }.into(),
             _ => source,
         })?;
         step.added.set(Some(member.id));
@@ -243,6 +258,7 @@ struct TooManyLearners {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{ActionSamples, VoterEffect};
 
     impl ActionSamples for AddMember {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

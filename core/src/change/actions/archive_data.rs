@@ -1,6 +1,18 @@
 //! Archives the data dir of a removed member: renames it, and deletes nothing.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::Action;
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::hosts::{call_host_closure, find_foreign_data, require_driver};
+use crate::change::view::ClusterView;
+use crate::error::Result;
+use crate::host::{DataOwner, HostProcessState};
+use crate::id::MemberId;
+use crate::units::escape_word;
+use crate::value::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveData {
@@ -70,6 +82,7 @@ impl Action for ArchiveData {
             return call_host_closure(step.ctx, closure, Self::WORD, &self.name, self.id, None);
         }
         let archived = require_driver(step.ctx, &self.name)?.archive_data(step.ctx, None).await?;
+        let archived = archived.map(|paths| paths.to_string());
         let path = archived.clone().map_or(Value::Null, Value::from);
         let detail =
             archived.map_or_else(|| "there was no data".to_owned(), |path| format!("the old data is in {path}"));
@@ -91,6 +104,7 @@ fn is_still_listed(view: &ClusterView, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for ArchiveData {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,7 +1,18 @@
 //! Checks that every database is well below its quota.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::judge::checks::REACH_ALL;
+use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::observe_keys::find_kubernetes_use;
+use crate::change::view::{ClusterView, MemberView};
+use crate::error::{Error, ErrorInfo, Result};
+use crate::units::ByteSize;
+use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 
 /// The longest time that members need to report their new sizes after a defragmentation.
 const SIZE_REPORT_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
@@ -114,6 +125,7 @@ pub(crate) struct SpaceNotFreed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for CheckSpace {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,9 +1,24 @@
 //! Checks with which a plan ends: the cluster accepts writes, its members hold the same data, a member is healthy, an object is readable.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits, MemberSelector};
+use crate::change::engine::{Executor, RunningStep, StepEffect, describe_health};
 use crate::change::hash::{DataConsistency, compare_members};
+use crate::change::hosts::require_driver;
+use crate::change::keys::{KeySelection, label_key};
+use crate::change::report::ChangeReport;
+use crate::change::view::{ClusterView, MemberVerdict};
+use crate::error::{ErrorInfo, Result};
+use crate::event::OperationEvent;
+use crate::id::{MemberId, Revision};
 use crate::kube::object::StoredObjectError;
 use crate::kube::stored_value::is_damaged;
+use crate::rpc::{AlarmKind, ReadConsistency, find_reader};
+use crate::units::KeyBytes;
+use crate::value::to_value;
+use crate::wait::{WaitStatus, poll_until};
 
 /// The key that is written and deleted to test whether the cluster accepts writes.
 const PROBE_KEY: &str = "etcdsh/probe";
@@ -162,6 +177,7 @@ pub(crate) struct MemberHasAlarm {
 mod tests {
     use super::*;
     use crate::change::actions::MemberSelector;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for ProveWrite {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,6 +1,21 @@
 //! Compacts the key history up to a revision.
 
-use super::*;
+use std::time::Instant;
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{Executor, RunningStep, StepEffect};
+use crate::change::keys::KeySelection;
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::error::{Error, Result};
+use crate::id::Revision;
+use crate::rpc::{RangeQuery, ReadConsistency};
+use crate::units::KeyBytes;
+use crate::wait::await_response;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactHistory {
@@ -27,7 +42,7 @@ impl Action for CompactHistory {
             await_response(step.ctx, &what, "members are freeing the space", compacted).await
         });
         let effect = match compacted.await {
-            Err(error) if error.code() == "compacted" => StepEffect::already("it was already compacted"),
+            Err(error) if error.code() == codes::COMPACTED => StepEffect::already("it was already compacted"),
             done => done.map(|()| StepEffect::default())?,
         };
         Ok(self.wait_for_all_members(step, step.view, effect).await)
@@ -48,7 +63,7 @@ impl CompactHistory {
         for endpoint in view.voters().filter(|m| m.is_serving()).filter_map(|m| m.endpoint.as_ref()) {
             let Ok(node) = run.cluster.node(endpoint) else { continue };
             let read = run.ctx.run_cancellable(node.read_range(&query, run.cluster.call_deadline())).await;
-            if read.is_err_and(|error| error.code() == "compacted") {
+            if read.is_err_and(|error| error.code() == codes::COMPACTED) {
                 return true;
             }
         }
@@ -67,7 +82,7 @@ impl CompactHistory {
             let is_done = match m.endpoint.as_ref().filter(|_| m.is_serving()).map(|at| step.cluster.node(at)) {
                 Some(Ok(node)) => {
                     let answer = step.permit.write_to(&node).compact_store(self.revision, true, deadline).await;
-                    answer.err().is_none_or(|error| error.code() == "compacted")
+                    answer.err().is_none_or(|error| error.code() == codes::COMPACTED)
                 }
                 _ => false,
             };
@@ -92,6 +107,7 @@ impl CompactHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for CompactHistory {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,6 +1,26 @@
 //! Defragments a member's database. The member serves no requests meanwhile.
 
-use super::*;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits, MemberDowntime};
+use crate::change::engine::{Executor, RunningStep, StepEffect, judge_serving};
+use crate::change::guard::{
+    MAX_OTHERS_LAG, PlanRefused, RefusalCode, StepRefusal, check_no_version_change, check_others_available, refusal,
+};
+use crate::change::hosts::{find_driver, to_refusal};
+use crate::change::judge::checks::REACH_ALL;
+use crate::change::view::{ClusterView, MemberView};
+use crate::context::CallContext;
+use crate::error::{Error, Result};
+use crate::event::OperationEvent;
+use crate::id::MemberId;
+use crate::units::{ByteSize, ElapsedTime};
+use crate::value::Value;
+use crate::version::Version;
+use crate::wait::{WaitStatus, await_response, poll_until};
 
 /// The first versions in which applying a raft snapshot during a defragmentation does not corrupt data (etcd pull requests 20650 and
 /// 20653).
@@ -179,6 +199,7 @@ pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, to
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for DefragmentMember {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

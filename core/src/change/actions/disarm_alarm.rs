@@ -1,6 +1,15 @@
 //! Disarms an alarm.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::PlanStep;
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::view::ClusterView;
+use crate::error::Result;
+use crate::id::MemberId;
+use crate::rpc::AlarmKind;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DisarmAlarm {
@@ -47,6 +56,7 @@ pub(crate) fn plan_disarming(view: &ClusterView, removed: Option<MemberId>) -> i
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for DisarmAlarm {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,8 +1,18 @@
 //! Enables and cancels a downgrade, and tells its stage.
 
-use super::*;
-use crate::choice;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::view::{ClusterView, MemberView};
+use crate::error::Result;
+use crate::id::MemberId;
 use crate::releases::FIRST_WITH_DOWNGRADE;
+use crate::units::escape_word;
+use crate::version::Version;
+use crate::{choice, record};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnableDowngrade {

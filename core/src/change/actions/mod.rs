@@ -23,23 +23,27 @@ pub(crate) mod stop_member;
 pub(crate) mod update_peer_urls;
 pub(crate) mod write_keys;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 
 use self::restore_cluster::RestoreStep;
 use self::start_without_quorum::StartWithoutQuorum;
-
-// What every action may use, by `use super::*`.
-use super::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, describe_health, judge_serving};
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
-use super::guard::*;
-use super::hosts::*;
-use super::keys::*;
-use super::*;
-use crate::change::view::quorum_of;
+use crate::change::actions::ChangeAction;
+use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, describe_health, judge_serving};
+use crate::change::guard::{RefusalCode, StepRefusal};
+use crate::change::report::ChangeReport;
+use crate::change::view::{ClusterView, MemberView, PeerEvidence, quorum_of};
+use crate::context::{CallContext, ResumeState};
+use crate::error::{Error, Result};
 use crate::host::HostWork;
-use crate::rpc::AccessChange;
-use crate::units::ByteSize;
+use crate::id::MemberId;
+use crate::rpc::{AccessChange, Cluster};
+use crate::units::{ByteSize, escape_word};
 
 /// Declares [`ChangeAction`]. Journals store the words, so these never change.
 macro_rules! list_actions {

@@ -1,6 +1,16 @@
 //! Transfers leadership.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::ChangePlan;
+use crate::change::actions::{Action, ActionTraits, ChangeAction};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{MAX_LAG, RefusalCode, StepRefusal, refusal};
+use crate::change::view::ClusterView;
+use crate::context::ResumeState;
+use crate::error::Result;
+use crate::id::MemberId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveLeader {
@@ -90,6 +100,7 @@ impl ChangePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for MoveLeader {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

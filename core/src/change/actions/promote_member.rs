@@ -1,6 +1,16 @@
 //! Promotes a learner to a voter.
 
-use super::*;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits, MemberSelector, NOT_ENOUGH_STARTED, check_proposal, has_started};
+use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect};
+use crate::change::guard::{MAX_LAG, RefusalCode, StepRefusal, check_no_version_change, refusal};
+use crate::change::view::{ClusterView, MemberView, quorum_of};
+use crate::error::Result;
+use crate::id::MemberId;
 
 /// The share of the leader's log that a learner needs for its promotion.
 const PROMOTION_LOG_SHARE: f64 = 0.9;
@@ -85,6 +95,7 @@ impl Action for PromoteMember {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{ActionSamples, VoterEffect};
 
     impl ActionSamples for PromoteMember {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

@@ -1,6 +1,18 @@
 //! Removes a member from the member list. This cannot be undone.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{
+    Action, ActionTraits, ChangeAction, MemberDowntime, NOT_ENOUGH_STARTED, UNHEALTHY_CLUSTER, check_proposal,
+    has_started, is_connected, require_member,
+};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, check_quorum_not_corrupt, refusal};
+use crate::change::view::{ClusterView, quorum_of};
+use crate::context::ResumeState;
+use crate::error::Result;
+use crate::id::MemberId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMember {
@@ -84,6 +96,7 @@ impl ResumeState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{ActionSamples, VoterEffect};
 
     impl ActionSamples for RemoveMember {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

@@ -1,13 +1,34 @@
 //! Restarts a member's process, and sees it go down and come back.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use super::checks::MemberHasAlarm;
-use super::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
-use super::downgrade::{DowngradeStage, derive_progress};
-use super::*;
-use crate::change::engine::describe_wait;
-use crate::host::defragment_flag;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::checks::MemberHasAlarm;
+use crate::change::actions::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
+use crate::change::actions::downgrade::{DowngradeStage, derive_progress};
+use crate::change::actions::{Action, ActionTraits, DefragmentMember, MemberDowntime};
+use crate::change::engine::{RunningStep, StepEffect, describe_wait};
+use crate::change::guard::{
+    MAX_OTHERS_LAG, RefusalCode, StepRefusal, check_others_available, check_version_skew, refusal,
+};
+use crate::change::hosts::{
+    NoHostDriver, RestartTask, check_data_present, check_host_identity, find_driver, require_driver,
+};
+use crate::change::view::{ClusterView, MemberVerdict, MemberView};
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
+use crate::host::{HostProcessState, HostWork, defragment_flag};
+use crate::id::MemberId;
+use crate::rpc::{AlarmKind, Cluster};
+use crate::units::escape_word;
+use crate::value::Value;
+use crate::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 
 /// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -236,7 +257,7 @@ impl DowntimeWatcher {
                 let mut late = 0;
                 loop {
                     match node.member_status(Instant::now() + Duration::from_secs(1)).await {
-                        Err(error) if error.code() == "timeout" && late < LATE_RESPONSES => late += 1,
+                        Err(error) if error.code() == codes::TIMEOUT && late < LATE_RESPONSES => late += 1,
                         Err(error) if error.send_state() != Some(SendState::Answered) => break,
                         _ => late = 0,
                     }
@@ -292,6 +313,7 @@ struct VersionUnexpected {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for RestartMember {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

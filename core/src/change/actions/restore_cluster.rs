@@ -6,16 +6,38 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::*;
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::RefusalCode;
 use crate::change::hash::{DataConsistency, compare_members};
+use crate::change::hosts::{NoHostDriver, check_still_running, run_on_all};
+use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::view::ClusterView;
+use crate::change::{ChangePlan, revision_samples};
+use crate::context::CallContext;
+use crate::endpoint::Endpoint;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::file::StagingDir;
-use crate::file_source;
 use crate::format::bolt::BoltFile;
 use crate::format::storage_error::{StorageError, StorageFileError};
-use crate::host::StagedData;
+use crate::host::{ArchivedData, HostProcessState, MemberDriver, StagedData};
+use crate::id::{ClusterId, MemberId, Revision};
 use crate::profile::Profile;
 use crate::restore::{RestoreSpec, restore_data_dir};
+use crate::rpc::Cluster;
+use crate::units::{escape_word, quote_argument};
+use crate::value::to_value;
+use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
+use crate::{codes, file_source, record};
 
 /// The timeout of a connection to a peer URL.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +90,7 @@ pub(crate) struct RestoreMember {
     /// Its new data on its host, beside the old data.
     pub(crate) copy: OnceCell<StagedData>,
     /// The new path of its old data.
-    pub(crate) archive: OnceCell<String>,
+    pub(crate) archive: OnceCell<ArchivedData>,
 }
 
 record! {
@@ -210,7 +232,7 @@ impl ClusterRestore {
     }
 
     fn list_archives(&self) -> Vec<String> {
-        self.members.iter().filter_map(|member| member.archive.get().cloned()).collect()
+        self.members.iter().filter_map(|member| member.archive.get().map(ToString::to_string)).collect()
     }
 
     /// Returns the path of the folder with the new data dirs.
@@ -341,7 +363,7 @@ impl ClusterRestore {
                     WaitStatus::NotYet(status)
                 }
                 // Waiting does not change the user's permissions.
-                Err(error) if ["unauthenticated", "permission_denied"].contains(&error.code()) => {
+                Err(error) if [codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()) => {
                     let help = "the restored cluster has the users and passwords from the time of the snapshot";
                     return Err(error.with_help(help));
                 }
@@ -474,6 +496,8 @@ impl RestoreIncomplete {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
+    use crate::error::CallInterrupted;
 
     impl ActionSamples for RestoreStep {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

@@ -1,17 +1,31 @@
 //! Restores keys from older data, in transactions of many keys. A key is written only if it does not exist, so that a page can be repeated
 //! and no write of another client is lost. Memory use does not depend on the number of keys.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::write_keys::{explain_denial, find_no_keys, is_too_large, read_revision};
-use super::*;
-use crate::change::engine::{OutcomeUnknown, WritePermit};
+use crate::change::actions::write_keys::{explain_denial, find_no_keys, is_too_large, read_revision};
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{Executor, NoHealthyVoter, OutcomeUnknown, RunningStep, StepEffect, WritePermit};
+use crate::change::keys::{DeletedKeys, KeySelection, ValueSource, format_key_count, read_stored_keys};
 use crate::change::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
-use crate::change::report::to_i64;
-use crate::rpc::CreatedKeys;
+use crate::change::report::{ChangeReport, to_i64};
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
+use crate::id::{LeaseId, Revision};
+use crate::rpc::{Cluster, CreatedKeys, KeyValue, Node, RangeQuery};
+use crate::units::KeyBytes;
+use crate::value::Value;
+use crate::wait::{MAX_PAUSE, sleep};
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
 pub(super) const BATCH_KEYS: usize = 128;
@@ -130,7 +144,7 @@ impl RestoreKeys {
         let (cluster, keys, since) = (run.cluster, &self.keys, self.since);
         let (mut deleted, now) = (DeletedKeys::default(), read_revision(cluster, node, keys).await?);
         match deleted.scan_keys(cluster, keys, Revision(since.0.saturating_add(1)), now).await {
-            Err(error) if error.code() == "compacted" => {
+            Err(error) if error.code() == codes::COMPACTED => {
                 let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
                 let compacted = compacted.unwrap_or(Revision(1));
                 let message = format!(
@@ -282,14 +296,14 @@ impl BatchWriter {
                     continue;
                 }
                 // The server has not applied these.
-                Err(error) if error.code() == "lease_not_found" && start.elapsed() < self.timeout => {
+                Err(error) if error.code() == codes::LEASE_NOT_FOUND && start.elapsed() < self.timeout => {
                     continue;
                 }
                 Err(error) if is_too_large(&error) && items.len() > 1 => {
                     later.push(items.split_off(items.len() / 2));
                     continue;
                 }
-                Err(error) if error.code() == "too_many_requests" && start.elapsed() < self.timeout => {
+                Err(error) if error.code() == codes::TOO_MANY_REQUESTS && start.elapsed() < self.timeout => {
                     sleep(MAX_PAUSE).await;
                     continue;
                 }
@@ -386,6 +400,7 @@ struct RestoreStopped {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for RestoreKeys {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

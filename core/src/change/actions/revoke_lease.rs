@@ -1,8 +1,22 @@
 //! Revokes a lease, which deletes its keys.
 
-use super::*;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::lock::LOCK_KEY;
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::keys::NAMED_KEYS;
 use crate::change::observe_keys::find_kubernetes_use;
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::error::{ErrorInfo, Result, SendState};
+use crate::id::LeaseId;
+use crate::rpc::{Cluster, Node};
+use crate::units::escape_word;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeLease {
@@ -34,7 +48,7 @@ impl Action for RevokeLease {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         match step.send(async |writer, deadline| writer.revoke_lease(self.id, deadline).await).await {
-            Err(error) if error.code() == "lease_not_found" => Ok(StepEffect::already("it had expired")),
+            Err(error) if error.code() == codes::LEASE_NOT_FOUND => Ok(StepEffect::already("it had expired")),
             revoked => revoked.map(|()| StepEffect::default()),
         }
     }
@@ -95,6 +109,7 @@ pub(crate) struct LeaseNotFound(pub(crate) LeaseId);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for RevokeLease {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

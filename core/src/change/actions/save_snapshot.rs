@@ -1,14 +1,35 @@
 //! Saves a snapshot and verifies its checksum. Without a given file, it gets a unique name in the state folder, where the newest ones of a
 //! cluster are kept.
 
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use chrono::NaiveDateTime;
+use serde::{Deserialize, Serialize};
 
-use super::*;
+use crate::caller_dirs::CallerDirs;
+use crate::change::ChangePlan;
+use crate::change::actions::{Action, ActionTraits, ChangeAction};
 use crate::change::engine::journal::{FILE_TIME_FORMAT, RunState, format_file_time, list_runs};
+use crate::change::engine::{Executor, RunningStep, StepEffect};
+use crate::change::guard::RefusalCode;
+use crate::change::report::ChangeReport;
+use crate::change::view::{ClusterView, MemberView};
+use crate::context::{CallContext, ResumeState};
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::file::{FileWriteError, NewFile, SavedFileInfo};
+use crate::id::{ClusterId, MemberId, Revision};
+use crate::member::MemberRef;
 use crate::random::random_number;
+use crate::rpc::{AlarmKind, Node};
+use crate::units::{ByteSize, ElapsedTime, escape_word};
+use crate::value::to_value;
+use crate::{codes, record};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaveSnapshot {
@@ -283,8 +304,8 @@ struct SnapshotInterrupted {
 impl SnapshotInterrupted {
     /// Adds the progress to connection errors. Errors of the server are not changed.
     fn add_progress(done: u64, total: u64, source: Error) -> Error {
-        let stalled = source.code() == "timeout";
-        if stalled || source.code() == "connection_lost" {
+        let stalled = source.code() == codes::TIMEOUT;
+        if stalled || source.code() == codes::CONNECTION_LOST {
             SnapshotInterrupted { done, total, stalled, source }.into()
         } else {
             source
@@ -385,6 +406,7 @@ pub(crate) struct SnapshotFailed {
 mod tests {
     use super::*;
     use crate::change::engine::journal::journal_folder;
+    use crate::change::exhaustive::ActionSamples;
     use crate::change::exhaustive::{TestMemberState, build_member, build_view};
     use crate::tests::summarize_errors;
 

@@ -1,8 +1,23 @@
 //! Starts an added member, or a stopped one with its data.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::{Executor, RunningStep, StepEffect, judge_serving};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::hosts::{call_host_closure, check_data_present, find_driver, find_foreign_data, require_driver};
+use crate::change::view::{ClusterView, MemberView};
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result};
+use crate::host::{DataOwner, HostProcessState, HostWork};
+use crate::id::MemberId;
 use crate::member::{StartConfiguration, check_member_name};
 use crate::restore::WAL_SIZE;
+use crate::units::escape_word;
+use crate::value::{Value, to_value};
+use crate::wait::WaitTimedOut;
 
 const LOST_MACHINE_ADVICE: &str = "if that machine is lost, replace the member on another one: `member replace MEMBER --name NEW_NAME --peer-urls URL`";
 
@@ -43,7 +58,7 @@ impl Action for StartMember {
             host.rehearse_work(ctx, HostWork::Replace).await
         };
         let advise = |error: Error| {
-            if error.code() == "host_unreachable" { error.with_help(LOST_MACHINE_ADVICE) } else { error }
+            if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_MACHINE_ADVICE) } else { error }
         };
         checked.await.map_err(advise)
     }
@@ -124,7 +139,9 @@ impl Action for StartMember {
     /// A resumed run starts the new member with the data that it has.
     fn advise_after_stop(&self, run: &Executor<'_>, after: &ClusterView, code: &str) -> Option<String> {
         let id = after.find_by_peer_urls(&self.peer_urls).filter(|m| !m.is_serving())?.member.id;
-        let has_failed = ["member_ended", "host_member_ended", "sandbox_member_ended", "wait_timeout"].contains(&code);
+        let has_failed =
+            [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
+                .contains(&code);
         (has_failed && !run.closures.has_closure())
             .then(|| format!("if its new data are damaged, as after a power cut, run `member remove {id}` first"))
     }
@@ -172,6 +189,7 @@ pub(crate) struct StartNotSeen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
     use crate::change::exhaustive::{TestMemberState, build_member, build_view};
 
     impl ActionSamples for StartMember {

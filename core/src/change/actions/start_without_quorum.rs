@@ -1,9 +1,28 @@
 //! Start of a cluster without a responding member. All members start at once, because none serves before a quorum runs.
 
-use super::*;
+use async_trait::async_trait;
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits, ChangeAction, StartMember};
 use crate::change::engine::lock::write_while;
-use crate::change::engine::run_on_hosts;
+use crate::change::engine::{ClusterChanged, Executor, RunningStep, StepEffect, run_on_hosts};
+use crate::change::guard::{RefusalCode, StepRefusal, check_action, refusal};
+use crate::change::hosts::{check_still_running, require_driver, to_refusal};
+use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::report::ChangeReport;
 use crate::change::unreachable_cluster::{has_running_quorum, is_no_answer, is_process_running, view_of_hosts};
+use crate::change::view::{ClusterView, MemberView};
+use crate::change::{ChangeOptions, ChangePlan, complete_plan};
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{CallInterrupted, Error, Result};
+use crate::event::OperationEvent;
+use crate::host::{DataOwner, HostProcessState, MemberDriver};
+use crate::member::Member;
+use crate::units::quote_argument;
+use crate::value::Record;
+use crate::wait::{WaitStatus, poll_until};
 
 /// Starts stopped members with their existing data. `choose` selects the members, which the user may have named.
 ///
@@ -17,7 +36,7 @@ pub(in crate::change) async fn start_stopped(
     (given, options): (Record, ChangeOptions),
     unanswered: Error,
 ) -> Result<ChangeReport> {
-    if ["cluster_mismatch", CallInterrupted::CODE].contains(&unanswered.code()) {
+    if [codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&unanswered.code()) {
         return Err(unanswered);
     }
     let Some(view) = ctx.run_cancellable(view_of_hosts(ctx)).await? else { return Err(unanswered) };
@@ -164,6 +183,7 @@ impl Action for StartWithoutQuorum {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for StartWithoutQuorum {
         /// Its journal entry is read back as a [`StartMember`], whose samples stand for both.

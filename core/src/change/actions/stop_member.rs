@@ -1,6 +1,18 @@
 //! Stops a member's process, temporarily or permanently.
 
-use super::*;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits, MemberDowntime};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, check_quorum_not_corrupt, refusal};
+use crate::change::hosts::{call_host_closure, check_host_identity, find_driver, require_driver};
+use crate::change::view::ClusterView;
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::host::{DataOwner, HostProcessState, HostWork};
+use crate::id::MemberId;
+use crate::units::escape_word;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopMember {
@@ -83,6 +95,7 @@ impl Action for StopMember {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{ActionSamples, VoterEffect};
 
     impl ActionSamples for StopMember {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

@@ -1,8 +1,18 @@
 //! Changes the peer URLs of a member.
 
-use super::add_member::{check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free};
-use super::*;
-use crate::change::view::same_urls;
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::add_member::{
+    check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free,
+};
+use crate::change::actions::{Action, ActionTraits, check_proposal, require_member};
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, refusal};
+use crate::change::view::{ClusterView, MemberFailure, same_urls};
+use crate::error::Result;
+use crate::id::MemberId;
+use crate::version::Version;
 
 /// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a voter (etcd pull
 /// requests 21736 and 21737).
@@ -77,6 +87,7 @@ impl Action for UpdatePeerUrls {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::{ActionSamples, VoterEffect};
 
     impl ActionSamples for UpdatePeerUrls {
         fn list_samples(view: &ClusterView) -> Vec<Self> {

@@ -1,10 +1,31 @@
 //! Writes a key or deletes keys, if nobody else has written them since they were read. After a lost response, the key history shows
 //! whether the request was applied.
 
-use super::restore_keys::BATCH_KEYS;
-use super::*;
-use crate::change::report::to_i64;
-use crate::rpc::KeyChange;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::args::BadArgument;
+use crate::change::actions::restore_keys::BATCH_KEYS;
+use crate::change::actions::{Action, ActionTraits, SaveSnapshot};
+use crate::change::engine::{Executor, RunningStep, StepEffect};
+use crate::change::guard::RefusalCode;
+use crate::change::keys::{
+    FirstChange, KeyScan, KeySelection, NewValue, format_key_count, label_key, read_listed_keys,
+};
+use crate::change::report::{ChangeReport, to_i64};
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
+use crate::format::schema::KeyAccess;
+use crate::id::Revision;
+use crate::rpc::{Cluster, KeyChange, Node, RangeQuery, ReadConsistency, find_reader};
+use crate::units::KeyBytes;
+use crate::value::Value;
 
 /// The plan has the value, but no journal does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -234,7 +255,7 @@ fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Optio
 
 /// Returns whether a server refused a request for its size or its number of keys. Both limits are flags.
 pub(super) fn is_too_large(error: &Error) -> bool {
-    error.code() == "too_large" && error.send_state() == Some(SendState::Answered)
+    error.code() == codes::TOO_LARGE && error.send_state() == Some(SendState::Answered)
 }
 
 /// Returns the error for a value that the members do not accept.
@@ -273,6 +294,7 @@ impl KeysChanged {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change::exhaustive::ActionSamples;
 
     impl ActionSamples for PutKey {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {

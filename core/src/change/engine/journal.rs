@@ -3,17 +3,25 @@
 //! names and revisions, but never a secret or a value.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use super::*;
 use crate::args::{Kind, Typed};
-use crate::error::find_similar_name;
+use crate::change::actions::ChangeAction;
+use crate::change::guard::RefusalCode;
+use crate::change::view::ClusterView;
+use crate::change::{ChangePlan, PlanStep};
+use crate::context::ResumeState;
+use crate::error::{Error, ErrorInfo, Result, find_similar_name};
 use crate::file::{LockedFile, sync_folder};
+use crate::id::{ClusterId, MemberId};
 use crate::units::{UtcTimestamp, format_rfc3339};
+use crate::value::Value;
 
 pub struct RunJournal {
     id: String,

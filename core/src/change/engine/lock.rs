@@ -2,14 +2,30 @@
 //! lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it, a file on this machine does. It
 //! separates operators, but safety does not depend on it: the cluster is checked again before each step.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use super::*;
+use crate::change::ChangePlan;
+use crate::change::engine::NoHealthyVoter;
+use crate::change::keys::KeySelection;
+use crate::change::view::ClusterView;
+use crate::codes;
+use crate::context::CallContext;
+use crate::endpoint::Endpoint;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::OperationEvent;
 use crate::file::{FileWriteError, LockedFile};
+use crate::id::{ClusterId, LeaseId, Revision};
+use crate::rpc::{Cluster, Node};
 use crate::sandbox::process::{ProcessCondition, ProcessHandle};
+use crate::units::KeyBytes;
+use crate::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 
 pub(crate) const LOCK_KEY: &str = "etcdsh/change";
 /// The lock file in the state folder.
@@ -116,11 +132,13 @@ impl ChangeLock {
                         Ok(WaitStatus::NotYet(status))
                     }
                     // A user without write permission lacks the role root. Later requests would fail too, while a member is down.
-                    Err(error) if error.code() == "permission_denied" && plan.has_step(|it| it.stops_process) => {
+                    Err(error) if error.code() == codes::PERMISSION_DENIED && plan.has_step(|it| it.stops_process) => {
                         Err(MissingRootRole { source: error }.into())
                     }
                     // A cluster that is full or has corrupt data accepts no writes, but must still be repairable.
-                    Err(error) if matches!(error.code(), "nospace" | "corrupt" | "permission_denied") => {
+                    Err(error)
+                        if matches!(error.code(), codes::NOSPACE | codes::CORRUPT | codes::PERMISSION_DENIED) =>
+                    {
                         ctx.send_event(&OperationEvent::Warning { message: explain_missing_lock(&error) });
                         Ok(WaitStatus::Ready(None))
                     }

@@ -7,17 +7,32 @@ pub(crate) mod lock;
 mod step;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
+use step::StepResult;
 use tracing::Instrument;
 
-use super::*;
-use crate::change::actions::MoveLeader;
 use crate::change::actions::restore_cluster::ClusterRestore;
-use crate::change::engine::journal::{RunRecord, list_runs};
+use crate::change::actions::{ChangeAction, MemberDowntime, MoveLeader};
+use crate::change::engine::journal::{JournalEntry, RunJournal, RunRecord, list_runs};
 use crate::change::engine::lock::{ChangeLock, MachineLock, write_while};
-use crate::change::guard::ApprovedPlan;
-use crate::change::report::{ChangeStopped, StepReport};
-use step::StepResult;
+use crate::change::guard::{ApprovedPlan, PlanRefused, RefusalCode};
+use crate::change::hosts::HostClosures;
+use crate::change::observe::{ObserveDepth, observe_cluster};
+use crate::change::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
+use crate::change::view::ClusterView;
+use crate::change::{ChangeOptions, ChangePlan, PlanStep, guard, report_dry_run};
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::event::{OperationEvent, StepOutcome};
+use crate::id::{ClusterId, MemberId};
+use crate::rpc::Cluster;
+use crate::value::to_value;
+use crate::wait::sleep;
+
 pub(crate) use step::{OutcomeUnknown, WritePermit, describe_health, describe_wait, judge_serving, judge_shown};
 pub use step::{RunningStep, StepEffect};
 

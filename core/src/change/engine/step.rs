@@ -3,16 +3,31 @@
 //!
 //! No other file can send a changing request to an existing cluster: that needs a [`WritePermit`].
 
-use super::*;
-use crate::change::hosts::check_still_running;
-use crate::rpc::ClusterWriter;
-use crate::wait::sleep_cancellable;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::change::PlanStep;
+use crate::change::actions::{ChangeAction, MemberDowntime};
+use crate::change::engine::journal::{JournalEntry, RunJournal};
+use crate::change::engine::{ClusterChanged, Executor, NoHealthyVoter};
+use crate::change::guard::PlanRefused;
+use crate::change::hosts::{check_still_running, observe_hosts, require_driver};
+use crate::change::view::{ClusterView, MemberView};
+use crate::codes;
+use crate::endpoint::Endpoint;
+use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
+use crate::event::{OperationEvent, StepOutcome};
+use crate::rpc::{ClusterWriter, Node};
+use crate::value::Value;
+use crate::wait::{MAX_PAUSE, WaitStatus, WaitTimedOut, poll_until, sleep_cancellable};
 
 /// The interval between checks of a host for the expected process.
 const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The codes with which a server refuses changes for some seconds after another one, until all connections have settled.
-const TEMPORARY_CODES: [&str; 3] = ["unhealthy_cluster", "not_enough_started_members", "learner_not_ready"];
+const TEMPORARY_CODES: [&str; 3] =
+    [codes::UNHEALTHY_CLUSTER, codes::NOT_ENOUGH_STARTED_MEMBERS, codes::LEARNER_NOT_READY];
 
 /// A step that the guards have just allowed, and whose intent is in the journal.
 pub struct RunningStep<'s> {
@@ -302,7 +317,8 @@ impl RunningStep<'_> {
         mut judge: impl FnMut(&ClusterView) -> Result<WaitStatus<()>>,
     ) -> Result<String> {
         let what = format!("the cluster confirms {}", self.action.word());
-        let is_fatal = |code| matches!(code, "cluster_mismatch" | CallInterrupted::CODE) || fatal_codes.contains(&code);
+        let is_fatal =
+            |code| matches!(code, codes::CLUSTER_MISMATCH | CallInterrupted::CODE) || fatal_codes.contains(&code);
         let mut last_host_check = Instant::now();
         let confirmed = poll_until(self.ctx, &what, timeout, async || {
             let view = match self.observe_inputs(self.action).await {

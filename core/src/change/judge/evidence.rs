@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::metrics::MemberMetrics;
 use crate::change::unreachable_cluster::NO_ANSWER_CODES;
 use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::host::HostProcessState;
 use crate::id::MemberId;
@@ -13,7 +14,7 @@ use crate::rpc::Cluster;
 use crate::wait::{MAX_PAUSE, sleep};
 
 /// Failures of a request that never got to its member. A member that hangs accepts the connection.
-const NO_ROUTE_CODES: [&str; 4] = ["unreachable", "dns", "connect_timeout", "wrong_member"];
+const NO_ROUTE_CODES: [&str; 4] = [codes::UNREACHABLE, codes::DNS, codes::CONNECT_TIMEOUT, codes::WRONG_MEMBER];
 /// Time in which members notice that a process has ended. They dial it again every 100 ms.
 const LINK_LOSS_DELAY: Duration = Duration::from_millis(300);
 /// Time in which a member that runs has answered a heartbeat of the leader.
@@ -51,7 +52,7 @@ impl ClusterView {
     pub(crate) fn is_machine_silent(&self, member: &MemberView) -> bool {
         let no_route = std::io::Error::from(rustix::io::Errno::HOSTUNREACH).to_string();
         let is_silent =
-            |failure: &MemberFailure| failure.code == "connect_timeout" || failure.message.contains(&no_route);
+            |failure: &MemberFailure| failure.code == codes::CONNECT_TIMEOUT || failure.message.contains(&no_route);
         member.first_failure().is_some_and(is_silent) && !self.is_not_reached(member)
     }
 
@@ -126,7 +127,7 @@ pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
     for (member, evidence) in view.members.iter_mut().zip(weighed) {
         member.evidence = evidence;
         // Where all members share one URL, the lost link alone shows that one is down.
-        if member.has_failed_with(&["wrong_member"])
+        if member.has_failed_with(&[codes::WRONG_MEMBER])
             && links.is_some_and(|links| !links.contains(&member.member.id))
             && let Some(Err(failure)) = &mut member.status
         {

@@ -14,6 +14,7 @@ use crate::change::revision_samples::{find_last_sample, list_terms};
 use crate::change::unreachable_cluster::{NO_ANSWER_CODES, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
 use crate::change::{ChangeAction, ObserveDepth, observe_cluster, observe_hosts};
+use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::Result;
@@ -21,8 +22,7 @@ use crate::event::OperationEvent;
 use crate::host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::rpc::{
-    CLUSTER_MISMATCH, CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency,
-    read_certificate_file,
+    CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency, read_certificate_file,
 };
 use crate::units::{UtcTimestamp, escape_text};
 use crate::value::{Value, parse_time};
@@ -306,7 +306,7 @@ impl ClusterFacts {
 
 /// Returns whether the certificate of a member is the reason why it was not asked. The member itself may be well.
 pub(crate) fn has_refused_certificate(member: &MemberView) -> bool {
-    let codes = ["tls_expired", "tls_name"];
+    let codes = [codes::TLS_EXPIRED, codes::TLS_NAME];
     member.first_failure().is_some_and(|failure| codes.contains(&failure.code))
 }
 
@@ -458,7 +458,9 @@ async fn ask_seed(cluster: &Cluster, endpoint: &Endpoint) -> (Endpoint, Result<C
 fn find_seed_failure(view: &ClusterView, answer: Result<ClusterId>) -> Option<MemberFailure> {
     match answer {
         Ok(id) if id == view.cluster_id => None,
-        Ok(id) => Some(MemberFailure::without_request(CLUSTER_MISMATCH, &format!("it runs as another cluster, {id}"))),
+        Ok(id) => {
+            Some(MemberFailure::without_request(codes::CLUSTER_MISMATCH, &format!("it runs as another cluster, {id}")))
+        }
         Err(error) => Some(error.into()),
     }
 }
@@ -621,7 +623,7 @@ pub(super) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_silent:
         Err(_) => {
             PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} does not answer in time")))
         }
-        Ok(Err(error)) if error.code() != "tls_to_plain_port" => PeerPort::Failed(error.into()),
+        Ok(Err(error)) if error.code() != codes::TLS_TO_PLAIN_PORT => PeerPort::Failed(error.into()),
         Ok(read) if read.is_ok() != url.uses_tls() => PeerPort::OtherScheme(url.with_tls(read.is_ok())),
         Ok(read) => read.map_or(PeerPort::Plain, PeerPort::Tls),
     }

@@ -223,18 +223,19 @@ fn join_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFi
 
 /// Adds its condition to each command in a remedy that another fault would refuse now.
 pub(crate) fn add_conditions(view: &ClusterView, remedy: &str) -> String {
-    // A refusal may come from a finding, which has them already.
-    if remedy.contains("` (once ") {
-        return remedy.to_owned();
+    let (mut completed, mut parts) = (String::new(), remedy.split('`').peekable());
+    while let Some(text) = parts.next() {
+        completed.push_str(text);
+        let Some(command) = parts.next() else { break };
+        completed.push_str(&format!("`{command}`"));
+        let Some(condition) = find_condition(view, command) else { continue };
+        let suffix = format!(" (once {condition})");
+        // A refusal may come from a finding, whose remedy already has the condition.
+        if !parts.peek().is_some_and(|next| next.starts_with(&suffix)) {
+            completed.push_str(&suffix);
+        }
     }
-    let complete = |(number, part): (usize, &str)| match number % 2 {
-        0 => part.to_owned(),
-        _ => format!(
-            "`{part}`{}",
-            find_condition(view, part).map(|first| format!(" (once {first})")).unwrap_or_default()
-        ),
-    };
-    remedy.split('`').enumerate().map(complete).collect()
+    completed
 }
 
 fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {

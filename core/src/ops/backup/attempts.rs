@@ -3,6 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 
 use crate::caller_dirs::CallerDirs;
+use crate::codes;
 use crate::file::to_hex;
 use crate::line_file::LineFile;
 use crate::ops::prelude::*;
@@ -19,7 +20,9 @@ fn failure_file(dirs: &CallerDirs, folder: &Path) -> LineFile {
 
 /// Notes the outcome of a run. One that was misused, interrupted or has met another run is no attempt.
 pub(crate) fn record_attempt(dirs: &CallerDirs, folder: &Path, error: Option<&Error>) {
-    if error.is_some_and(|error| ["invalid_argument", "interrupted", "backup_in_progress"].contains(&error.code())) {
+    if error.is_some_and(|error| {
+        [codes::INVALID_ARGUMENT, codes::INTERRUPTED, codes::BACKUP_IN_PROGRESS].contains(&error.code())
+    }) {
         return;
     }
     let file = failure_file(dirs, folder);

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::change::judge::facts::RestorableTimes;
+use crate::codes;
 use crate::fetch::fetch_file;
 use crate::file::to_hex;
 use crate::format::archive::DatabaseFile;
@@ -453,7 +454,7 @@ impl ChainListing {
         let mut damage = Vec::new();
         for (segment, result) in std::mem::take(&mut self.segments).into_iter().zip(results) {
             match result {
-                Err(error) if error.code() == "chain_broken" => damage.push(error),
+                Err(error) if error.code() == codes::CHAIN_BROKEN => damage.push(error),
                 // The follower has joined it meanwhile.
                 Err(_) if segment.location.find(&segment.name.data_file()).await?.is_none() => {
                     self.segments.push(segment)

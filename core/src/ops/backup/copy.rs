@@ -5,6 +5,7 @@ use super::folder::{BackupFile, has_backup_name, note_path, read_backups, read_b
 use super::list::{BackupRow, SAVED_DAMAGED, build_row, is_backup_gone};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
 use crate::caller_dirs::is_store_address;
+use crate::codes;
 use crate::context::NotRecorded;
 use crate::fetch::fetch_file;
 use crate::format::encryption::Recipients;
@@ -130,7 +131,7 @@ async fn copy_all(
             Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
             // It has expired meanwhile.
             Err(_) if is_backup_gone(ctx, &backup.path).await => {}
-            Err(error) if matches!(error.code(), "backup_changed" | "file_exists") => {
+            Err(error) if matches!(error.code(), codes::BACKUP_CHANGED | codes::FILE_EXISTS) => {
                 let message = format!("{} is not copied: {}", backup.path.display(), error.to_single_line());
                 ctx.send_event(&OperationEvent::Warning { message });
                 failures.push((backup.path.clone(), error));

@@ -9,6 +9,7 @@ use super::chain::{ChainBase, ChainListing};
 use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_backups};
 use super::retention::{warn_future_times, warn_lost_revisions};
 use crate::caller_dirs::is_store_address;
+use crate::codes;
 use crate::context::CallContext;
 use crate::context::NotRecorded;
 use crate::error::Result;
@@ -265,10 +266,12 @@ async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupF
         }
     }
     let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
-        Err(error) if ctx.cancel_token().is_cancelled() || error.is_retryable() || error.code() == "store_denied" => {
+        Err(error)
+            if ctx.cancel_token().is_cancelled() || error.is_retryable() || error.code() == codes::STORE_DENIED =>
+        {
             return Err(error);
         }
-        Err(error) if error.code() == "identity_wrong" => {
+        Err(error) if error.code() == codes::IDENTITY_WRONG => {
             let message = format!("{} is unchanged, but needs another key", path.display());
             ctx.send_event(&OperationEvent::Warning { message });
             return Ok(None);

@@ -10,6 +10,7 @@ use super::chain::{ChainListing, ChainRoute, FetchedSegments};
 use crate::args::from_value;
 use crate::caller_dirs::is_store_address;
 use crate::change::engine::journal::list_runs;
+use crate::codes;
 use crate::context::PastMoment;
 use crate::data_source::{DbFile, name_moment, split_moment};
 use crate::file::{FileWriteError, check_free_space};
@@ -111,7 +112,8 @@ pub(crate) async fn open_moments(
 pub(super) async fn repeat_if_moved<T>(work: impl AsyncFn() -> Result<T>) -> Result<T> {
     for _ in 1..MAX_ATTEMPTS {
         match work().await {
-            Err(error) if matches!(error.code(), "chain_changed" | "file_unreadable" | "object_not_found") => {}
+            Err(error)
+                if matches!(error.code(), codes::CHAIN_CHANGED | codes::FILE_UNREADABLE | codes::OBJECT_NOT_FOUND) => {}
             done => return done,
         }
     }
@@ -194,7 +196,7 @@ async fn open_from_profile(
     };
     match repeat_if_moved(open).await {
         Ok(()) => Ok(Some(name)),
-        Err(error) if has_own && error.code() != "interrupted" => {
+        Err(error) if has_own && error.code() != codes::INTERRUPTED => {
             warn_not_read(ctx, &address, &error.to_single_line());
             Ok(None)
         }

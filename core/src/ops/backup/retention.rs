@@ -19,6 +19,7 @@ use super::folder::{
 use super::list::is_backup_gone;
 use super::target::{BackupTarget, CheckedSnapshot};
 use crate::caller_dirs::is_store_address;
+use crate::codes;
 use crate::format::diff::{DiffOptions, compare_stores};
 use crate::format::store::open_store;
 use crate::location::Location;
@@ -163,7 +164,7 @@ async fn delete_in_store(ctx: &CallContext<'_>, location: &Location, outcome: &m
     for backup in outcome.removed.clone().iter().rev() {
         match bucket::delete_backup(location, backup).await {
             // The store may hide its locks from these credentials.
-            Err(error) if error.code() == "object_locked" => {
+            Err(error) if error.code() == codes::OBJECT_LOCKED => {
                 outcome.removed.retain(|other| other != backup);
                 outcome.locked += 1;
             }

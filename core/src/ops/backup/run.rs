@@ -12,6 +12,7 @@ use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
 use crate::change::actions::save_snapshot::choose_member;
 use crate::change::replay::Replay;
 use crate::change::revision_samples::record_revision;
+use crate::codes;
 use crate::format::encryption::Recipients;
 use crate::ops::prelude::*;
 
@@ -214,7 +215,7 @@ impl BackupJob<'_> {
         for (number, place) in places.iter().enumerate() {
             match self.save_in(ctx, place, &mut saved).await {
                 Ok(outcome) => outcomes.push(outcome),
-                Err(error) if error.code() == "backup_unsound" || ctx.cancel_token().is_cancelled() => {
+                Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
                     return Err(error);
                 }
                 Err(error) if failure.is_some() => {

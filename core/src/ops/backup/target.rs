@@ -19,6 +19,7 @@ use super::folder::{
     is_gone, note_path,
 };
 use crate::change::actions::save_snapshot::save_from_member;
+use crate::codes;
 use crate::file::{FileWriteError, NewFile, io_error_code, random_suffix, to_hex};
 use crate::format::archive::DatabaseFile;
 use crate::format::check::check_file;
@@ -62,7 +63,9 @@ pub(crate) fn create_unnamed_file(ctx: &CallContext<'_>) -> Result<File> {
 /// Explains why the state folder is used, if writing to it failed.
 fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
     match source.code() {
-        "disk_full" | "file_failed" => WorkFileFailed { folder: ctx.caller_dirs().state.clone(), source }.into(),
+        codes::DISK_FULL | codes::FILE_FAILED => {
+            WorkFileFailed { folder: ctx.caller_dirs().state.clone(), source }.into()
+        }
         _ => source,
     }
 }

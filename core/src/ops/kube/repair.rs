@@ -4,6 +4,7 @@ use super::ScopeRequest;
 use crate::change::actions::{CheckObject, DeleteKeys, PutKey};
 use crate::change::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
+use crate::codes;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
 use crate::kube::stored_value::{is_damaged, name_stored_form};
@@ -114,7 +115,7 @@ async fn find_readable_version(
     while version > 1 {
         let before = ValueSource::Revision(Revision(newer.0 - 1));
         let older = match read_stored_key(ctx, keys, &before).await {
-            Err(error) if error.code() == "compacted" => None,
+            Err(error) if error.code() == codes::COMPACTED => None,
             older => older?,
         };
         let Some(older) = older else { return Ok(None) };

@@ -244,7 +244,7 @@ fn give_way(
     reason: &str,
 ) -> MaintainReport {
     let memory = file.read_memory().unwrap_or_default();
-    let mut reading = build_reading(name, rules, &memory, Vec::new());
+    let mut reading = build_reading(name, rules, &memory, ClusterReading::default());
     reading.gauges.extend(memory.last_backup.map(|time| describe_backup_time(Some(time))));
     reading.skip = Some(SkippedRun { reason: reason.to_owned(), last_run: memory.last_run });
     ctx.send_event(&OperationEvent::Reading(reading));
@@ -254,12 +254,12 @@ fn give_way(
 
 /// Compares the problems with those of the last run, remembers them, and builds the report.
 fn finish_run(ctx: &CallContext<'_>, name: &str, run: DutyRun<'_>, file: Option<&MemoryFile>) -> MaintainReport {
-    let DutyRun { rules, steps, notes, found, mut memory, gauges, .. } = run;
+    let DutyRun { rules, steps, notes, found, mut memory, reading, .. } = run;
     let mut news = memory.update_problems(&found, UtcTimestamp::now());
     if let Some(Err(error)) = file.map(|file| file.write_memory(&memory)) {
         news.extend(memory.add_write_failure(&error));
     }
-    ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &memory, gauges)));
+    ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &memory, reading)));
     let verdict = match memory.problems.iter().map(|problem| problem.severity).min() {
         Some(ReleaseSeverity::Error) => MaintainVerdict::Error,
         Some(_) => MaintainVerdict::Warning,
@@ -281,14 +281,9 @@ fn finish_run(ctx: &CallContext<'_>, name: &str, run: DutyRun<'_>, file: Option<
     MaintainReport { summary, verdict, steps, news, open: memory.problems, notes: notes.into_inner(), manifest: None }
 }
 
-fn build_reading(
-    name: &str,
-    rules: &MaintainRules,
-    memory: &DutyMemory,
-    of_doctor: Vec<ReadingGauge>,
-) -> ClusterReading {
+fn build_reading(name: &str, rules: &MaintainRules, memory: &DutyMemory, of_doctor: ClusterReading) -> ClusterReading {
     let result = describe_backup_result(!memory.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
-    let mut gauges: Vec<_> = of_doctor.into_iter().filter(|gauge| gauge.name != result.name).collect();
+    let mut gauges: Vec<_> = of_doctor.gauges.into_iter().filter(|gauge| gauge.name != result.name).collect();
     gauges.extend(memory.last_run.map(|_| result));
     gauges.push(ReadingGauge::new(
         "run_interval_seconds",
@@ -301,7 +296,7 @@ fn build_reading(
         time.with_label("method", &proof.method)
     }));
     let findings = memory.problems.iter().map(ProblemRow::to_finding).collect();
-    ClusterReading { cluster: name.to_owned(), findings, gauges, skip: None }
+    ClusterReading { cluster: name.to_owned(), findings, gauges, skip: None, is_unreachable: of_doctor.is_unreachable }
 }
 
 impl MaintainReport {

@@ -9,6 +9,7 @@ use crate::change::ChangeOperation;
 use crate::change::judge::FindingCode;
 use crate::change::judge::facts::{BackupFacts, ClusterFacts, SoundBackup};
 use crate::change::judge::finding::ClusterFinding;
+use crate::codes;
 use crate::event::StepOutcome::{self, Done, Failed, Skipped};
 use crate::ops::backup::attempts::record_attempt;
 use crate::ops::backup::list::BackupList;
@@ -18,7 +19,7 @@ use crate::ops::doctor::{ClusterExam, examine_cluster};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::SnapshotDrill;
 use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
-use crate::reading::ReadingGauge;
+use crate::reading::ClusterReading;
 use crate::releases::ReleaseSeverity;
 use crate::rpc::AlarmKind;
 use crate::units::{format_minutes, quote_argument};
@@ -53,7 +54,8 @@ pub(super) struct DutyRun<'r> {
     pub(super) notes: RefCell<Vec<String>>,
     pub(super) found: FoundProblems,
     pub(super) memory: DutyMemory,
-    pub(super) gauges: Vec<ReadingGauge>,
+    /// The gauges and the reachability that `doctor` found.
+    pub(super) reading: ClusterReading,
 }
 
 impl<'r> DutyRun<'r> {
@@ -64,8 +66,8 @@ impl<'r> DutyRun<'r> {
         memory: Result<DutyMemory, String>,
     ) -> Self {
         let notes = RefCell::new(memory.as_ref().err().cloned().into_iter().collect());
-        let (steps, found, gauges) = Default::default();
-        DutyRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), gauges }
+        let (steps, found, reading) = Default::default();
+        DutyRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), reading }
     }
 
     /// Notes that the run has no lock in the cluster. The worst that can follow is a second backup: changes have their own lock.
@@ -177,7 +179,9 @@ impl<'r> DutyRun<'r> {
         let earlier_notes = self.notes.borrow().len();
         let report = match self.call_operation::<BackupRun>(Some(cluster), args).await {
             Ok(report) => report,
-            Err(error) if error.code() == "backup_in_progress" => return ((Skipped, error.to_single_line()), None),
+            Err(error) if error.code() == codes::BACKUP_IN_PROGRESS => {
+                return ((Skipped, error.to_single_line()), None);
+            }
             Err(error) => {
                 return (self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "the backup failed", &error), None);
             }
@@ -230,7 +234,7 @@ impl<'r> DutyRun<'r> {
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
         self.found.checked.push(DOCTOR_FAILED);
         self.found.add_findings(findings, facts.as_ref());
-        self.gauges = reading.gauges;
+        self.reading = reading;
         (Done, detail)
     }
 
@@ -269,7 +273,7 @@ impl<'r> DutyRun<'r> {
                 self.found.checked.push(DEFRAG_FAILED);
                 outcome
             }
-            Err(error) if error.code() == "change_under_way" => (Skipped, error.to_single_line()),
+            Err(error) if error.code() == codes::CHANGE_UNDER_WAY => (Skipped, error.to_single_line()),
             Err(error) => {
                 let error =
                     error.with_help("the table maintain takes `--allow` as defrag_allow, and `--quota` as quota");
@@ -341,10 +345,13 @@ impl<'r> DutyRun<'r> {
         let mut args = file.clone();
         args.insert("etcd", self.rules.etcd.clone().map_or(Value::Null, Value::Text));
         match self.call_operation::<SnapshotDrill>(None, args).await {
-            Err(error) if error.code() == "identity_missing" || (error.code() == "identity_wrong" && !has_identity) => {
+            Err(error)
+                if error.code() == codes::IDENTITY_MISSING
+                    || (error.code() == codes::IDENTITY_WRONG && !has_identity) =>
+            {
                 ("checksum", self.compare_checksum(saved).await)
             }
-            Err(error) if error.code() == "etcd_not_found" && self.rules.etcd.is_none() => {
+            Err(error) if error.code() == codes::ETCD_NOT_FOUND && self.rules.etcd.is_none() => {
                 let report = self.call_operation::<SnapshotVerify>(None, file).await;
                 let judged = report.map(|report| {
                     match report.findings.into_iter().find(|it| it.severity == VerifySeverity::Error) {
@@ -397,7 +404,7 @@ fn find_lone_member(view: &ClusterView) -> Option<MemberId> {
 /// Returns the refusal that a request for a snapshot would get. The list of users needs the same role, and costs nothing.
 async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Error> {
     let node = cluster.node(view.list_serving_voters().first()?.endpoint.as_ref()?).ok()?;
-    node.user_names(cluster.call_deadline()).await.err().filter(|error| error.code() == "permission_denied")
+    node.user_names(cluster.call_deadline()).await.err().filter(|error| error.code() == codes::PERMISSION_DENIED)
 }
 
 /// Returns the quota for a rule, if the members tell it only in their metrics.

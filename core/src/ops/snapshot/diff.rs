@@ -5,6 +5,7 @@ mod tests;
 
 use tokio::sync::mpsc;
 
+use crate::codes;
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::diff::{
@@ -229,7 +230,7 @@ fn compare_files(
 /// Adds the argument to an error of one side: the side itself, or its revision.
 fn name_argument(side: &str, error: Error) -> Error {
     match error.code() {
-        "compacted" | "future_revision" => error.for_argument(format!("revision_{side}")),
+        codes::COMPACTED | codes::FUTURE_REVISION => error.for_argument(format!("revision_{side}")),
         _ => error.for_argument(side),
     }
 }
@@ -273,7 +274,7 @@ pub(super) async fn compare_with_cluster(
     let diffed = merged.map_err(|problem| name_argument("a", problem.into()))?;
     let revision = read.map_err(|error| match error.code() {
         // Other errors of the cluster do not belong to an argument.
-        "compacted" | "future_revision" => name_argument("b", error),
+        codes::COMPACTED | codes::FUTURE_REVISION => name_argument("b", error),
         _ => error,
     })?;
     Ok((diffed, Some(revision).filter(|revision| revision.0 > 0)))

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::change::actions::restore_cluster::ClusterCheck;
 use crate::change::hash::{self, DataConsistency};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file_source::StopOnDrop;
@@ -299,7 +300,7 @@ impl DrillFailed {
     /// Explains failures of a running etcd. Errors from before its start are not changed.
     fn from_start_error(etcd: &str, source: Error) -> Error {
         match source.code() {
-            "sandbox_member_ended" | WaitTimedOut::CODE => DrillFailed { etcd: etcd.to_owned(), source }.into(),
+            codes::SANDBOX_MEMBER_ENDED | WaitTimedOut::CODE => DrillFailed { etcd: etcd.to_owned(), source }.into(),
             _ => source,
         }
     }
@@ -377,7 +378,7 @@ async fn compare_hashes(
 ) -> Result<Option<ClusterCheck>> {
     let revision = file.revision();
     let report = match hash::compare_members(ctx, cluster, view, Some(Revision(revision)), REQUEST_TIMEOUT).await {
-        Err(error) if error.code() == "compacted" => return Ok(None),
+        Err(error) if error.code() == codes::COMPACTED => return Ok(None),
         report => report?,
     };
     let of_members: Vec<_> = report.members.iter().filter_map(|row| Some((row.hash?, row.compact_revision))).collect();

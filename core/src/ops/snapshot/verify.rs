@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use crate::change::hash::{HASH_TIMEOUT, compare_members};
 use crate::change::{ClusterView, ObserveDepth, observe_cluster};
+use crate::codes;
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Result};
 use crate::file_source::{find_snapshots, suggest_file};
@@ -195,7 +196,7 @@ impl Operation for SnapshotVerify {
 
 /// Suggests the newest snapshot in a folder that has no etcd database.
 fn suggest_snapshot(findings: &mut [SnapshotFinding], folder: &std::path::Path) {
-    if let Some(finding) = findings.iter_mut().find(|finding| finding.code == "store_missing")
+    if let Some(finding) = findings.iter_mut().find(|finding| finding.code == codes::STORE_MISSING)
         && let Some(snapshot) = find_snapshots(folder).next()
     {
         finding.remedy = Some(suggest_file(&snapshot));
@@ -470,7 +471,7 @@ fn check_wal_and_snap(
     found.extend(broken);
     let summary = match wal::summarize_wal(&wal_dir) {
         Ok(summary) => summary,
-        Err(problem) if problem.code() == "no_log" || !wal_dir.exists() => {
+        Err(problem) if problem.code() == codes::NO_LOG || !wal_dir.exists() => {
             let message = format!("there is no WAL in {}", wal_dir.display());
             let remedy = "pass its folder with `--wal-dir`. Without its WAL a member does not start, and its database may lack the last \
                           changes";
@@ -749,7 +750,7 @@ async fn compare_with_view(
     }
     let report = match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), HASH_TIMEOUT).await
     {
-        Err(error) if error.code() == "compacted" => return Ok(report_compacted(name, revision, None)),
+        Err(error) if error.code() == codes::COMPACTED => return Ok(report_compacted(name, revision, None)),
         report => report?,
     };
     let mut hashes =

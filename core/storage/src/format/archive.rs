@@ -17,6 +17,7 @@ use ruzstd::decoding::StreamingDecoder;
 use super::bolt::MetaPage;
 use super::encryption::{self, DecryptedFile, DecryptionError, Identities};
 use super::read_ahead::ReadControl;
+use crate::codes;
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result};
 use crate::file::{FileWriteError, check_free_space, is_abandoned, is_random_suffix, random_suffix};
 
@@ -218,8 +219,9 @@ impl DatabaseFile {
     /// # Errors
     /// No key fits; the file is damaged, too large, or has several files; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
-        let is_damage =
-            |error: &Error| !["identity_missing", "identity_wrong", CallInterrupted::CODE].contains(&error.code());
+        let is_damage = |error: &Error| {
+            ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, CallInterrupted::CODE].contains(&error.code())
+        };
         self.clone().read_wrapped(identities, folder, control).inspect_err(|error| {
             if is_damage(error) {
                 self.mark_damaged();

@@ -15,6 +15,7 @@ use super::store::check_store;
 use super::trailer;
 use super::view::{KeyQuery, KeyView};
 use crate::error::ErrorInfo;
+use crate::file::to_hex;
 
 /// Number of findings of one kind that are reported. A badly damaged file has millions of the same kind.
 const MAX_FINDINGS_PER_KIND: u64 = 16;
@@ -79,7 +80,7 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
         Ok((checker, used))
     });
     let (sum, (mut checker, used)) = (sum?, checked?);
-    let file_sha256 = trailer::to_hex(&hash_to_end(image, sum.clone(), length)?);
+    let file_sha256 = to_hex(&hash_to_end(image, sum.clone(), length)?);
     let sum = finish_digest(sum);
     match checker.tally.check_complete(image, &used) {
         Err(problem) if problem.stops_reading() => return Err(problem),

@@ -11,7 +11,7 @@ use super::bolt::BoltFile;
 use super::mvcc::{StoreRevisionRange, for_each_row};
 use super::snapshot_stats::{read_applied_state, read_revision_range};
 use super::storage_error::Result;
-use super::trailer::to_hex;
+use crate::file::to_hex;
 
 /// The fewest rows of a span, unless the whole store has fewer.
 const MIN_SPAN_ROWS: u64 = 16;

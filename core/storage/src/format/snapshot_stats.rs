@@ -10,6 +10,7 @@ use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
 use super::storage_error::{Result, StorageError};
 use super::trailer;
+use crate::file::to_hex;
 
 /// Numbers of a database file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +104,7 @@ impl StatsCollector {
         let StatsCollector { hash, rows, changes, leased, live, span, records, .. } = self;
         let span = StoreRevisionRange { last: span.last, ..records.applied.compacted_range() };
         let revision = span.last.map_or(0, |rev| rev.main);
-        let (keys, size, sha256) = (live.finish(image)?, image.active_meta().data_length(), trailer::to_hex(sum));
+        let (keys, size, sha256) = (live.finish(image)?, image.active_meta().data_length(), to_hex(sum));
         Ok((SnapshotStats { hash, revision, keys, changes, leased, rows, size, sha256 }, records, span))
     }
 

@@ -12,6 +12,7 @@
 use super::bolt::BoltFile;
 use super::storage_error::{Result, StorageError};
 use crate::error::ErrorInfo;
+use crate::file::to_hex;
 
 /// Length of a SHA-256 in bytes.
 const SHA256_LENGTH: usize = 32;
@@ -85,9 +86,4 @@ pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<
         image.mark_hash_verified();
         Ok(())
     }
-}
-
-/// Formats bytes as lowercase hex.
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

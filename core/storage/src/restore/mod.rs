@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use crate::args::BadArgument;
 use crate::error::{ErrorInfo, Result};
+use crate::file::to_hex;
 use crate::format::bolt::{
     AppendedRow, BoltChanges, BoltFile, BoltRow, BoltWriter, BucketRows, PageSet, TreeWalk, patch_database,
     rewrite_database,
@@ -162,7 +163,7 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
         members_before: difference.members_before,
         revision_before: difference.revision_before,
         revision: difference.revision_after,
-        sha256: trailer::to_hex(&sum),
+        sha256: to_hex(&sum),
         alarms_kept: difference.alarms_kept,
         alarms_dropped: difference.alarms_dropped,
         was_full: difference.was_full,

@@ -8,9 +8,9 @@ use crate::change::judge::facts::{ClusterFacts, MemberFacts, has_refused_certifi
 use crate::change::judge::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::change::unreachable_cluster::has_running_quorum;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
-use crate::rpc::CLUSTER_MISMATCH;
 use crate::units::{escape_text, escape_word, quote_argument};
 
 finding_codes! {
@@ -109,7 +109,7 @@ fn check_health(
     let (id, name) = (member.member.id, member.member.command_name());
     let later = facts.find_later(id).unwrap_or(member);
     let (first, verdict) = (facts.view.judge_member(member), facts.newest_view().judge_member(later));
-    if let Some(failure) = member.first_failure().filter(|failure| failure.code == CLUSTER_MISMATCH) {
+    if let Some(failure) = member.first_failure().filter(|failure| failure.code == codes::CLUSTER_MISMATCH) {
         let remedy = failure.help.clone().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, &failure.message, remedy));
     }

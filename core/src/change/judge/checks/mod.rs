@@ -7,7 +7,7 @@ mod network;
 mod settings;
 mod storage;
 
-pub(crate) use network::{REACH_ALL, check_endpoints, is_about_silence, judge_silence, list_used_authorities};
+pub(crate) use network::{REACH_ALL, check_endpoints, judge_silence, list_used_authorities};
 
 use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
 use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};

@@ -6,11 +6,12 @@ use crate::change::judge::finding::{ClusterFinding, FindingCode, RefusedPlans, f
 use crate::change::judge::metrics::ROUND_TRIP;
 use crate::change::unreachable_cluster::NO_ANSWER_CODES;
 use crate::change::view::MemberView;
+use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::id::MemberId;
 use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
-use crate::rpc::{CLUSTER_MISMATCH, CertificateFacts, PresentedCertificates};
+use crate::rpc::{CertificateFacts, PresentedCertificates};
 use crate::units::{ElapsedTime, UtcTimestamp, escape_word, format_minutes};
 
 finding_codes! {
@@ -58,11 +59,6 @@ pub(crate) fn judge_silence(why: &str, has_asked_all: bool) -> ClusterFinding {
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
 }
 
-/// Returns true for the message of such a finding. Its code alone does not tell: members that answer may lack a quorum too.
-pub(crate) fn is_about_silence(message: &str) -> bool {
-    message.starts_with("no member answers: ") || message.starts_with("the endpoint does not answer, ")
-}
-
 fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let has_good_one = facts.endpoints.iter().any(|(_, failure)| failure.is_none());
     let has_answer = facts.view.members.iter().any(|member| member.known_status().is_some());
@@ -72,7 +68,7 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let owner = facts.view.members.iter().find(|member| member.endpoint.as_ref() == Some(endpoint));
         let is_told =
             owner.is_some_and(|m| m.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(m)));
-        if failure.code == CLUSTER_MISMATCH && owner.is_none() {
+        if failure.code == codes::CLUSTER_MISMATCH && owner.is_none() {
             let message = format!("what clients write to {endpoint} is not in this cluster: {}", failure.message);
             let remedy = "stop etcd there, or take the endpoint from all clients; `change list` shows whether a replacement was interrupted";
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
@@ -116,7 +112,7 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
             return Some(finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks));
         }
         PeerPort::Moved(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
-        PeerPort::Failed(failure) if failure.code == "unreachable" && should_answer(facts, member, known) => {
+        PeerPort::Failed(failure) if failure.code == codes::UNREACHABLE && should_answer(facts, member, known) => {
             (Warning, "URL".to_owned())
         }
         _ => return None,

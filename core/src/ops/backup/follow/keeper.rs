@@ -16,6 +16,7 @@ use super::super::retention::{RetentionRules, apply_rules};
 use super::super::target::{BackupTarget, CheckedSnapshot, create_work_file, read_in_little_memory};
 use super::sender::SMALL_FILE;
 use super::watcher::{FollowShared, IDLE_SEAL_AGE, MILLISECOND, RepeatedFailure, build_probe, read_clock};
+use crate::codes;
 use crate::format::changes::{PastCompaction, PastLimit, PastStore};
 use crate::format::encryption::Recipients;
 use crate::location::Location;
@@ -132,12 +133,12 @@ impl<'k> ChainKeeper<'k> {
                     (pause, _) = (Duration::ZERO, failure.clear());
                     continue;
                 };
-                if is_first && self.last_pass.is_none() && !error.is_retryable() && error.code() != "no_quorum" {
+                if is_first && self.last_pass.is_none() && !error.is_retryable() && error.code() != codes::NO_QUORUM {
                     return Err(error);
                 }
                 failure.report(self.shared, "the work on the backups is tried again later", &error);
                 // Each attempt with a damaged cluster leaves a damaged backup.
-                let least = Duration::from_secs(if error.code() == "backup_unsound" { 3600 } else { 1 });
+                let least = Duration::from_secs(if error.code() == codes::BACKUP_UNSOUND { 3600 } else { 1 });
                 pause = (pause * 2).min(LISTING_INTERVAL).max(least);
                 retry = Instant::now() + pause;
             }
@@ -280,7 +281,7 @@ impl<'k> ChainKeeper<'k> {
         }
         let (start, is_old) = (Instant::now(), must_fold || age >= KEYLESS_BASE_AGE);
         let outcome = match self.compare_hash(route, revision).await {
-            Err(error) if matches!(error.code(), "identity_missing" | "identity_wrong") => {
+            Err(error) if matches!(error.code(), codes::IDENTITY_MISSING | codes::IDENTITY_WRONG) => {
                 self.next_check = Instant::now() + LISTING_INTERVAL;
                 return if is_old {
                     self.save_base(base.id, "without a key, nothing can be folded").await
@@ -394,7 +395,7 @@ impl<'k> ChainKeeper<'k> {
     async fn delete_expired(&self, listing: &ChainListing, current: ChainId) -> Result<()> {
         for name in list_expired(listing, current, self.rules, read_clock()) {
             match self.folder.delete(&name).await {
-                Err(error) if error.code() == "object_locked" => break,
+                Err(error) if error.code() == codes::OBJECT_LOCKED => break,
                 deleted => deleted?,
             }
         }
@@ -492,9 +493,24 @@ fn is_cut_off(listing: &ChainListing, base: &ChainBase) -> bool {
     last.peek().is_some() && !last.any(|(at, _)| reached.contains_key(&at))
 }
 
+const CORRUPTION_CODES: &[&str] = &[
+    codes::CHAIN_BROKEN,
+    codes::SEGMENT_DAMAGED,
+    codes::SEGMENT_MISSING,
+    codes::SNAPSHOT_CORRUPT,
+    codes::CORRUPT,
+    codes::ARCHIVE_DAMAGED,
+    codes::ENCRYPTION_DAMAGED,
+    codes::FREELIST_DAMAGED,
+    codes::META_DAMAGED,
+    codes::PAGE_DAMAGED,
+    codes::PROTOBUF_DAMAGED,
+    codes::RECORD_DAMAGED,
+    codes::ROW_DAMAGED,
+];
+
 fn is_damage(error: &Error) -> bool {
-    let code = error.code();
-    code == "chain_broken" || code.starts_with("segment_") || code.contains("corrupt") || code.contains("damaged")
+    CORRUPTION_CODES.contains(&error.code())
 }
 
 /// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone.

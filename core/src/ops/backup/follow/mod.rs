@@ -17,6 +17,7 @@ use super::chain::{CHAIN_FOLDER, ChainHead, ChainListing};
 use super::folder::choose_folder;
 use super::retention::RetentionRules;
 use super::target::choose_recipients;
+use crate::codes;
 use crate::context::CancelToken;
 use crate::location::Location;
 use crate::ops::prelude::*;
@@ -260,7 +261,7 @@ impl ClusterFollower<'_> {
             None => Ok(Vec::new()),
         };
         let last = match notes {
-            Err(error) if error.code() == "chain_broken" => None,
+            Err(error) if error.code() == codes::CHAIN_BROKEN => None,
             notes => notes?.pop().filter(|(note, _)| !note.encrypted),
         };
         let Some((note, line)) = last else {

@@ -17,6 +17,7 @@ use tokio::task::block_in_place;
 use super::super::chain::{ChainEnd, ChainId, FollowerPause};
 use super::spool::{ChainPosition, EventDigest, SpoolFolder};
 use crate::change::actions::save_snapshot::choose_member;
+use crate::codes;
 use crate::context::CancelToken;
 use crate::format::changes::{ChangeEvent, ChangeWriter, LeaseAnswer};
 use crate::ops::prelude::*;
@@ -140,7 +141,7 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, stop: CancelToken)
         let pause = Duration::from_millis(match &ended {
             Ok(()) => 50,
             // Each new watch makes the member read all that is missing.
-            Err(error) if matches!(error.code(), "disk_full" | "file_failed") => 3_000,
+            Err(error) if matches!(error.code(), codes::DISK_FULL | codes::FILE_FAILED) => 3_000,
             Err(_) => 300,
         });
         if stop.run_until_cancelled(sleep(pause)).await.is_none() {

@@ -19,6 +19,7 @@ use crate::change::view::{MemberView, quorum_of, same_urls};
 use crate::change::{
     ChangeOptions, ChangePlan, ChangeReport, ClusterView, ObserveDepth, observe_cluster, revision_samples,
 };
+use crate::codes;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
@@ -213,7 +214,7 @@ impl PlannedRestore {
         run_on_all(members, async |new| {
             let host = new.require_host()?;
             let view = host.inspect_member(ctx).await.map_err(|error| match error.code() {
-                "host_unreachable" => error
+                codes::HOST_UNREACHABLE => error
                     .with_help("if that machine is permanently lost, list the other members with `--initial-cluster`"),
                 _ => error,
             })?;
@@ -416,8 +417,9 @@ fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<St
 /// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other clients.
 fn find_silent_quorum(old: &ClusterView) -> Option<Error> {
     // etcd 3.4 returns its status without authentication, but not reads.
-    let is_known =
-        |m: &&MemberView| m.known_status().is_some() && m.first_failure().is_none_or(|f| f.code != "unauthenticated");
+    let is_known = |m: &&MemberView| {
+        m.known_status().is_some() && m.first_failure().is_none_or(|f| f.code != codes::UNAUTHENTICATED)
+    };
     let mut silent = old.voters().filter(|m| m.member.has_started() && !is_known(m));
     let first = silent.next()?.first_failure()?.clone();
     (silent.count() + 1 >= old.quorum_size()).then(|| first.into())

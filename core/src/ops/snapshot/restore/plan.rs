@@ -13,6 +13,7 @@ use crate::change::actions::restore_cluster::{
 use crate::change::engine::journal::RunRecord;
 use crate::change::hosts::find_driver;
 use crate::change::view::same_urls;
+use crate::codes;
 use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
@@ -305,7 +306,7 @@ pub(crate) async fn resume_restore(
 /// Returns true if a check has refused, and false if it could not be made.
 fn is_refusal(error: &Error) -> bool {
     RestoreRefusalCode::ALL.iter().any(|check| check.word() == error.code())
-        || matches!(error.code(), "no_host" | "cluster_has_run" | "disk_full" | "file_exists")
+        || matches!(error.code(), codes::NO_HOST | codes::CLUSTER_HAS_RUN | codes::DISK_FULL | codes::FILE_EXISTS)
 }
 
 impl PlannedRestore {

@@ -78,7 +78,7 @@ impl PlannedRestore {
             data_dir,
             start: Value::Record(start),
             outcome: self.is_executed().then(|| outcome.to_owned()),
-            data_dir_aside: member.archive.get().cloned(),
+            data_dir_aside: member.archive.get().map(ToString::to_string),
         }
     }
 
@@ -109,11 +109,9 @@ impl PlannedRestore {
                 match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
                     None => ("Stop it, and pass its data dir".to_owned(), ""),
                     Some((archive, place)) => {
-                        // The WAL has the cluster ID. A separate WAL is listed after the data.
-                        let (data, more) = archive
-                            .split_once(" and ")
-                            .map_or((&**archive, ""), |(data, _)| (data, " and `--allow other_cluster`"));
-                        (format!("It is in {data} on {place}: pass that folder"), more)
+                        // The cluster ID is in the WAL.
+                        let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
+                        (format!("It is in {} on {place}: pass that folder", archive.data), more)
                     }
                 };
             advice.push(format!(

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::page::{META_FLAG, u32_at, u64_at};
+use crate::codes;
 use crate::error::ErrorInfo;
 use crate::format::archive::DatabaseFile;
 use crate::format::encryption::{DecryptedFile, is_damage};
@@ -627,7 +628,7 @@ pub enum BoltError {
 impl BoltError {
     /// Returns whether all rows are intact.
     pub fn is_harmless(&self) -> bool {
-        matches!(self, BoltError::OneMeta(_)) || self.code() == "freelist_damaged"
+        matches!(self, BoltError::OneMeta(_)) || self.code() == codes::FREELIST_DAMAGED
     }
 }
 

@@ -11,7 +11,9 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 
 use super::{ChangeRecord, LeaseAnswer, SegmentError, SegmentFile};
+use crate::codes;
 use crate::error::{Error, Result};
+use crate::file::to_hex;
 use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseRewriter, PageSet, TreeWalk};
 use crate::format::hashkv::{FileHashKv, RetainedRows, RowTaker, hash_rows};
 use crate::format::mvcc::{BoundedKeyMap, KEY_BUCKET, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
@@ -20,7 +22,6 @@ use crate::format::read_ahead::run_with_read_ahead;
 use crate::format::schema::LeaseRecord;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
-use crate::format::trailer::to_hex;
 use crate::units::UtcTimestamp;
 
 /// The TTL in seconds of a lease that had ended before the follower could ask for it. Without a lease, its keys would never expire.
@@ -193,7 +194,7 @@ impl PastStore<'_> {
         for segment in self.segments {
             let is_needed = !cursor.is_done;
             match self.read_segment(segment, &mut cursor) {
-                Err(error) if is_needed || error.code() == "interrupted" => return Err(error),
+                Err(error) if is_needed || error.code() == codes::INTERRUPTED => return Err(error),
                 _ if cursor.is_stopped => return Ok(cursor.reached),
                 _ => {}
             }

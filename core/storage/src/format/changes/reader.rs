@@ -12,12 +12,13 @@ use super::{
     CHECKSUM_TAG, ChangeEvent, EARLIER_EVENTS_FIELD, EVENT_FIELD, FRAGMENT_FIELD, LEASE_FIELD, LeaseAnswer, RECORD_TAG,
     REVISION_FIELD, SegmentError, TIME_FIELD,
 };
+use crate::codes;
 use crate::error::{Error, Result};
+use crate::file::to_hex;
 use crate::format::encryption::{Identities, is_encrypted};
 use crate::format::mvcc::StoredKeyValue;
 use crate::format::proto::{ProtobufError, read_fields};
 use crate::format::storage_error::{FileLocation, StorageError, StorageFileError};
-use crate::format::trailer::to_hex;
 use crate::units::UtcTimestamp;
 
 const BUFFER_SIZE: usize = 64 << 10;
@@ -92,7 +93,7 @@ impl SegmentFile {
                 Ok(Some(record)) if record.is_fragment => continue,
                 Ok(Some(record)) => record,
                 Ok(None) => return Ok(summary),
-                Err(error) if error.code() == "file_unreadable" => return Err(error),
+                Err(error) if error.code() == codes::FILE_UNREADABLE => return Err(error),
                 Err(error) => return Ok(SegmentSummary { damage: Some(error), ..summary }),
             };
             if let Some(revision) = record.revision {

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use super::*;
 use crate::error::Result;
+use crate::file::to_hex;
 use crate::fixtures::{ModelChange, ModelStore, NumberGenerator, row_value, with_hash, write_temp_database};
 use crate::format::bolt::BoltFile;
 use crate::format::check::check_file;
 use crate::format::hashkv::compute_hashkv;
 use crate::format::leases::read_leases;
 use crate::format::mvcc::{MvccRevision, for_each_row};
-use crate::format::trailer::to_hex;
 
 /// Revision R is received at the time 10 × R.
 fn write_change(writer: &mut ChangeWriter<impl Write>, change: &ModelChange) {
