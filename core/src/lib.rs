@@ -1,10 +1,30 @@
 //! The core of etcdsh: everything that knows etcd, and nothing that knows Nushell or Rhai.
 //!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
+//!
 //! A front end takes an entry of the [`catalogue`], which has a [`card`], parameters and columns, and runs it in [`blocking`]. The
 //! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
 //! steps send requests or act on a [`host`].
 //!
 //! The modules of the crates below this one are offered here too, so that a front end needs only this crate.
+//!
+//! A call of `health`, here on a recording so that it needs no cluster:
+//!
+//! ```
+//! use etcdsh_core::blocking::{OperationCall, OperationRunner};
+//! use etcdsh_core::caller_dirs::CallerDirs;
+//! use etcdsh_core::catalogue::find_entry;
+//! use etcdsh_core::data_source::DataSource;
+//! use etcdsh_core::report::OperationOutput;
+//! use etcdsh_core::value::{Record, Value};
+//!
+//! let dirs = CallerDirs::from_env(env!("CARGO_MANIFEST_DIR").into(), |_| None);
+//! let mut call = OperationCall::new(find_entry("health").unwrap(), Record::new(), &dirs);
+//! call.source = Some(DataSource::Recording(dirs.cwd.join("../tests/replay/three.json")));
+//! let OperationOutput::Value(Value::List(members)) = OperationRunner::new()?.run_call(call)? else { panic!() };
+//! assert_eq!(members.len(), 3);
+//! # Ok::<(), etcdsh_core::Error>(())
+//! ```
 
 #![warn(
     clippy::print_stdout,

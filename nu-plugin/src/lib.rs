@@ -1,6 +1,8 @@
 //! Nushell plugin for etcdsh. All commands are generated from the catalogue of core; no operation has code of its own
 //! here.
 //!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
+//!
 //! A call is parsed, gets its connection settings from the caller's shell, and is run by core. The result or error is
 //! then converted for Nushell.
 

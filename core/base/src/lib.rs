@@ -1,4 +1,6 @@
 //! The words in which all other crates of etcdsh speak: values and units, errors, arguments and columns, events, waits and files.
+//!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
 
 #![warn(
     clippy::print_stdout,

@@ -1,4 +1,6 @@
 //! `#[derive(ErrorInfo)]`: the code and the remedy of an error, declared beside the text that thiserror takes.
+//!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
 //! etcd's files, without async code and without the network: [`mod@format`] reads and writes them, [`restore`] makes a data dir of a
 //! snapshot, and [`kube`] reads what Kubernetes stores in them.
+//!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
 
 #![warn(
     clippy::print_stdout,

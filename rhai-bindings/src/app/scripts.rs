@@ -11,20 +11,21 @@ use etcdsh_core::value::Record;
 use rhai::{AST, Dynamic, Scope, Stmt};
 
 use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
-use crate::check::ScriptFinding;
-use crate::cli::{AllowFlag, ReferenceFormat};
-use crate::engine::{Interpreter, ScriptFailure};
-use crate::language::CommandLanguage;
-use crate::options::find_script_help;
-use crate::plain_syntax::translate_text;
+use crate::commands::cli::{AllowFlag, ReferenceFormat};
+use crate::render::cli_syntax::translate_text;
+use crate::render::language::CommandLanguage;
+use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::repl::plain_line::find_command;
-use crate::report::FailureReport;
-use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
-use crate::session::{GrantedCapabilities, ScriptSession};
-use crate::stop_reason::StopReason;
-use crate::stream::Rows;
-use crate::value::from_dynamic;
-use crate::{check, docs};
+use crate::script::check;
+use crate::script::check::ScriptFinding;
+use crate::script::docs;
+use crate::script::engine::{Interpreter, ScriptFailure};
+use crate::script::options::find_script_help;
+use crate::script::report::FailureReport;
+use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::stop_reason::StopReason;
+use crate::script::stream::Rows;
+use crate::script::value::from_dynamic;
 
 /// A script to run, with its arguments.
 pub(super) struct ScriptJob {

@@ -15,14 +15,14 @@ use rhai::{AST, ASTFlags, EvalAltResult, Scope, Stmt};
 
 use super::scripts::read_script;
 use super::{CommandRunner, EXIT_FAILURE, EXIT_USAGE};
-use crate::assertions::collect_lines;
-use crate::cli::{AllowFlag, TestOptions};
-use crate::engine::{Interpreter, ScriptFailure};
-use crate::plain_syntax::translate_text;
-use crate::rehearsal::{Rehearsal, RehearsedCluster, run_on_sandbox};
-use crate::report::FailureReport;
-use crate::session::{GrantedCapabilities, ScriptSession};
-use crate::stop_reason::StopReason;
+use crate::commands::cli::{AllowFlag, TestOptions};
+use crate::render::cli_syntax::translate_text;
+use crate::script::assertions::collect_lines;
+use crate::script::engine::{Interpreter, ScriptFailure};
+use crate::script::report::FailureReport;
+use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::simulation::{Rehearsal, RehearsedCluster, run_on_sandbox};
+use crate::script::stop_reason::StopReason;
 
 /// A function to run.
 struct ScriptTest {

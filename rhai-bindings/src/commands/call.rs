@@ -16,7 +16,7 @@ use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, Q
 use super::monitor::CallReadings;
 use super::params::ParamGroup;
 use super::template::CommandTemplate;
-use crate::result_output::OutputFormat;
+use crate::render::result_output::OutputFormat;
 
 /// The verdict from which on the exit code is not 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

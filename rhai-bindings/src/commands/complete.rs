@@ -20,7 +20,7 @@ use etcdsh_core::value::Record;
 
 use super::grammar::build_grammar;
 use super::params::{GrammarOptions, SuggestedValue, ValueSource};
-use crate::session::ScriptSession;
+use crate::script::session::ScriptSession;
 
 /// Variable in which the shell's script asks for completions.
 const REQUEST_VARIABLE: &str = "ETCDSH_COMPLETE";

@@ -22,13 +22,13 @@ use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
 
 use super::call::{FailLevel, PlainCall};
-use crate::display::TextLayout;
-use crate::language::CommandLanguage;
-use crate::output::OutputStreams;
-use crate::plain_syntax::translate_text;
-use crate::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
-use crate::secret_input::{InterruptibleInput, read_secret};
-use crate::session::ScriptSession;
+use crate::commands::output::OutputStreams;
+use crate::render::cli_syntax::translate_text;
+use crate::render::display::TextLayout;
+use crate::render::language::CommandLanguage;
+use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
+use crate::script::session::ScriptSession;
+use crate::terminal::secret_input::{InterruptibleInput, read_secret};
 
 /// Exit codes of results that are no failure of the command, but say that something is wrong.
 const EXIT_WARNING: i32 = 3;

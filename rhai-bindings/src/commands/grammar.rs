@@ -11,9 +11,9 @@ use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
 use super::params::{GrammarOptions, ParamGroup, build_host_option};
-use crate::cli::CliArgs;
-use crate::plain_syntax::{format_command, translate_text};
-use crate::result_output::OutputFormat;
+use crate::commands::cli::CliArgs;
+use crate::render::cli_syntax::{format_command, translate_text};
+use crate::render::result_output::OutputFormat;
 
 /// IDs of the options that all operations have.
 pub(super) const OUTPUT: &str = "output";

@@ -2,10 +2,12 @@
 //! parameters, help, completion and manual pages come from the operation cards.
 
 pub mod call;
+pub mod cli;
 pub mod complete;
 pub mod execute;
 pub mod grammar;
 pub mod monitor;
+pub mod output;
 pub mod params;
 pub mod parse;
 pub mod template;

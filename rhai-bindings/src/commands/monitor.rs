@@ -15,8 +15,8 @@ use etcdsh_core::value::Value;
 
 use super::call::{FailLevel, PlainCall};
 use super::execute::{PlainFailure, PlainRunner};
-use crate::display::TextLayout;
-use crate::result_output::{OutputFormat, ResultData};
+use crate::render::display::TextLayout;
+use crate::render::result_output::{OutputFormat, ResultData};
 
 /// What a call tells about its clusters besides its result.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use etcdsh_core::card::OperationCard;
 use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
-use crate::plain_syntax::translate_text;
+use crate::render::cli_syntax::translate_text;
 
 /// A suggested value and its description.
 pub type SuggestedValue = (String, String);

@@ -11,7 +11,7 @@ use etcdsh_core::foreign_words::{WordTranslation, translate_words};
 use super::PROGRAM;
 use super::grammar::build_grammar;
 use super::params::GrammarOptions;
-use crate::plain_syntax::translate_text;
+use crate::render::cli_syntax::translate_text;
 
 /// Parses words that begin with the program. Help texts are built only if they are asked for.
 ///

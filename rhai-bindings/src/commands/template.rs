@@ -8,8 +8,8 @@ use etcdsh_core::profile::CommandLine;
 use etcdsh_core::report::Row;
 use etcdsh_core::value::{Record, Value};
 
-use crate::program::{ProgramArgs, run_program};
-use crate::session::ScriptSession;
+use crate::script::program::{ProgramArgs, run_program};
+use crate::script::session::ScriptSession;
 
 /// A command line with fields such as `{name}`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,15 +17,15 @@ use super::complete_plain::operation_words;
 use super::fields::{FormFinder, ValueForm};
 use super::input::{Destination, InputParser, ShellInput};
 use super::lookup::{ClusterLookup, FoundNames, LookupQuestion, LookupTarget};
-use super::tokens::{ArgumentContext, ArgumentKey, CursorContext, cursor_context};
-use crate::cluster::Cluster;
 use crate::commands::complete::list_values;
 use crate::commands::params::{SuggestedValue, WantedValue};
-use crate::docs;
-use crate::engine::Interpreter;
-use crate::functions::find_parameters;
-use crate::predefined::PREDEFINED_VARIABLES;
-use crate::syntax::translate_text;
+use crate::render::rhai_syntax::translate_text;
+use crate::script::cluster::Cluster;
+use crate::script::docs;
+use crate::script::engine::Interpreter;
+use crate::script::functions::find_parameters;
+use crate::script::predefined::PREDEFINED_VARIABLES;
+use crate::script::tokens::{ArgumentContext, ArgumentKey, CursorContext, cursor_context};
 
 const KEYWORDS: &[&str] = &[
     "as", "break", "catch", "const", "continue", "do", "else", "export", "false", "fn", "for", "if", "import", "in",

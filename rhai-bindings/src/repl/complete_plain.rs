@@ -14,9 +14,9 @@ use crate::commands::PROGRAM;
 use crate::commands::complete::typed_settings;
 use crate::commands::grammar::build_grammar;
 use crate::commands::params::{GrammarOptions, ValueSource};
-use crate::display::ColourRole;
-use crate::result_output::OutputFormat;
-use crate::syntax::translate_text;
+use crate::render::display::ColourRole;
+use crate::render::result_output::OutputFormat;
+use crate::render::rhai_syntax::translate_text;
 
 impl CompletionState {
     /// Completes a plain command such as `member replace in`.

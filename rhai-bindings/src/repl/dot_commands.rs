@@ -16,10 +16,10 @@ use super::help::help_text;
 use super::input::Destination;
 use super::plain_line::expand_words;
 use super::{InputResult, InputStop, InteractiveShell};
-use crate::cluster::Cluster;
-use crate::display::{ColourRole, parse_style};
-use crate::engine::strip_shebang;
-use crate::result_output::OutputFormat;
+use crate::render::display::{ColourRole, parse_style};
+use crate::render::result_output::OutputFormat;
+use crate::script::cluster::Cluster;
+use crate::script::engine::strip_shebang;
 
 /// Limit for files that run one inside the other.
 const MAX_FILE_DEPTH: usize = 8;

@@ -19,11 +19,11 @@ use rhai::Token;
 use super::complete::{CompletionState, ShellCompleter};
 use super::history::PrivateHistory;
 use super::input::InputParser;
-use super::tokens::{TokenKind, tokenize};
-use crate::display::ColourRole;
-use crate::docs;
-use crate::output::OutputStreams;
-use crate::predefined::PREDEFINED_VARIABLES;
+use crate::commands::output::OutputStreams;
+use crate::render::display::ColourRole;
+use crate::script::docs;
+use crate::script::predefined::PREDEFINED_VARIABLES;
+use crate::script::tokens::{TokenKind, tokenize};
 
 const MENU: &str = "completion";
 const VI_INSERT: PromptEditMode = PromptEditMode::Vi(PromptViMode::Insert);

@@ -9,7 +9,7 @@ use etcdsh_core::value::{Value, parse_elapsed};
 
 use super::input::ShellInput;
 use super::{InputResult, InputStop, InteractiveShell};
-use crate::display::{ColourRole, cut_text};
+use crate::render::display::{ColourRole, cut_text};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Reverse video, which is no colour and suits any background.

@@ -8,10 +8,10 @@ use etcdsh_core::report::{Column, ReportShape};
 use rhai::{Array, Dynamic, ImmutableString, Map};
 
 use super::input::find_readable;
-use super::tokens::{ScannedToken, TokenKind, before_brackets, tokenize};
-use crate::docs::find_operation;
-use crate::stream::Rows;
-use crate::syntax::translate_text;
+use crate::render::rhai_syntax::translate_text;
+use crate::script::docs::find_operation;
+use crate::script::stream::Rows;
+use crate::script::tokens::{ScannedToken, TokenKind, before_brackets, tokenize};
 
 /// Limits for what is kept of a variable.
 const MAX_DEPTH: usize = 5;

@@ -7,10 +7,10 @@ use nu_ansi_term::Style;
 use rhai::Engine;
 
 use super::dot_commands::find_dot_command;
-use crate::display::{ColourRole, TextLayout, wrap_text};
-use crate::docs;
-use crate::predefined::PREDEFINED_VARIABLES;
-use crate::syntax::translate_text;
+use crate::render::display::{ColourRole, TextLayout, wrap_text};
+use crate::render::rhai_syntax::translate_text;
+use crate::script::docs;
+use crate::script::predefined::PREDEFINED_VARIABLES;
 
 const OVERVIEW: &str = "\
 health, member list     run a command; `member add --help` shows its options

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use reedline::{FileBackedHistory, History, HistoryItem, HistoryItemId, HistorySessionId, Result, SearchQuery};
 
-use super::tokens::{TokenKind, tokenize};
+use crate::script::tokens::{TokenKind, tokenize};
 
 /// Limit for saved lines.
 const MAX_HISTORY_LINES: usize = 5_000;
@@ -36,7 +36,7 @@ pub(super) fn may_hold_password(line: &str) -> bool {
     if ["password", "passwd", "secret"].iter().any(|word| lower.contains(word)) {
         return true;
     }
-    let with_colon = |piece: &super::tokens::ScannedToken| {
+    let with_colon = |piece: &crate::script::tokens::ScannedToken| {
         piece.kind == TokenKind::Text && line.get(piece.range.clone()).is_some_and(|text| text.contains(':'))
     };
     lower

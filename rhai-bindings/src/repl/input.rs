@@ -8,9 +8,9 @@ use rhai::{AST, ASTNode, Engine, Expr, LexError, ParseError, ParseErrorType, Sco
 
 use super::dot_commands::find_dot_command;
 use super::plain_line::{WordsEnd, find_command, scan_words, split_name};
-use super::tokens::{ScannedToken, TokenKind, tokenize};
-use crate::docs::find_operation;
-use crate::predefined::PREDEFINED_VARIABLES;
+use crate::script::docs::find_operation;
+use crate::script::predefined::PREDEFINED_VARIABLES;
+use crate::script::tokens::{ScannedToken, TokenKind, tokenize};
 
 /// One input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::list_next_level;
 use etcdsh_core::value::{Record, Value};
 
-use crate::cluster::Cluster;
+use crate::script::cluster::Cluster;
 
 /// Lifetime of an answer.
 const ANSWER_TTL: Duration = Duration::from_secs(3);

@@ -13,7 +13,6 @@ mod input;
 mod lookup;
 pub(crate) mod plain_line;
 mod programs;
-pub(crate) mod tokens;
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,15 +25,15 @@ use etcdsh_core::value::Record;
 use reedline::{Reedline, Signal};
 use rhai::{AST, Scope};
 
-use crate::cli::CliArgs;
-use crate::cluster::Cluster;
-use crate::display::ColourRole;
-use crate::engine::Interpreter;
-use crate::output::OutputStreams;
-use crate::plain_syntax::translate_text;
-use crate::result_output::OutputFormat;
-use crate::signals::ReceivedSignals;
-use crate::typeahead::{TypeaheadGuard, has_waiting_input};
+use crate::commands::cli::CliArgs;
+use crate::commands::output::OutputStreams;
+use crate::render::cli_syntax::translate_text;
+use crate::render::display::ColourRole;
+use crate::render::result_output::OutputFormat;
+use crate::script::cluster::Cluster;
+use crate::script::engine::Interpreter;
+use crate::terminal::signals::ReceivedSignals;
+use crate::terminal::typeahead::{TypeaheadGuard, has_waiting_input};
 use editor::{ClusterPrompt, KeySettings};
 use input::{Destination, InputParser, ShellInput};
 

@@ -17,9 +17,9 @@ use etcdsh_core::units::{escape_json, escape_text};
 use super::input::Destination;
 use super::plain_line::{expand_words, split_name, to_word};
 use super::{InputResult, InputStop, InteractiveShell};
-use crate::display::TextLayout;
-use crate::result_output::OutputFormat;
-use crate::typeahead::OriginalTerminal;
+use crate::render::display::TextLayout;
+use crate::render::result_output::OutputFormat;
+use crate::terminal::typeahead::OriginalTerminal;
 
 /// Pager if `PAGER` is not set. `F` leaves at once if the text fits, `R` keeps colours, and `X` leaves the text on the screen.
 const DEFAULT_PAGER: &str = "less -FRX";

@@ -7,11 +7,11 @@ use etcdsh_core::card::Capability;
 use etcdsh_core::catalogue::HAND_WRITTEN;
 
 use super::setup;
-use crate::check::{ERROR_CODES, keep_all_code, lint_script};
-use crate::docs;
-use crate::engine::{Interpreter, run_on_deep_stack};
-use crate::session::{GrantedCapabilities, ScriptSession};
-use crate::webhook::WebhookUrl;
+use crate::script::check::{ERROR_CODES, keep_all_code, lint_script};
+use crate::script::docs;
+use crate::script::engine::{Interpreter, run_on_deep_stack};
+use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::webhook::WebhookUrl;
 
 /// Returns the findings of each script, as `line code: problem; help`.
 fn lint_all(grants: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String>> {
@@ -21,7 +21,7 @@ fn lint_all(grants: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String
             keep_all_code,
         );
         let findings = scripts.iter().map(|script| lint_script(&interpreter, "test", script).into_iter());
-        let describe = |found: crate::check::ScriptFinding| {
+        let describe = |found: crate::script::check::ScriptFinding| {
             format!(
                 "{} {}: {}; {}",
                 found.place.line().unwrap(),

@@ -9,10 +9,10 @@ use rhai::Scope;
 use rstest::rstest;
 
 use super::{catch_script, error_report, interpreter, script_value, setup};
-use crate::cluster::Cluster;
-use crate::engine::{Interpreter, run_on_deep_stack};
-use crate::interrupt::InterruptState;
-use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::cluster::Cluster;
+use crate::script::engine::{Interpreter, run_on_deep_stack};
+use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::terminal::interrupt::InterruptState;
 
 #[rstest]
 #[case("#{ dry_run: true }", "0")]

@@ -21,10 +21,10 @@ use etcdsh_core::value::Record;
 use rhai::{Dynamic, Map};
 use rstest::rstest;
 
-use crate::engine::{Interpreter, ScriptFailure, run_on_deep_stack};
-use crate::interrupt::InterruptState;
-use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
-use crate::stop_reason::StopReason;
+use crate::script::engine::{Interpreter, ScriptFailure, run_on_deep_stack};
+use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::stop_reason::StopReason;
+use crate::terminal::interrupt::InterruptState;
 
 /// Creates an interpreter, and the list of lines that it prints.
 fn interpreter(grants: GrantedCapabilities) -> (Interpreter, Arc<Mutex<Vec<String>>>) {
@@ -36,7 +36,7 @@ fn interpreter(grants: GrantedCapabilities) -> (Interpreter, Arc<Mutex<Vec<Strin
 /// Creates an interpreter that has the operations of these tests.
 fn test_interpreter(setup: SessionSetup, set_up: fn(&mut rhai::Engine)) -> Interpreter {
     Interpreter::with_setup(ScriptSession::new(setup, Arc::default()), |engine| {
-        crate::operations::register_operations(engine, ops::ENTRIES, true);
+        crate::script::operations::register_operations(engine, ops::ENTRIES, true);
         set_up(engine);
     })
 }
@@ -257,7 +257,7 @@ fn ctrl_c_stops_everything_at_once(#[case] endless: &str) {
     let interrupt = Arc::clone(&interpreter.session.interrupt);
     let script = format!("print(\"begun\"); {endless}; print(\"went on\");");
     let seen = Arc::clone(&printed);
-    let script = std::thread::Builder::new().stack_size(crate::engine::SCRIPT_STACK_SIZE).spawn(move || {
+    let script = std::thread::Builder::new().stack_size(crate::script::engine::SCRIPT_STACK_SIZE).spawn(move || {
         let done = interpreter.run("test", &script);
         (done.map(|_| ()), Instant::now())
     });

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rstest::rstest;
 
 use super::setup;
-use crate::engine::{Interpreter, run_on_deep_stack};
-use crate::interrupt::InterruptState;
-use crate::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::engine::{Interpreter, run_on_deep_stack};
+use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::terminal::interrupt::InterruptState;
 
 /// Arguments declared by most tests.
 const DECLARED: &str = "options([\"folder\"], #{ keep: 3, wait: \"10min\", label: (), dry_run: false, all: true })";

@@ -14,9 +14,9 @@ use etcdsh_core::value::{Record, Value};
 use rstest::rstest;
 
 use super::{catch_script, error_report, script_value, setup, test_interpreter};
-use crate::session::{GrantedCapabilities, SessionSetup};
-use crate::surroundings::ScriptSurroundings;
-use crate::webhook::WebhookUrl;
+use crate::script::script_io::ScriptSurroundings;
+use crate::script::session::{GrantedCapabilities, SessionSetup};
+use crate::script::webhook::WebhookUrl;
 
 /// Runs a script in a folder. Returns its value or its report, and its lines on standard error.
 fn run_in(folder: &Path, grants: GrantedCapabilities, args: &[&str], script: &str) -> (String, Vec<String>) {

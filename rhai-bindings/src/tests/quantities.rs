@@ -4,7 +4,7 @@ use rhai::Engine;
 use rstest::rstest;
 
 use super::{catch_script, interpreter, script_value};
-use crate::session::GrantedCapabilities;
+use crate::script::session::GrantedCapabilities;
 
 /// A size of 2048 bytes, a duration of 1.5 s, and a difference of one day.
 const VALUES: &str = r#"let row = etcd.test_kinds(); let t = "2026-01-02T00:00:00Z"; let age = t - "2026-01-01";"#;

@@ -7,8 +7,8 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::value::{Record, Value};
 
 use super::setup;
-use crate::interrupt::InterruptState;
-use crate::session::{GrantedCapabilities, ScriptSession};
+use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::terminal::interrupt::InterruptState;
 
 #[test]
 fn connect_reads_only_the_password_from_the_environment() {

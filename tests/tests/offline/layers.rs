@@ -1,4 +1,5 @@
-//! The modules of core form layers. A module is a file in `core/src` with its folder. None imports another that imports it.
+//! The modules of core and of the `etcdsh` binary form layers. A module is a top-level file or directory of the crate. None imports
+//! another that imports it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,10 +49,10 @@ fn add_names(code: TokenStream, names: &mut BTreeSet<String>) {
     }
 }
 
-/// Reads the sources of core.
-fn read_imports() -> Imports {
+/// Reads the sources of a crate.
+fn read_imports(sources: &str) -> Imports {
     let mut imports = Imports::new();
-    for (path, text) in read_sources("core/src").into_iter().filter(|(path, _)| !is_test_file(path)) {
+    for (path, text) in read_sources(sources).into_iter().filter(|(path, _)| !is_test_file(path)) {
         let module = path.iter().nth(2).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned();
         let mut names = BTreeSet::new();
         add_names(text.parse().unwrap(), &mut names);
@@ -83,7 +84,7 @@ fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
 
 #[test]
 fn modules_of_core_form_no_import_cycle() {
-    let imports = read_imports();
+    let imports = read_imports("core/src");
     assert!(reaches(&imports, "catalogue", "error"), "the imports were not found");
     let mut cycle = Vec::new();
     for (module, imported) in &imports {
@@ -92,4 +93,18 @@ fn modules_of_core_form_no_import_cycle() {
         }
     }
     assert!(cycle.is_empty(), "cut one of these imports:\n{}", cycle.join("\n"));
+}
+
+#[test]
+fn modules_of_the_binary_import_only_lower_layers() {
+    const LAYERS: [&str; 6] = ["terminal", "render", "script", "commands", "repl", "app"];
+    let find_layer = |module: &str| LAYERS.iter().position(|layer| *layer == module);
+    let imports = read_imports("rhai-bindings/src");
+    assert!(reaches(&imports, "app", "terminal"), "the imports were not found");
+    for (module, imported) in &imports {
+        for (other, files) in imported {
+            let is_lower = matches!((find_layer(other), find_layer(module)), (Some(lower), Some(own)) if lower < own);
+            assert!(is_lower, "{module} imports {other} in {files:?}, but the layers are {LAYERS:?}");
+        }
+    }
 }

@@ -1,0 +1,409 @@
+//! Runs the command line.
+
+mod scripts;
+mod testing;
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::FromArgMatches;
+use etcdsh_core::Replay;
+use etcdsh_core::args::BadArgument;
+use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::codes;
+use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::monitoring::NagiosState;
+use etcdsh_core::profile::SettingLayers;
+use etcdsh_core::report::OperationOutput;
+use etcdsh_core::value::Record;
+use tempfile::TempDir;
+
+use crate::commands::call::{PlainCall, check_dry_run};
+use crate::commands::cli::{AllowFlag, CliArgs, CliCommand, ConnectionFlags};
+use crate::commands::complete;
+use crate::commands::execute::{PlainFailure, PlainRunner};
+use crate::commands::grammar::build_grammar;
+use crate::commands::monitor::report_misuse;
+use crate::commands::output::OutputStreams;
+use crate::commands::params::GrammarOptions;
+use crate::commands::parse::parse_words;
+use crate::render::cli_syntax::translate_text;
+use crate::render::language::CommandLanguage;
+use crate::render::result_output::OutputFormat;
+use crate::repl;
+use crate::script::cluster::merge_settings;
+use crate::script::cluster::selects_source;
+use crate::script::engine::{Interpreter, run_on_deep_stack};
+use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::simulation::{Rehearsal, RehearsedCluster};
+use crate::terminal::interrupt::InterruptState;
+use crate::terminal::signals::{self, ExitFn, ReceivedSignals};
+use scripts::{ScriptJob, read_script};
+
+/// Exit codes for failures. A script can choose its own with `exit`, and a plain command has more for its result.
+const EXIT_FAILURE: i32 = 1;
+const EXIT_USAGE: i32 = 2;
+const EXIT_BROKEN_PIPE: i32 = 141;
+
+/// State of one run of the binary.
+#[derive(Clone)]
+struct CommandRunner {
+    output: Arc<OutputStreams>,
+    interrupt: Arc<InterruptState>,
+    received: Arc<ReceivedSignals>,
+    /// True if scripts run inside of the interactive shell, which goes on after them.
+    has_shell: bool,
+    /// The recording of `--replay`, and the folder that takes the place of the state folder.
+    recording: Option<(RehearsedCluster, Arc<TempDir>)>,
+}
+
+/// A parsed command line.
+enum ParsedCommand {
+    /// An operation.
+    Operation(PlainCall),
+    /// A command of `etcdsh` itself, or the shell.
+    Program(CliArgs),
+}
+
+/// Reason why a command line cannot be run.
+enum CommandLineError {
+    /// The parser refused it, or shows help.
+    Syntax(clap::Error),
+    /// An argument is invalid.
+    Argument(BadArgument),
+}
+
+/// Runs the command line and returns the exit code.
+pub fn run(leave: ExitFn) -> i32 {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    match complete::answer_request(words.clone(), &current_folder(), completion_session) {
+        Ok(false) => {}
+        Ok(true) => return 0,
+        Err(error) => return exit_with_syntax_error(&error),
+    }
+    let no_colour = read_env("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let dumb = read_env("TERM").is_some_and(|term| term == "dumb");
+    let command = match parse_command(&words) {
+        Ok(command) => command,
+        Err(CommandLineError::Syntax(error)) => {
+            let nagios = error.use_stderr().then(|| report_misuse(&words, &error.to_string())).flatten();
+            let code = exit_with_syntax_error(&error);
+            return nagios.unwrap_or(code);
+        }
+        Err(CommandLineError::Argument(error)) => {
+            let output = OutputStreams::new(no_colour, dumb, false);
+            let code = report_misuse(&words, &error.to_string()).unwrap_or(EXIT_USAGE);
+            output.write_core_error(&error.into(), &translate_text);
+            return code;
+        }
+    };
+    let json_events = match &command {
+        ParsedCommand::Operation(call) => call.json_events,
+        ParsedCommand::Program(cli) => cli.command.as_ref().is_some_and(CliCommand::has_json_events),
+    };
+    let output = OutputStreams::new(no_colour, dumb, json_events);
+    // Only scripts need a deep stack.
+    let done = run_on_deep_stack(move || {
+        run_command(command, dumb, &output, leave).unwrap_or_else(|problem| {
+            output.write_problem(&problem);
+            report_misuse(&words, &problem).unwrap_or(EXIT_USAGE)
+        })
+    });
+    done.unwrap_or(EXIT_FAILURE)
+}
+
+fn exit_with_syntax_error(error: &clap::Error) -> i32 {
+    let _ = error.print();
+    error.exit_code()
+}
+
+/// Parses the command line.
+fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> {
+    let matches = parse_words(words).map_err(CommandLineError::Syntax)?;
+    let Some(mut call) = PlainCall::from_matches(&matches).map_err(CommandLineError::Argument)? else {
+        return CliArgs::from_arg_matches(&matches).map(ParsedCommand::Program).map_err(CommandLineError::Syntax);
+    };
+    check_dry_run(words).map_err(CommandLineError::Argument)?;
+    if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
+        let help = format!("put it behind the operation: etcdsh {} --allow CODE", call.entry.card.name);
+        let error =
+            BadArgument::invalid("allow", "stands before the operation, where it applies to scripts only", help);
+        return Err(CommandLineError::Argument(error));
+    }
+    let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
+    call.connection = merge_settings(before.0, call.connection);
+    if let Some(at) = matches.get_one::<String>("db-at") {
+        if call.args.get("at").is_some() {
+            return Err(CommandLineError::Argument(BadArgument::invalid("at", "is given twice", "give it once")));
+        }
+        call.args.insert("at", at.clone());
+    }
+    call.is_many = selects_many(&call.connection);
+    Ok(ParsedCommand::Operation(call))
+}
+
+/// Returns a session for completion, which writes nothing.
+fn completion_session() -> Arc<ScriptSession> {
+    let setup = SessionSetup {
+        places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
+        env: Box::new(read_env),
+        flags: Record::new(),
+        grants: GrantedCapabilities::all(),
+        args: Vec::new(),
+        opts: Vec::new(),
+        script_path: None,
+        memory: None,
+        print: Box::new(|_| Ok(())),
+        debug: Box::new(|_| Ok(())),
+        events: Box::new(|_| {}),
+    };
+    ScriptSession::new(setup, Arc::default())
+}
+
+fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, leave: ExitFn) -> Result<i32, String> {
+    etcdsh_core::logging::start_logging(read_env)?;
+    // The line editor needs a terminal that can move its cursor.
+    let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
+    let shell = terminal && matches!(&command, ParsedCommand::Program(CliArgs { command: None, .. }));
+    let interrupt = Arc::new(InterruptState::default());
+    let received = signals::handle_signals(Arc::clone(&interrupt), shell, leave);
+    let received = received.map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
+    match command {
+        ParsedCommand::Operation(call) => {
+            app.with_recording(&call.connection.clone(), |app| Ok(app.run_operation(call)))
+        }
+        ParsedCommand::Program(cli) => app.run_program(cli, shell),
+    }
+}
+
+impl CommandRunner {
+    fn run_program(&self, mut cli: CliArgs, shell: bool) -> Result<i32, String> {
+        if !cli.allow.is_empty()
+            && !matches!(
+                cli.command,
+                None | Some(CliCommand::Run { .. } | CliCommand::Check { .. } | CliCommand::Test { .. })
+            )
+        {
+            return Err(
+                "--allow applies only to scripts: use it with `etcdsh run`, or with a script on standard input"
+                    .to_owned(),
+            );
+        }
+        let behind = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+        let mut connection = merge_settings(cli.connection.0, behind);
+        cli.at.into_iter().for_each(|at| connection.insert("at", at));
+        etcdsh_core::data_source::move_time_into_db(&mut connection).map_err(|bad| bad.to_string())?;
+        if connection.get("skip_hash_check").is_some() && connection.get("db").is_none() {
+            return Err("--skip-hash-check needs --db, because it applies only to that file".to_owned());
+        }
+        self.with_recording(&connection.clone(), |app| app.run_subcommand(cli.command, cli.allow, connection, shell))
+    }
+
+    /// Does work on the recording that the flags name, if they do.
+    fn with_recording(&self, flags: &Record, work: impl FnOnce(&Self) -> Result<i32, String>) -> Result<i32, String> {
+        // A command in the shell of a replay stays in that replay.
+        let Some(given) = flags.get("replay").filter(|_| self.recording.is_none()) else { return work(self) };
+        let layers = SettingLayers { flags: flags.clone(), env: &|_| None, shell: None };
+        let loaded =
+            DataSource::from_layers(layers, &CallerDirs::from_env(current_folder(), read_env)).and_then(|source| {
+                match source {
+                    DataSource::Recording(path) => Replay::load(&path),
+                    _ => Err(etcdsh_core::Error::internal("--replay has selected no recording")),
+                }
+            });
+        match loaded {
+            Ok(replay) => {
+                let recording = (RehearsedCluster::Recording(replay, given.clone()), Arc::new(create_own_folder()?));
+                work(&CommandRunner { recording: Some(recording), ..self.clone() })
+            }
+            Err(error) => {
+                self.output.write_core_error(&error, &translate_text);
+                Ok(report_misuse(&Vec::from_iter(std::env::args_os()), &error.to_string()).unwrap_or(EXIT_USAGE))
+            }
+        }
+    }
+
+    fn run_subcommand(
+        &self,
+        command: Option<CliCommand>,
+        granted: AllowFlag,
+        connection: Record,
+        shell: bool,
+    ) -> Result<i32, String> {
+        match command {
+            Some(CliCommand::Test { options, allow, .. }) => {
+                self.run_tests(&connection, &options, &granted.merge_with(allow))
+            }
+            Some(CliCommand::Docs { format, .. }) => self.write_reference(format),
+            Some(CliCommand::Check { files, allow, .. }) => {
+                self.check_files(&files, &connection, &granted.merge_with(allow))
+            }
+            Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
+                .map_or_else(|error| self.report_write_error(&error), |()| 0)),
+            Some(CliCommand::Man { folder }) => write_manual(&folder),
+            Some(CliCommand::Eval { output, expr, .. }) => {
+                let mut job = ScriptJob::new("eval", expr, GrantedCapabilities::all());
+                job.show = Some(output);
+                Ok(self.run_script(connection, job))
+            }
+            Some(CliCommand::Run { allow, set, print_result, script, .. }) => {
+                let mut words = script.into_iter();
+                let file = words.next().unwrap_or_default();
+                if file.starts_with("--") {
+                    return Err(format!(
+                        "`etcdsh run` has no option {file}; put the options of a script after its file name"
+                    ));
+                }
+                let (source, text) = read_script(&file)?;
+                let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_grants());
+                (job.args, job.opts) = (words.collect(), set);
+                job.script_path = Some(file).filter(|file| file != "-");
+                job.show = print_result.then_some(OutputFormat::Table);
+                Ok(self.run_script(connection, job))
+            }
+            None if shell => {
+                let session = self.open_session(self.session_setup(connection, GrantedCapabilities::all()));
+                let run_program = |mut cli: CliArgs, settings| {
+                    let own = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+                    cli.connection.0 = if selects_source(&own) { own } else { merge_settings(settings, own) };
+                    self.run_program(cli, false)
+                };
+                let ended =
+                    repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received, &run_program);
+                ended.map_err(|error| format!("cannot use the terminal: {error}"))
+            }
+            None => {
+                let (source, text) = read_script("-")?;
+                let mut job = ScriptJob::new(&source, text, granted.to_grants());
+                job.is_piped = true;
+                Ok(self.run_script(connection, job))
+            }
+        }
+    }
+
+    /// Runs an operation and returns the exit code.
+    fn run_operation(&self, mut call: PlainCall) -> i32 {
+        let setup = self.session_setup(call.connection.clone(), GrantedCapabilities::all());
+        let session = self.open_session(setup);
+        let runner = PlainRunner { session: &session, output: &self.output, has_input: true };
+        let running = self.interrupt.begin_evaluation();
+        let subject = |call: &PlainCall| session.resolve_with_environment(call.connection.clone());
+        let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || subject(&call))) {
+            Ok(answer) => runner.write(&call, answer),
+            Err(error) => match error.refused_plan() {
+                Some(plan) => runner
+                    .write(&call, OperationOutput::Value(plan.clone()))
+                    .inspect(|_| runner.report_error(&call, &error)),
+                None => {
+                    runner.write_known_rows(&call, &error);
+                    Err(PlainFailure::Operation(error))
+                }
+            },
+        };
+        drop(running);
+        let code = match done {
+            Ok(0) if call.entry.card.runs_until_stopped => 0,
+            // Ctrl-C is the usual end of a live stream, and no error.
+            Ok(0) if self.interrupt.is_cancelled() => {
+                self.output.note_echoed_keys();
+                self.received.exit_code()
+            }
+            Ok(code) => code,
+            Err(PlainFailure::Output(error)) => self.report_write_error(&error),
+            Err(PlainFailure::File(error)) => {
+                runner.report_error(&call, &error);
+                if call.output == OutputFormat::Nagios { NagiosState::Unknown.exit_code() } else { EXIT_FAILURE }
+            }
+            Err(PlainFailure::Operation(error)) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
+            Err(PlainFailure::Unsuitable(problem)) => {
+                self.output.write_problem(problem);
+                EXIT_USAGE
+            }
+            Err(PlainFailure::Operation(error)) => {
+                let code = match error.code() {
+                    _ if self.interrupt.is_cancelled() => {
+                        self.output.note_echoed_keys();
+                        self.received.exit_code()
+                    }
+                    codes::INVALID_ARGUMENT => EXIT_USAGE,
+                    _ => EXIT_FAILURE,
+                };
+                let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);
+                runner.report_error(&call, &error);
+                code
+            }
+        };
+        // The process ends now. Dropping the runtime would take longer than many operations.
+        std::mem::forget(session);
+        code
+    }
+}
+
+/// Creates a folder that is deleted when it is dropped.
+fn create_own_folder() -> Result<TempDir, String> {
+    let mut builder = tempfile::Builder::new();
+    let created = builder.prefix("etcdsh-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
+    created.map_err(|error| format!("cannot create a temporary folder: {error}; set TMPDIR to a writable one"))
+}
+
+/// Writes the manual pages of all commands.
+fn write_manual(folder: &Path) -> Result<i32, String> {
+    if folder == Path::new("-") {
+        return Err("the manual pages need a folder, and - is standard output".to_owned());
+    }
+    let grammar = build_grammar(&GrammarOptions { documented: true, values: None });
+    let written = std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(grammar, folder));
+    written.map(|()| 0).map_err(|error| format!("cannot write the manual pages to {}: {error}", folder.display()))
+}
+
+impl CommandRunner {
+    fn session_setup(&self, flags: etcdsh_core::value::Record, grants: GrantedCapabilities) -> SessionSetup {
+        SessionSetup {
+            places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
+            env: Box::new(read_env),
+            flags,
+            grants,
+            args: Vec::new(),
+            opts: Vec::new(),
+            script_path: None,
+            memory: None,
+            print: self.output.print_function(),
+            debug: self.output.debug_function(),
+            events: self.output.event_handler(CommandLanguage::Rhai),
+        }
+    }
+
+    /// Creates a session, which `--replay` confines to its recording.
+    fn open_session(&self, mut setup: SessionSetup) -> Arc<ScriptSession> {
+        let Some((cluster, folder)) = &self.recording else {
+            return ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        };
+        setup.places.state = folder.path().to_owned();
+        let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
+        session.begin_rehearsal(Rehearsal::new(cluster.clone(), false, self.output.debug_function()), false);
+        session
+    }
+
+    /// Reports a write error and returns the exit code. A closed pipe is not reported.
+    fn report_write_error(&self, error: &io::Error) -> i32 {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return EXIT_BROKEN_PIPE;
+        }
+        self.output.write_problem(&format!("cannot write the output: {error}"));
+        EXIT_FAILURE
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the binary reads the environment only here")]
+fn read_env(name: &str) -> Option<String> {
+    std::env::var(name).ok().or_else(|| etcdsh_core::caller_dirs::default_variable(name))
+}
+
+#[expect(clippy::disallowed_methods, reason = "relative paths start at the current folder")]
+fn current_folder() -> PathBuf {
+    // If the folder was deleted, only absolute paths work.
+    std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
+}

@@ -1,0 +1,329 @@
+//! Command-line arguments. The connection flags are generated from the settings of core.
+
+use std::path::PathBuf;
+
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
+use etcdsh_core::card::Capability;
+use etcdsh_core::data_source::list_source_params;
+use etcdsh_core::error::find_similar_name;
+use etcdsh_core::value::Record;
+
+use crate::commands::params::{GrammarOptions, ParamGroup};
+use crate::render::result_output::OutputFormat;
+use crate::script::cluster::merge_settings;
+use crate::script::session::GrantedCapabilities;
+use crate::script::webhook::WebhookUrl;
+
+/// Maintain etcd clusters: health, membership, restarts, backups and restores.
+///
+/// Run an operation, such as `etcdsh health` or `etcdsh member replace infra2 --dry-run`. Without a command, start the
+/// interactive shell, or run the Rhai script on standard input.
+#[derive(Debug, Parser)]
+#[command(name = "etcdsh", version, after_help = EXIT_CODES)]
+pub struct CliArgs {
+    /// Connection flags.
+    #[command(flatten)]
+    pub connection: ConnectionFlags,
+    /// With the folder of `backup follow` in --db: the second to read.
+    #[arg(long, value_name = "TIME", id = "db-at")]
+    pub at: Option<String>,
+    /// Capabilities of a script.
+    #[command(flatten)]
+    pub allow: AllowFlag,
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Option<CliCommand>,
+}
+
+/// Exit codes of all commands.
+const EXIT_CODES: &str = "\
+Exit codes: 0 done, 1 failed or not found, 2 misused, 3 the result has a warning, 4 it has an error, such as an unhealthy \
+member or a refused plan, 130 interrupted. `etcdsh COMMAND --help` shows parameters, examples and columns.";
+
+/// Commands of the binary, besides the operations.
+#[derive(Debug, Subcommand)]
+pub enum CliCommand {
+    /// Run a Rhai script.
+    ///
+    /// A script can only read from clusters, unless --allow grants more. Options go before FILE. Everything after FILE
+    /// is passed to the script.
+    Run {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Capabilities of the script.
+        #[command(flatten)]
+        allow: AllowFlag,
+        /// Set a script option. The script also finds it in `opts`.
+        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = assignment)]
+        set: Vec<(String, String)>,
+        /// Print the value of the last expression.
+        #[arg(long)]
+        print_result: bool,
+        /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
+        /// thrown map.
+        #[arg(long)]
+        events: bool,
+        /// Script file, or `-` for standard input, followed by the arguments of the script.
+        // This must be one list. Between two positional arguments, clap would look for its own options.
+        #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_names = ["FILE", "ARGS"])]
+        script: Vec<String>,
+    },
+    /// Evaluate a Rhai expression and print its value.
+    Eval {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: OutputFormat,
+        /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
+        /// thrown map.
+        #[arg(long)]
+        events: bool,
+        /// Expression or statements to evaluate.
+        expr: String,
+    },
+    /// Check Rhai scripts for mistakes without running them.
+    ///
+    /// It finds unknown names, fields, options and codes, and values of the wrong type. With --allow, it also finds the calls
+    /// that need another grant; `--allow read` lists them all.
+    Check {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Capabilities of the scripts.
+        #[command(flatten)]
+        allow: AllowFlag,
+        /// Script files.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+    /// Run the functions test_… of Rhai scripts, on a recording or a sandbox.
+    ///
+    /// Each test has its own state, and reaches no real cluster. Programs, webhooks and writes to files are held back. The exit
+    /// code is 1 if a test fails.
+    Test {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Further capabilities of tests on a sandbox.
+        #[command(flatten)]
+        allow: AllowFlag,
+        /// Which tests run, and on what.
+        #[command(flatten)]
+        options: TestOptions,
+    },
+    /// Print the reference of all Rhai functions.
+    Docs {
+        /// Connection flags.
+        #[command(flatten)]
+        connection: ConnectionFlags,
+        /// Output format.
+        #[arg(long, value_enum, default_value = "markdown")]
+        format: ReferenceFormat,
+    },
+    /// Print the completion script for a shell: `source <(etcdsh completion bash)`.
+    Completion {
+        /// Shell.
+        shell: CompletionShell,
+    },
+    /// Write the manual pages of all commands into a folder, such as ~/.local/share/man/man1.
+    Man {
+        /// Folder, which is created if it does not exist.
+        folder: PathBuf,
+    },
+}
+
+impl CliCommand {
+    /// Reports whether progress and errors are written as JSON.
+    pub fn has_json_events(&self) -> bool {
+        matches!(self, CliCommand::Run { events: true, .. } | CliCommand::Eval { events: true, .. })
+    }
+
+    /// Takes the connection flags behind the command.
+    pub fn take_connection(&mut self) -> Record {
+        match self {
+            CliCommand::Run { connection, .. }
+            | CliCommand::Eval { connection, .. }
+            | CliCommand::Check { connection, .. }
+            | CliCommand::Test { connection, .. }
+            | CliCommand::Docs { connection, .. } => std::mem::take(&mut connection.0),
+            CliCommand::Completion { .. } | CliCommand::Man { .. } => Record::new(),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct TestOptions {
+    /// Script files, or folders with such files.
+    #[arg(default_value = ".")]
+    pub files: Vec<PathBuf>,
+    /// Run only the tests with this text in their name.
+    #[arg(long, value_name = "TEXT")]
+    pub filter: Option<String>,
+    /// Start a new cluster of three real members for each test.
+    #[arg(long)]
+    pub sandbox: bool,
+    /// Version or program of etcd for the sandbox.
+    #[arg(long, requires = "sandbox", value_name = "VERSION")]
+    pub etcd: Option<String>,
+    /// Also show what the tests that pass have printed.
+    #[arg(long)]
+    pub show_output: bool,
+}
+
+/// A shell with completion.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum CompletionShell {
+    /// Bash.
+    Bash,
+    /// Zsh.
+    Zsh,
+    /// Fish.
+    Fish,
+}
+
+impl CompletionShell {
+    /// Returns the name of the shell.
+    pub fn name(self) -> &'static str {
+        match self {
+            CompletionShell::Bash => "bash",
+            CompletionShell::Zsh => "zsh",
+            CompletionShell::Fish => "fish",
+        }
+    }
+}
+
+/// Format of the reference.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum ReferenceFormat {
+    /// Markdown.
+    Markdown,
+    /// Metadata of all functions as JSON, for editors.
+    Json,
+}
+
+fn assignment(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
+    if name.is_empty() { Err("the name is missing".to_owned()) } else { Ok((name.to_owned(), value.to_owned())) }
+}
+
+/// The connection flags.
+#[derive(Debug, Clone, Default)]
+pub struct ConnectionFlags(pub Record);
+
+impl Args for ConnectionFlags {
+    fn augment_args(command: Command) -> Command {
+        let options = GrammarOptions { documented: true, values: None };
+        let params = list_source_params();
+        command.args(params.map(|param| ParamGroup::Connection.build_argument(None, param, &options)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ConnectionFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut connection = ConnectionFlags::default();
+        connection.update_from_arg_matches(matches)?;
+        Ok(connection)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        let params = list_source_params();
+        let given = ParamGroup::Connection.read_arguments(matches, params, &mut Vec::new());
+        let given = given.map_err(|error| clap::Error::raw(ErrorKind::InvalidUtf8, format!("{error}\n")))?;
+        self.0 = merge_settings(std::mem::take(&mut self.0), given);
+        Ok(())
+    }
+}
+
+/// The flag `--allow`.
+#[derive(Debug, Clone, Default, Args)]
+pub struct AllowFlag {
+    /// Grant a script more than reading: snapshot, maintain, write, repair, membership, auth, restore, sandbox, exec, files, or all
+    /// of these; and webhook=HOST for each address. Input in the shell and for `eval` may use everything.
+    #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
+    allow: Vec<AllowValue>,
+}
+
+#[derive(Debug, Clone)]
+enum AllowValue {
+    All,
+    One(Capability),
+    Webhook(WebhookUrl),
+}
+
+fn capability(text: &str) -> Result<AllowValue, String> {
+    if text == "all" {
+        return Ok(AllowValue::All);
+    }
+    if let Some(address) = text.strip_prefix("webhook") {
+        let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_grant(address).ok());
+        let help = "name one address: webhook=HOST for https, or webhook=URL for all addresses below a URL";
+        return address.map(AllowValue::Webhook).ok_or_else(|| help.to_owned());
+    }
+    let found = Capability::ALL.iter().find(|capability| capability.word() == text);
+    found.map(|capability| AllowValue::One(*capability)).ok_or_else(|| {
+        let words: Vec<_> =
+            Capability::ALL.iter().map(|capability| capability.word()).chain(["all", "webhook=HOST"]).collect();
+        let near = find_similar_name(text, &words).map_or_else(String::new, |near| format!("did you mean {near}? "));
+        format!("{near}use one of {}", words.join(", "))
+    })
+}
+
+impl AllowFlag {
+    /// Reads the grants in the first line of a script, if that line runs etcdsh.
+    pub fn from_shebang(script: &str) -> Option<Self> {
+        let (_, options) = script.lines().next()?.strip_prefix("#!")?.split_once("etcdsh ")?;
+        let lists =
+            options.split("--allow").skip(1).filter_map(|rest| rest.trim_start_matches('=').split_whitespace().next());
+        let words = lists.flat_map(|list| list.trim_matches(['"', '\'']).split(','));
+        Some(AllowFlag { allow: words.filter_map(|word| capability(word).ok()).collect() })
+    }
+
+    /// Reports whether no capability was granted.
+    pub fn is_empty(&self) -> bool {
+        self.allow.is_empty()
+    }
+
+    /// Adds the capabilities of another `--allow`.
+    pub fn merge_with(mut self, other: AllowFlag) -> Self {
+        self.allow.extend(other.allow);
+        self
+    }
+
+    /// Returns the granted capabilities.
+    pub fn to_grants(&self) -> GrantedCapabilities {
+        let (mut granted, mut webhooks) = (Vec::new(), Vec::new());
+        for grant in &self.allow {
+            match grant {
+                AllowValue::All => granted.extend(Capability::ALL),
+                AllowValue::Webhook(address) => webhooks.push(address.clone()),
+                AllowValue::One(capability) => granted.push(*capability),
+            }
+        }
+        GrantedCapabilities::read_only_and(&granted).with_webhooks(webhooks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::script::options::list_run_options;
+
+    #[test]
+    fn scripts_know_the_options_of_run() {
+        let command = CliArgs::command();
+        let arguments = command.get_arguments().chain(command.find_subcommand("run").unwrap().get_arguments());
+        let names: std::collections::BTreeSet<_> =
+            arguments.filter_map(|it| it.get_long().map(str::to_owned)).collect();
+        assert_eq!(names, list_run_options().collect());
+    }
+}

@@ -1,0 +1,52 @@
+//! The languages in which `etcdsh` writes the commands in core's texts: that of the line that the user typed.
+
+use std::borrow::Cow;
+
+use etcdsh_core::args::Kind;
+use etcdsh_core::report::Column;
+use etcdsh_core::value::Value;
+
+use crate::render::cli_syntax;
+use crate::render::rhai_syntax;
+
+/// Language of the commands in texts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandLanguage {
+    /// Calls in Rhai: `etcd.member_replace("infra2")`.
+    Rhai,
+    /// Command lines of a shell: `etcdsh member replace infra2`.
+    Plain,
+}
+
+impl CommandLanguage {
+    /// Returns a text of core with its commands in this language.
+    pub fn translate(self, text: &str) -> String {
+        match self {
+            CommandLanguage::Rhai => rhai_syntax::translate_text(text),
+            CommandLanguage::Plain => cli_syntax::translate_text(text),
+        }
+    }
+
+    /// Returns a value with its sentences in this language.
+    pub fn translate_value(self, value: Value) -> Value {
+        match value {
+            Value::Message(text) => Value::Message(self.translate(&text)),
+            Value::List(items) => Value::List(items.into_iter().map(|item| self.translate_value(item)).collect()),
+            Value::Record(fields) => {
+                let fields =
+                    fields.into_iter().map(|(name, value): (Cow<'static, str>, _)| (name, self.translate_value(value)));
+                Value::Record(fields.collect())
+            }
+            other => other,
+        }
+    }
+}
+
+/// Reports whether rows may have sentences. Most long streams have none, and need no translation.
+pub fn has_messages(columns: &[Column]) -> bool {
+    columns.iter().any(|column| match column.kind {
+        Kind::Message | Kind::List(Kind::Message) => true,
+        Kind::Record(inner) | Kind::List(&Kind::Record(inner)) => has_messages(inner),
+        _ => false,
+    })
+}

@@ -1,0 +1,298 @@
+//! Writes results: for people as tables, and for programs as JSON, CSV, Markdown or plain bytes. Rows of a stream are written
+//! while they arrive.
+
+mod csv_output;
+mod markdown;
+mod raw;
+mod sheet;
+mod yaml;
+
+use std::io::{self, Write};
+
+use etcdsh_core::report::Column;
+use etcdsh_core::value::Value;
+
+use crate::render::display::{self, LiveRows, TextLayout, TextTable, find_columns, list_columns};
+use crate::render::json_value::SerializedValue;
+use crate::render::language::{CommandLanguage, has_messages};
+
+/// Number of rows of a stream that set the widths of its table.
+const SAMPLE_ROWS: usize = 1000;
+
+/// Output format of a result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum OutputFormat {
+    /// For people: tables that fit the terminal.
+    Table,
+    /// Tables at any width, with nothing cut or summed up.
+    Wide,
+    /// One JSON document.
+    Json,
+    /// One JSON document per line, for each list item or streamed row.
+    Jsonl,
+    /// Comma-separated values with a header. Text that a spreadsheet would calculate begins with an apostrophe.
+    Csv,
+    /// Flat CSV for spreadsheets: milliseconds, whole seconds, and a row for each row of an inner table.
+    Sheet,
+    /// One YAML document.
+    Yaml,
+    /// A Markdown table.
+    Md,
+    /// The bytes of one value, without a line end. With --columns or --keys-only, a line for each row.
+    Raw,
+    /// Metrics for Prometheus, of a command that judges.
+    Prometheus,
+    /// One line for Nagios or Icinga, of a command that judges. The exit code is 0, 1, 2 or 3 for OK, WARNING, CRITICAL or UNKNOWN.
+    Nagios,
+    /// The form of `Raw` with chosen columns.
+    #[value(skip)]
+    Lines,
+}
+
+impl OutputFormat {
+    pub fn is_for_monitoring(self) -> bool {
+        matches!(self, OutputFormat::Prometheus | OutputFormat::Nagios)
+    }
+}
+
+/// A result to write.
+pub enum ResultData<E> {
+    /// A complete value.
+    Value(Value),
+    /// Rows that arrive while they are written.
+    Rows(Box<dyn Iterator<Item = Result<Value, E>>>),
+    /// Rows that arrive when something happens. Each is written at once.
+    LiveRows(Box<dyn Iterator<Item = Result<Value, E>>>),
+}
+
+/// Error while writing a result.
+#[derive(Debug)]
+pub enum WriteResultError<E> {
+    /// The stream failed.
+    Failed(E),
+    /// The output could not be written.
+    Io(io::Error),
+    /// The result does not fit the format.
+    Unsuitable(&'static str),
+}
+
+impl<E> From<io::Error> for WriteResultError<E> {
+    fn from(error: io::Error) -> Self {
+        WriteResultError::Io(error)
+    }
+}
+
+/// A row to write, or the reason why there are no more.
+type RowResult<E> = Result<Value, WriteResultError<E>>;
+
+/// Writes one result.
+#[derive(Clone, Copy)]
+pub struct ResultWriter {
+    /// Format.
+    pub format: OutputFormat,
+    /// Layout of tables.
+    pub layout: TextLayout,
+    /// Columns of the operation, if they are known.
+    pub columns: Option<&'static [Column]>,
+    /// Language of the commands in sentences.
+    pub language: CommandLanguage,
+}
+
+impl ResultWriter {
+    /// Writes a result.
+    ///
+    /// # Errors
+    /// A stream failed, the output could not be written, or the result does not fit the format.
+    pub fn write<E>(self, out: &mut dyn Write, data: ResultData<E>) -> Result<(), WriteResultError<E>> {
+        match (self.format, data) {
+            (OutputFormat::Wide, data) => {
+                let layout = TextLayout { width: None, ..self.layout };
+                ResultWriter { format: OutputFormat::Table, layout, ..self }.write(out, data)?;
+            }
+            (OutputFormat::Yaml, ResultData::Value(value)) => {
+                writeln!(out, "{}", yaml::format_yaml(&self.language.translate_value(value)))?;
+            }
+            (OutputFormat::Table, ResultData::Value(value)) => {
+                let text = display::format_result(&self.language.translate_value(value), self.columns, self.layout);
+                if !text.is_empty() {
+                    writeln!(out, "{text}")?;
+                }
+            }
+            (OutputFormat::Json, ResultData::Value(value)) => self.write_json(out, &value, b"\n")?,
+            (_, ResultData::Value(Value::List(items))) => self.write_rows(out, items.into_iter().map(Ok), false)?,
+            (_, ResultData::Value(value)) => self.write_rows(out, std::iter::once(Ok(value)), false)?,
+            (_, ResultData::Rows(rows)) => self.write_rows(out, rows, false)?,
+            (_, ResultData::LiveRows(rows)) => self.write_live_rows(out, rows)?,
+        }
+        Ok(())
+    }
+
+    fn write_rows<E>(
+        self,
+        out: &mut dyn Write,
+        rows: impl Iterator<Item = Result<Value, E>>,
+        is_live: bool,
+    ) -> Result<(), WriteResultError<E>> {
+        let needs_translation = self.columns.is_none_or(has_messages);
+        let rows = rows.map(|row| {
+            let row = row.map_err(WriteResultError::Failed)?;
+            Ok(if needs_translation { self.language.translate_value(row) } else { row })
+        });
+        match self.format {
+            OutputFormat::Table | OutputFormat::Wide => self.write_table(out, rows),
+            OutputFormat::Yaml => {
+                let mut rows = rows.peekable();
+                if rows.peek().is_none() {
+                    writeln!(out, "[]")?;
+                }
+                rows.try_for_each(|row| Ok(writeln!(out, "{}", yaml::format_yaml(&Value::List(vec![row?])))?))
+            }
+            OutputFormat::Sheet => {
+                let flat = rows.flat_map(|row| match row {
+                    Ok(row) => sheet::flatten_row(row, self.fixed_columns()).into_iter().map(Ok).collect(),
+                    failed => vec![failed],
+                });
+                csv_output::write_csv(out, None, flat, is_live)
+            }
+            OutputFormat::Lines => raw::write_lines(out, rows),
+            OutputFormat::Json => self.write_json_list(out, rows),
+            OutputFormat::Jsonl => {
+                for row in rows {
+                    self.write_json(out, &row?, b"\n")?;
+                }
+                Ok(())
+            }
+            OutputFormat::Csv => csv_output::write_csv(out, self.fixed_columns(), rows, is_live),
+            OutputFormat::Md => markdown::write_markdown(out, self.fixed_columns(), rows),
+            OutputFormat::Raw => raw::write_raw(out, rows),
+            OutputFormat::Prometheus | OutputFormat::Nagios => {
+                Err(WriteResultError::Unsuitable("this format needs a command that judges, such as `etcdsh doctor`"))
+            }
+        }
+    }
+
+    /// Returns the columns, unless the fields of the result are variable.
+    fn fixed_columns(self) -> Option<&'static [Column]> {
+        self.columns.filter(|columns| !columns.is_empty())
+    }
+
+    /// Writes each row as soon as it arrives. A list in JSON and a table in Markdown have the same form as without a stream.
+    fn write_live_rows<E>(
+        self,
+        out: &mut dyn Write,
+        rows: impl Iterator<Item = Result<Value, E>>,
+    ) -> Result<(), WriteResultError<E>> {
+        let mut out = FlushingWriter(out);
+        if self.format != OutputFormat::Table {
+            return self.write_rows(&mut out, rows, true);
+        }
+        let mut lines = LiveRows::new(self.columns, self.layout);
+        for row in rows {
+            match row.map_err(WriteResultError::Failed)? {
+                Value::Record(record) => writeln!(out, "{}", lines.format_row(&record))?,
+                other => writeln!(out, "{}", display::format_result(&other, None, self.layout))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn write_json(self, out: &mut dyn Write, value: &Value, end: &[u8]) -> io::Result<()> {
+        serde_json::to_writer(&mut *out, &SerializedValue(value, self.language))?;
+        out.write_all(end)
+    }
+
+    /// Writes rows as one JSON array, without keeping them.
+    fn write_json_list<E>(
+        self,
+        out: &mut dyn Write,
+        rows: impl Iterator<Item = RowResult<E>>,
+    ) -> Result<(), WriteResultError<E>> {
+        out.write_all(b"[")?;
+        for (number, row) in rows.enumerate() {
+            out.write_all(if number == 0 { b"" } else { b"," })?;
+            self.write_json(out, &row?, b"")?;
+        }
+        Ok(out.write_all(b"]\n")?)
+    }
+
+    /// Writes rows as a table. The first ones set its columns and widths, so that the others need not be kept.
+    fn write_table<E>(
+        self,
+        out: &mut dyn Write,
+        mut rows: impl Iterator<Item = RowResult<E>>,
+    ) -> Result<(), WriteResultError<E>> {
+        let mut sample = Vec::new();
+        let mut failed = None;
+        for row in rows.by_ref().take(SAMPLE_ROWS) {
+            match row {
+                Ok(row) => sample.push(row),
+                Err(error) => failed = Some(error),
+            }
+        }
+        let records: Vec<_> = sample.iter().filter_map(Value::as_record).collect();
+        let Some(first) = records.first().filter(|_| records.len() == sample.len()) else {
+            // `map` can make other values of rows.
+            let mut values = sample.iter().cloned().map(Ok).chain(failed.map(Err)).chain(rows);
+            return values
+                .try_for_each(|value| Ok(writeln!(out, "{}", display::format_result(&value?, None, self.layout))?));
+        };
+        let columns = self.columns.map_or_else(|| find_columns(first), list_columns);
+        let table = TextTable::new(columns, &records, self.layout);
+        writeln!(out, "{}", table.header())?;
+        for record in &records {
+            writeln!(out, "{}", table.format_row(record))?;
+        }
+        if let Some(error) = failed {
+            return Err(error);
+        }
+        for row in rows {
+            match row? {
+                Value::Record(record) => writeln!(out, "{}", table.format_row(&record))?,
+                other => writeln!(out, "{}", display::format_result(&other, None, self.layout))?,
+            }
+        }
+        if let Some(footer) = table.footer() {
+            writeln!(out, "{footer}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes the end of each line, and of each row in JSON, to the reader at once.
+struct FlushingWriter<'w>(&'w mut dyn Write);
+
+impl Write for FlushingWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        if matches!(bytes.get(..written), Some([.., b'\n' | b'}'])) {
+            self.0.flush()?;
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Returns the names of the columns: those of the operation, or else the fields of the first row. A value without fields has
+/// one column.
+fn column_names(columns: Option<&'static [Column]>, first: Option<&Value>) -> Vec<String> {
+    match (columns, first) {
+        (Some(columns), _) => columns.iter().map(|column| column.name.to_owned()).collect(),
+        (None, Some(Value::Record(record))) => find_columns(record).into_iter().map(|column| column.name).collect(),
+        (None, Some(_)) => vec!["value".to_owned()],
+        (None, None) => Vec::new(),
+    }
+}
+
+/// Returns the cells of a row. Other values than records have one cell.
+fn list_cells<'v>(names: &[String], row: &'v Value) -> Vec<&'v Value> {
+    match row {
+        Value::Record(record) => names.iter().map(|name| record.get(name).unwrap_or(&Value::Null)).collect(),
+        other => vec![other],
+    }
+}
+
+#[cfg(test)]
+mod tests;

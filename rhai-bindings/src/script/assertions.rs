@@ -1,0 +1,173 @@
+//! The functions of a test: assertions, and `run_script`.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use etcdsh_core::args::BadArgument;
+use etcdsh_core::error::{Error, ErrorInfo};
+use etcdsh_core::text_file::read_text;
+use rhai::{Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, NativeCallContext};
+
+use crate::render::json_value::SerializedValue;
+use crate::render::language::CommandLanguage;
+use crate::script::engine::{Interpreter, ScriptFailure};
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::session::{PrintFn, ScriptSession, SessionSetup};
+use crate::script::stop_reason::StopReason;
+use crate::script::value::from_dynamic;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+enum TestError {
+    #[error("assertion failed{}", if _0.is_empty() { String::new() } else { format!(": {_0}") })]
+    #[info(code = "assertion_failed")]
+    #[help("correct the script, or what the test expects")]
+    Assertion(String),
+    #[error("run_script works only in a test")]
+    #[info(code = "no_recording")]
+    #[help("call it in a function test_…, and run that with etcdsh test; other scripts use import")]
+    NoTest,
+}
+
+/// Registers the functions.
+pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let describe = |name: &str, params: &[&str], about: &str| {
+        FuncRegistration::new(name)
+            .with_params_info(params)
+            .with_comments([format!("/// {about}")])
+            .with_volatility(true)
+    };
+    let shared = Arc::clone(session);
+    let check = move |ctx: &NativeCallContext<'_>, problem: Option<String>| -> EngineResult<()> {
+        problem.map_or(Ok(()), |problem| Err(to_engine_error(TestError::Assertion(problem).into(), &shared, Some(ctx))))
+    };
+    let about = "Fails with `assertion_failed` unless the condition is true.";
+    let (short, long) = (check.clone(), check.clone());
+    describe("assert", &["condition: bool", "()"], about)
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, holds: bool| {
+            short(&ctx, (!holds).then(String::new))
+        });
+    describe("assert", &["condition: bool", "message: any", "()"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, holds: bool, message: Dynamic| {
+            long(&ctx, (!holds).then(|| message.to_string()))
+        },
+    );
+    let about = "Fails with `assertion_failed`, and shows both values, unless they are equal.";
+    let (short, long) = (check.clone(), check.clone());
+    describe("assert_eq", &["actual: any", "expected: any", "()"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic| {
+            short(&ctx, find_difference(&ctx, actual, expected)?)
+        },
+    );
+    describe("assert_eq", &["actual: any", "expected: any", "message: any", "()"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic, message: Dynamic| {
+            long(&ctx, find_difference(&ctx, actual, expected)?.map(|difference| format!("{message}: {difference}")))
+        },
+    );
+    let about = "Calls a closure, and returns what it throws. Fails unless that is an error with this code, or a text that contains it.";
+    describe("assert_throws", &["code: string", "body: closure", "any"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, code: &str, body: FnPtr| -> EngineResult<Dynamic> {
+            let Err(error) = body.call_within_context::<Dynamic>(&ctx, ()) else {
+                return check(&ctx, Some(format!("expected {code}, but nothing was thrown"))).map(Dynamic::from);
+            };
+            match error.unwrap_inner() {
+                EvalAltResult::ErrorRuntime(thrown, _) if has_code(thrown, code) => Ok(thrown.clone()),
+                // The other error tells best what went wrong.
+                _ => Err(error),
+            }
+        },
+    );
+    let about = "In a test, runs a whole script on the test's cluster. The path starts at the folder of the test. Returns a map of \
+                 `exit_code`, `output` with what it printed, and `error` with the report of a failure, or `()`.";
+    let (short, long) = (Arc::clone(session), Arc::clone(session));
+    describe("run_script", &["path: string", "map"], about)
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str| {
+            run_script(&ctx, &short, path, &[])
+        });
+    describe("run_script", &["path: string", "args: array", "map"], about)
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str, args: Array| {
+            run_script(&ctx, &long, path, &args)
+        });
+}
+
+fn find_difference(ctx: &NativeCallContext<'_>, actual: Dynamic, expected: Dynamic) -> EngineResult<Option<String>> {
+    let show = |value: &Dynamic| {
+        let json = serde_json::to_string(&SerializedValue(&from_dynamic(value), CommandLanguage::Rhai));
+        json.ok().filter(|_| !value.is_unit()).unwrap_or_else(|| "()".to_owned())
+    };
+    let difference = format!("expected {}, found {}", show(&expected), show(&actual));
+    Ok((!ctx.call_fn::<bool>("==", (actual, expected))?).then_some(difference))
+}
+
+fn has_code(thrown: &Dynamic, code: &str) -> bool {
+    match thrown.read_lock::<Map>() {
+        Some(error) => error.get("code").is_some_and(|found| found.to_string() == code),
+        None => thrown.to_string().contains(code),
+    }
+}
+
+/// Returns an output that adds its lines to a text.
+pub(crate) fn collect_lines(text: &Arc<Mutex<String>>) -> PrintFn {
+    let text = Arc::clone(text);
+    Box::new(move |line| {
+        text.lock().unwrap_or_else(PoisonError::into_inner).extend([line, "\n"]);
+        Ok(())
+    })
+}
+
+fn run_script(
+    ctx: &NativeCallContext<'_>,
+    test: &Arc<ScriptSession>,
+    path: &str,
+    args: &[Dynamic],
+) -> EngineResult<Map> {
+    let fail = |error: Error| to_engine_error(error, test, Some(ctx));
+    // The script gets the rehearsal without its test, so that it cannot run itself without end.
+    let rehearsal = test.rehearsal().filter(|_| test.is_test()).ok_or_else(|| fail(TestError::NoTest.into()))?;
+    let folder = test.setup.script_path.as_deref().map(Path::new).and_then(Path::parent).unwrap_or(Path::new(""));
+    let source = folder.join(path).to_string_lossy().into_owned();
+    let text = read_text(&test.setup.places.cwd.join(&source)).map_err(|error| {
+        let help = "pass the path of a script, starting at the folder of the test";
+        fail(BadArgument::invalid("path", format!("cannot be read as {source}: {error}"), help).into())
+    })?;
+    let (output, printed, noted) = (Arc::<Mutex<String>>::default(), Arc::clone(test), Arc::clone(test));
+    let collect = collect_lines(&output);
+    let setup = SessionSetup {
+        places: test.setup.places.clone(),
+        env: Box::new(|_| None),
+        flags: test.setup.flags.clone(),
+        grants: test.setup.grants.clone(),
+        args: args.iter().map(ToString::to_string).collect(),
+        opts: Vec::new(),
+        script_path: Some(source.clone()),
+        memory: None,
+        print: Box::new(move |line| collect(line).and((printed.setup.print)(line))),
+        debug: Box::new(move |line| (noted.setup.debug)(line)),
+        events: Box::new(|_| {}),
+    };
+    let session = ScriptSession::new(setup, Arc::clone(&test.interrupt));
+    session.begin_rehearsal(Arc::clone(rehearsal), false);
+    let interpreter = Interpreter::new(session);
+    let ended = interpreter.run(&source, &text).err();
+    // The test goes on, and Ctrl-C must still stop it in order.
+    std::mem::forget(test.interrupt.resume_evaluation());
+    let exit_code = match &ended {
+        None => 0,
+        Some(ScriptFailure::Stopped(StopReason::Exit(code))) => i64::from(*code),
+        Some(ScriptFailure::Stopped(reason)) => return Err(reason.clone().into_error()),
+        Some(ScriptFailure::Thrown { .. }) => 1,
+        Some(ScriptFailure::Syntax { .. }) => 2,
+    };
+    let report = ended.and_then(|failure| interpreter.describe_failure(failure));
+    let error = report.map(|report| interpreter.format_report(&report, false)).inspect(|error| test.debug(error));
+    let output = output.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let fields = [
+        ("exit_code", exit_code.into()),
+        ("output", output.into()),
+        ("error", error.map_or(Dynamic::UNIT, Dynamic::from)),
+    ];
+    Ok(fields.into_iter().map(|(name, value)| (name.into(), value)).collect())
+}

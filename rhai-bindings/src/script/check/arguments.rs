@@ -1,0 +1,295 @@
+//! Checks the arguments of operations and of the other functions of etcdsh, and the grants that the calls need. Core judges each
+//! value, or samples of its type, as it does when the call runs.
+
+use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
+use etcdsh_core::blocking::refuse_many;
+use etcdsh_core::card::{Capability, OperationTarget};
+use etcdsh_core::catalogue::CLOSURE_RECORDS;
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::value::{Record, Value};
+use rhai::{Expr, Position};
+
+use super::NOT_ALLOWED;
+use super::calls::CallSite;
+use super::flow::{FlowChecker, TypedExpr};
+use super::types::{BOOLEAN, INTEGER, MapType, ScriptType, TextType};
+use crate::script::functions::{connect_settings, find_parameters, parse_exit_code};
+use crate::script::operations::check_allowed;
+use crate::script::options::check_declaration;
+use crate::script::quantities::NumberUnit;
+use crate::script::script_io::{WEBHOOK, find_outer_function};
+use crate::script::value::ArgumentClosures;
+use crate::script::webhook::WebhookUrl;
+
+/// An argument of a call, by its name.
+struct NamedArgument<'a> {
+    name: String,
+    value: ScriptType,
+    /// The value, if it is written in the call.
+    expr: Option<&'a Expr>,
+    name_place: Position,
+}
+
+impl<'a> FlowChecker<'a> {
+    pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
+        let args = site.args.get(1..).unwrap_or_default();
+        let given = self.inspect_arguments(entry.card.name, entry.param_list, args, site.place);
+        let is_many = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
+        if is_many
+            && entry.card.many.is_none()
+            && matches!(entry.card.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
+        {
+            self.report_error(refuse_many(&entry.card), site.place);
+        }
+        for (name, columns) in CLOSURE_RECORDS {
+            if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
+                let record = ScriptType::from_kind(Kind::Record(columns), site.name);
+                self.inspect_closure(&closure.value, 1..=1, site);
+                self.call_closure(&closure.value, &[&record], None);
+            }
+        }
+        if !(entry.has_dry_run() && is_dry_run(&given)) {
+            self.inspect_grant(entry.card.capability, site);
+        }
+    }
+
+    /// Checks a call of a function of etcdsh that is no operation. Other calls are left alone.
+    pub(super) fn inspect_own_arguments(&mut self, site: &CallSite<'a>) {
+        let literals: Option<Vec<_>> = site.args.iter().map(|arg| arg.expr.get_literal_value(None)).collect();
+        let first_place = site.args.first().map_or(site.place, |first| first.expr.start_position());
+        match (site.name, literals.as_deref(), site.args.as_slice()) {
+            ("exit", Some([code]), _) => {
+                parse_exit_code(code)
+                    .err()
+                    .into_iter()
+                    .for_each(|problem| self.report("invalid_argument", problem, None, first_place));
+            }
+            ("exit", _, [code]) => self.expect_type(&code.value, &INTEGER, "the code of exit", first_place),
+            ("options", Some(declaration), _) => {
+                check_declaration(declaration).err().into_iter().for_each(|bad| self.report_error(bad, site.place))
+            }
+            ("connect", _, [which]) if !matches!(which.value, ScriptType::Map(_)) => {
+                let refusals: Option<Vec<_>> =
+                    list_samples(&which.value).into_iter().map(|which| connect_settings(which).err()).collect();
+                refusals.and_then(|mut all| all.pop()).into_iter().for_each(|bad| self.report_error(bad, first_place));
+            }
+            ("to_int" | "to_float" | "parse_int" | "parse_size" | "parse_duration", Some([text]), _)
+                if text.is_string() =>
+            {
+                self.inspect_conversion(site.name, text, first_place);
+            }
+            _ => {
+                let Some((function, params)) = find_parameters(site.name) else { return };
+                let given = self.inspect_arguments(function, params, &site.args, site.place);
+                if let Some(condition) = given.iter().find(|argument| matches!(argument.value, ScriptType::Closure(_)))
+                {
+                    self.inspect_closure(&condition.value, 0..=0, site);
+                    let answer = self.call_closure(&condition.value, &[], None).0;
+                    let answer = self.use_value(answer, site.place);
+                    self.expect_type(
+                        &answer,
+                        &BOOLEAN,
+                        &format!("the result of the closure of {function}"),
+                        site.place,
+                    );
+                }
+                match find_outer_function(function).filter(|_| !is_dry_run(&given)) {
+                    Some(_) if function == WEBHOOK => self.inspect_webhook(site),
+                    Some(outer) => self.inspect_grant(outer.capability, site),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    fn inspect_grant(&mut self, capability: Capability, site: &CallSite<'a>) {
+        if self.is_running
+            && let Err(error) = check_allowed(&self.interpreter.session, capability, site.name)
+        {
+            self.report_error(error, site.place);
+        }
+    }
+
+    fn inspect_webhook(&mut self, site: &CallSite<'a>) {
+        let grants = &self.interpreter.session.setup.grants;
+        let url = site.args.first().and_then(|url| url.value.as_literal()).filter(|url| !url.is_empty());
+        match url.map(WebhookUrl::parse) {
+            Some(Err(bad)) => self.report_error(bad, site.place),
+            _ if !self.is_running => {}
+            Some(Ok(url)) => {
+                grants.check_webhook(&url).err().into_iter().for_each(|error| self.report_error(error, site.place))
+            }
+            None if grants.has_webhooks() => {}
+            None => {
+                let help = "run the script with --allow webhook=HOST".to_owned();
+                self.report(
+                    NOT_ALLOWED,
+                    "this script is not allowed to use webhook".to_owned(),
+                    Some(help),
+                    site.place,
+                );
+            }
+        }
+    }
+
+    /// Checks positional arguments and one map of named arguments, and returns those whose names are known.
+    fn inspect_arguments(
+        &mut self,
+        function: &'static str,
+        params: ParamList,
+        args: &[TypedExpr<'a>],
+        place: Position,
+    ) -> Vec<NamedArgument<'a>> {
+        let places: Vec<_> = params.positional_params().collect();
+        let takes_map =
+            |at: usize| places.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+        let mut positional: Vec<_> = args.iter().collect();
+        let (mut named, mut may_have) = (Vec::new(), Some(Vec::new()));
+        // The map may come before or after a closure.
+        let map_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at));
+        if let Some(TypedExpr { expr, value: ScriptType::Map(map) }) = map_at.map(|at| positional.remove(at)) {
+            named = self.list_named_arguments(map, expr, place);
+            may_have = map.others.is_none().then(|| map.fields.keys().map(String::as_str).collect());
+        } else if let Some(at) =
+            args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at))
+        {
+            // This may be the map of named arguments, or a positional argument.
+            if args.len() > places.len() {
+                positional.remove(at);
+            }
+            may_have = None;
+        }
+        // Only the number and the names of the arguments are checked here.
+        let names: Record = named.iter().map(|argument| (argument.name.clone(), Value::Null)).collect();
+        if let Err(bad) = params.merge_args(function, vec![Value::Null; positional.len()], names) {
+            self.report_error(bad, place);
+            return named;
+        }
+        let by_place = places.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
+            name: param.name.to_owned(),
+            value: value.clone(),
+            expr: Some(expr),
+            name_place: expr.start_position(),
+        });
+        let given: Vec<_> = by_place.chain(named).collect();
+        let problems: Vec<_> = given
+            .iter()
+            .filter_map(|argument| Some((self.check_with_items(params, argument).err()?, argument)))
+            .collect();
+        let has_unknown = problems.iter().any(|(bad, _)| matches!(bad, BadArgument::Unknown { .. }));
+        for (bad, argument) in problems {
+            let value_place =
+                argument.expr.filter(|_| !matches!(bad, BadArgument::Unknown { .. })).map(Expr::start_position);
+            self.report_error(bad, value_place.unwrap_or(argument.name_place));
+        }
+        if let Some(mut names) = may_have.filter(|_| !has_unknown) {
+            names.extend(given.iter().map(|argument| argument.name.as_str()));
+            params.find_missing(&names).into_iter().for_each(|missing| self.report_error(missing, place));
+        }
+        given
+    }
+
+    /// Checks an argument. The items of a written array are checked one by one, because they may have different types.
+    fn check_with_items(&mut self, params: ParamList, argument: &NamedArgument<'a>) -> Result<(), BadArgument> {
+        check_argument(params, argument)?;
+        let Some(Expr::Array(items, _)) = argument.expr else { return Ok(()) };
+        items.iter().try_for_each(|item| {
+            let value = ScriptType::list_of(self.walk_expression(item));
+            check_argument(params, &NamedArgument { name: argument.name.clone(), value, expr: None, ..*argument })
+        })
+    }
+
+    /// Returns the fields that a map is sure to have at a call.
+    fn list_named_arguments(&self, map: &MapType, expr: &'a Expr, call: Position) -> Vec<NamedArgument<'a>> {
+        let written = if let Expr::Map(fields, _) = expr { fields.0.as_slice() } else { &[] };
+        let named = map.fields.iter().filter_map(|(name, field)| {
+            let origin = field.origin?;
+            let is_here = origin.script == self.script_index;
+            (!origin.is_added || (is_here && origin.place < call)).then(|| NamedArgument {
+                name: name.clone(),
+                value: field.value.clone(),
+                expr: written.iter().find(|(known, _)| known.name == name.as_str()).map(|(_, value)| value),
+                name_place: if is_here { origin.place } else { call },
+            })
+        });
+        named.collect()
+    }
+}
+
+fn is_dry_run(given: &[NamedArgument<'_>]) -> bool {
+    given.iter().any(|argument| argument.name == DRY_RUN && argument.value == ScriptType::Bool(Some(true)))
+}
+
+fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(), BadArgument> {
+    let name = argument.name.as_str();
+    let check = |value: Value| params.check_arg(name, Some(value));
+    params.check_arg(name, None)?;
+    if let Some(written) = argument.expr.and_then(|expr| expr.get_literal_value(None)) {
+        return ArgumentClosures::default().read_argument(name, written).map_or(Ok(()), check);
+    }
+    let kind = params.all_params().find(|param| param.name == name).map(|param| param.kind);
+    let found = match (&argument.value, kind) {
+        (ScriptType::Int(_, Some(NumberUnit::Bytes)), Some(Kind::Elapsed)) => Some(("a duration", "a size")),
+        (ScriptType::Int(_, Some(NumberUnit::Nanoseconds | NumberUnit::TimeDifference)), Some(Kind::Size)) => {
+            Some(("a size", "a duration"))
+        }
+        (ScriptType::Cluster | ScriptType::Clusters | ScriptType::Rows(_) | ScriptType::Range, _) => {
+            argument.value.name().map(|found| ("plain data", found))
+        }
+        _ => None,
+    };
+    if let Some((expected, found)) = found {
+        return Err(BadArgument::Type {
+            name: Some(name.to_owned()),
+            expected: expected.to_owned(),
+            found: found.to_owned(),
+        });
+    }
+    match &argument.value {
+        // An empty text stands for a value that is set later.
+        ScriptType::Text(TextType::Literals(texts)) if !texts.contains("") => {
+            texts.iter().map(|text| check(text.as_str().into())).reduce(Result::or).unwrap_or(Ok(()))
+        }
+        ScriptType::List(item) if let ScriptType::Text(TextType::Literals(texts)) = &**item => {
+            check(Value::List(texts.iter().map(|text| text.as_str().into()).collect()))
+        }
+        value => {
+            // A sample shows a wrong type, but not a wrong value.
+            let check_type = |sample| match check(sample) {
+                Err(BadArgument::Type { name, expected, .. }) => {
+                    Err(BadArgument::Type { name, expected, found: describe_type(value) })
+                }
+                _ => Ok(()),
+            };
+            list_samples(value).into_iter().map(check_type).reduce(Result::or).unwrap_or(Ok(()))
+        }
+    }
+}
+
+fn describe_type(value: &ScriptType) -> String {
+    match value {
+        ScriptType::List(item) if let Some(item) = item.name() => format!("an array with items of the type {item}"),
+        _ => format!("a value of the type {}", value.name().unwrap_or_default()),
+    }
+}
+
+/// Returns values that stand for all of a type; none if the type is not certain.
+fn list_samples(value: &ScriptType) -> Vec<Value> {
+    match value {
+        _ if value.name().is_none() => Vec::new(),
+        ScriptType::Bool(_) => vec![Value::Bool(true)],
+        ScriptType::Int(_, Some(NumberUnit::Bytes)) => vec![Value::Int(1)],
+        ScriptType::Int(Some(_), None) => vec![Value::Int(1)],
+        ScriptType::Int(..) => vec![Value::Int(1), Value::Elapsed(1)],
+        ScriptType::Float(_) => vec![Value::Float(1.0)],
+        ScriptType::Text(TextType::Time) => vec!["2026-01-01".into()],
+        ScriptType::Text(TextType::Name | TextType::Choice(_) | TextType::ErrorCode) => vec!["a".into(), "1".into()],
+        ScriptType::Text(_) | ScriptType::Char => ["a", "1", "1s", "2026-01-01"].map(Value::from).into(),
+        ScriptType::Blob => vec![Value::Blob(vec![1])],
+        ScriptType::Closure(_) => vec![Value::Closure(0)],
+        ScriptType::Map(_) => vec![Value::Record(Record::new())],
+        ScriptType::List(item) if item.name().is_none() => vec![Value::List(Vec::new())],
+        ScriptType::List(item) => list_samples(item).into_iter().map(|item| Value::List(vec![item])).collect(),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,239 @@
+//! Chains of fields, indices and methods, such as `rows[0].name.len()`, and assignments to them.
+
+use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
+
+use super::calls::CallSite;
+use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, suggest_name};
+use super::types::{FieldOrigin, INTEGER, MapType, ScriptType, TEXT};
+use crate::script::docs::{call_usage, find_operation};
+
+/// One step of a chain.
+#[derive(Clone, Copy)]
+enum ChainLink<'a> {
+    Field(&'a str, Position),
+    Method(&'a FnCallExpr, Position),
+    Index(&'a Expr),
+}
+
+/// The value that is stored at the end of a chain, with the operator of `+=` and its like.
+pub(super) struct ChainAssignment<'a> {
+    target: &'a Expr,
+    operator: Option<&'a str>,
+    value: TypedExpr<'a>,
+}
+
+/// The result of a step, and the new type of its receiver if the step changes it.
+pub(super) type StepResult = (ScriptType, Option<ScriptType>);
+
+/// Returns the first expression of a chain, and adds its links. Rhai nests chains to the right: `a.b().c()` is `a.(b().c())`, and
+/// `a[0].b` is `a[0.b]`.
+fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
+    let (Expr::Dot(pair, ..) | Expr::Index(pair, ..)) = expr else { return expr };
+    let root = split_chain(&pair.lhs, links);
+    let mut outer = expr;
+    while let Expr::Dot(pair, flags, _) | Expr::Index(pair, flags, _) = outer {
+        let is_index = matches!(outer, Expr::Index(..));
+        let (link, is_last) = match &pair.rhs {
+            Expr::Dot(inner, ..) | Expr::Index(inner, ..) if !(is_index && flags.intersects(ASTFlags::BREAK)) => {
+                (&inner.lhs, false)
+            }
+            last => (last, true),
+        };
+        links.push(match link {
+            Expr::Property(property, place) if !is_index => ChainLink::Field(&property.2, *place),
+            Expr::MethodCall(call, place) if !is_index => ChainLink::Method(call, *place),
+            index => ChainLink::Index(index),
+        });
+        if is_last {
+            break;
+        }
+        outer = &pair.rhs;
+    }
+    root
+}
+
+/// Returns the position of the last field or method of an expression.
+pub(super) fn find_last_position(expr: &Expr) -> Position {
+    let mut links = Vec::new();
+    split_chain(expr, &mut links);
+    match links.last() {
+        Some(ChainLink::Field(_, place) | ChainLink::Method(_, place)) => *place,
+        _ => expr.position(),
+    }
+}
+
+/// Reports whether a statement is a chain that ends with `map` or `filter`.
+pub(super) fn ends_with_map(statement: &Stmt) -> bool {
+    let mut links = Vec::new();
+    if let Stmt::Expr(expr) = statement {
+        split_chain(expr, &mut links);
+    }
+    matches!(links.last(), Some(ChainLink::Method(call, _)) if matches!(call.name.as_str(), "map" | "filter"))
+}
+
+impl<'a> FlowChecker<'a> {
+    pub(super) fn walk_assignment(&mut self, target: &'a Expr, operator: Option<&'a str>, value: TypedExpr<'a>) {
+        self.walk_chain(target, Some(&ChainAssignment { target, operator, value }));
+    }
+
+    pub(super) fn walk_chain(&mut self, expr: &'a Expr, assignment: Option<&ChainAssignment<'a>>) -> ScriptType {
+        self.walk_chain_to_call(expr, None, assignment)
+    }
+
+    /// Walks a chain. `call` is a function whose first argument it is, and which may change it like a method.
+    pub(super) fn walk_chain_to_call(
+        &mut self,
+        expr: &'a Expr,
+        call: Option<(&'a FnCallExpr, Position)>,
+        assignment: Option<&ChainAssignment<'a>>,
+    ) -> ScriptType {
+        let mut links = Vec::new();
+        let root = split_chain(expr, &mut links);
+        links.extend(call.map(|(call, place)| ChainLink::Method(call, place)));
+        let receiver = TypedExpr { expr, value: self.read_value(root) };
+        let (result, changed) = self.follow_links(receiver, &links, call.is_some(), assignment);
+        if let Some((slot, changed)) = self.find_slot(root).zip(changed) {
+            self.store(slot, &changed);
+        }
+        result
+    }
+
+    fn follow_links(
+        &mut self,
+        receiver: TypedExpr<'a>,
+        links: &[ChainLink<'a>],
+        ends_with_function: bool,
+        assignment: Option<&ChainAssignment<'a>>,
+    ) -> StepResult {
+        let Some((link, rest)) = links.split_first() else {
+            let stored = assignment.map(|ChainAssignment { target, operator, value }| match operator {
+                Some(operator) => self.apply_in_place(operator, &TypedExpr { expr: target, ..receiver.clone() }, value),
+                None => value.value.clone(),
+            });
+            return (receiver.value, stored);
+        };
+        let is_replaced = rest.is_empty() && assignment.is_some_and(|assignment| assignment.operator.is_none());
+        let (expr, value) = (receiver.expr, receiver.value.clone());
+        let (name, part, place) = match *link {
+            ChainLink::Method(call, place) => {
+                let is_method = !(ends_with_function && rest.is_empty());
+                let args = call.args.iter().skip(usize::from(!is_method));
+                let args = args.map(|expr| TypedExpr { expr, value: self.read_value(expr) });
+                let site =
+                    CallSite { name: &call.name, args: [receiver].into_iter().chain(args).collect(), is_method, place };
+                let (result, changed) = self.call_function(&site);
+                let value = if rest.is_empty() { result } else { self.use_value(result, place) };
+                return (self.follow_links(TypedExpr { expr, value }, rest, ends_with_function, assignment).0, changed);
+            }
+            ChainLink::Field(name, place) if is_replaced => (Some(name.to_owned()), ScriptType::Never, place),
+            ChainLink::Field(name, place) => (Some(name.to_owned()), self.read_field(&value, name, place), place),
+            ChainLink::Index(index) => {
+                let (key, place) = (self.read_value(index), index.start_position());
+                let part = if is_replaced { ScriptType::Never } else { self.read_index(&value, &key, place) };
+                // The name may still become known.
+                if key == ScriptType::Never {
+                    return (
+                        self.follow_links(TypedExpr { expr, value: part }, rest, ends_with_function, assignment).0,
+                        None,
+                    );
+                }
+                (key.as_literal().map(str::to_owned), part, place)
+            }
+        };
+        let (result, changed) =
+            self.follow_links(TypedExpr { expr, value: part }, rest, ends_with_function, assignment);
+        let changed = changed.map(|part| match &value {
+            // A mistake in the name must not create the field.
+            ScriptType::Map(map)
+                if !is_replaced && name.as_ref().is_some_and(|name| map.find_field(name).is_none()) =>
+            {
+                value.clone()
+            }
+            ScriptType::Map(map) => map.with_field(name.as_deref(), &part, self.added_at(place)).into(),
+            ScriptType::List(item) => ScriptType::list_of(item.join(&part)),
+            other => other.without_value(),
+        });
+        (result, changed)
+    }
+
+    pub(super) fn added_at(&self, place: Position) -> FieldOrigin {
+        FieldOrigin { script: self.script_index, place, is_added: true }
+    }
+
+    fn read_index(&mut self, value: &ScriptType, key: &ScriptType, place: Position) -> ScriptType {
+        match (value, key.as_literal()) {
+            (ScriptType::Map(_), Some(name)) => self.read_field(value, name, place),
+            (ScriptType::Map(map), None) if !map.is_caught => {
+                self.expect_type(key, &TEXT, "the index of a map", place);
+                if *key == ScriptType::Never { ScriptType::Never } else { map.values().cloned().collect() }
+            }
+            (ScriptType::List(item), _) => {
+                self.expect_type(key, &INTEGER, "the index of an array", place);
+                (**item).clone()
+            }
+            (
+                ScriptType::Rows(_)
+                | ScriptType::Cluster
+                | ScriptType::Clusters
+                | ScriptType::Bool(_)
+                | ScriptType::Float(_),
+                _,
+            ) => {
+                let help =
+                    matches!(value, ScriptType::Rows(_)).then(|| "use .first(), .take(n) or .to_array()".to_owned());
+                self.report(
+                    TYPE_MISMATCH,
+                    format!("a value of the type {} has no index", value.name().unwrap_or_default()),
+                    help,
+                    place,
+                );
+                ScriptType::Never
+            }
+            _ => value.derive_unknown(),
+        }
+    }
+
+    pub(super) fn read_field(&mut self, value: &ScriptType, name: &str, place: Position) -> ScriptType {
+        if let ScriptType::Map(map) = value {
+            return map.find_field(name).unwrap_or_else(|| self.report_unknown_field(map, name, place));
+        }
+        let Some(kind) = value.name() else { return value.derive_unknown() };
+        if let Some(result) = self.functions.find_result(&format!("get${name}"), &[value]) {
+            return result;
+        }
+        let help = match (value, find_operation(name)) {
+            (ScriptType::Cluster | ScriptType::Clusters, Some(entry)) => {
+                Some(format!("this is a function: {}", call_usage(entry)))
+            }
+            _ if self.functions.find_result(name, &[value]).is_some() => Some(format!("this is a function: {name}()")),
+            _ if name.starts_with("len") || name == "count" => Some("did you mean len?".to_owned()),
+            (ScriptType::List(item) | ScriptType::Rows(item), _) if matches!(**item, ScriptType::Map(_)) => {
+                Some(format!("use a loop, and read .{name} of each item"))
+            }
+            _ => None,
+        };
+        self.report("unknown_field", format!("{kind} has no field named {name}"), help, place);
+        ScriptType::Never
+    }
+
+    pub(super) fn report_unknown_field(&mut self, map: &MapType, name: &str, place: Position) -> ScriptType {
+        // What is thrown may be a text.
+        let is_of_text = map.is_caught && self.functions.find_result(&format!("get${name}"), &[&TEXT]).is_some();
+        if is_of_text || self.script.tested_names.contains(name) {
+            return ScriptType::Never;
+        }
+        let known: Vec<_> = map.fields.keys().map(String::as_str).collect();
+        let help = suggest_name(name, &known).or_else(|| match known.is_empty() {
+            _ if name == "len" => Some("this is a function: len()".to_owned()),
+            true => None,
+            false => Some(format!("available fields: {}", known.join(", "))),
+        });
+        let owner = match &map.function {
+            _ if map.is_caught => "an error".to_owned(),
+            Some(function) => format!("this record of {function}"),
+            None => "the map".to_owned(),
+        };
+        self.report("unknown_field", format!("{owner} has no field named {name}"), help, place);
+        ScriptType::Never
+    }
+}

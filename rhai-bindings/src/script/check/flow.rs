@@ -1,0 +1,472 @@
+//! Follows the types of values through statements, variables, closures and functions. All scripts are walked again and again, until
+//! no type grows any more. Only the findings of the last walk count.
+
+use std::collections::{HashMap, HashSet};
+
+use etcdsh_core::data_source::selects_many;
+use etcdsh_core::error::{CallInterrupted, Error, find_similar_name};
+use etcdsh_core::units::escape_word;
+use rhai::{ASTFlags, Expr, FlowControl, Ident, Position, Stmt};
+
+use super::ScriptFinding;
+use super::functions::EngineFunctions;
+use super::script::{ParsedScript, ScriptFunction};
+use super::types::{BOOLEAN, ClosureType, FieldOrigin, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
+use crate::render::rhai_syntax::translate_text;
+use crate::script::engine::Interpreter;
+use crate::script::error::describe_error;
+use crate::script::predefined::PREDEFINED_VARIABLES;
+
+/// Number of walks after which a type that still grows becomes unknown.
+const MAX_WALKS: usize = 40;
+
+/// Fields of a caught error besides those that all errors of core have. Most are of Rhai's own errors.
+const MORE_ERROR_FIELDS: &str = "report thrown line position source actual requested expected function index length module property token tokens type variable";
+
+/// Code of a value of the wrong type. Operators have the same one when they run.
+pub(super) const TYPE_MISMATCH: &str = "type_mismatch";
+
+/// A place that holds a value. Variables and functions are named by the address of their declaration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ValueSlot {
+    Variable(usize),
+    Parameter(usize, usize),
+    This(usize),
+    Result(usize),
+    /// The maps that the scripts throw.
+    Thrown,
+}
+
+pub(super) fn address_of<T>(declaration: &T) -> usize {
+    std::ptr::from_ref(declaration).addr()
+}
+
+/// An expression with its type.
+#[derive(Clone)]
+pub(super) struct TypedExpr<'a> {
+    pub(super) expr: &'a Expr,
+    pub(super) value: ScriptType,
+}
+
+pub(super) struct FlowChecker<'a> {
+    pub(super) interpreter: &'a Interpreter,
+    pub(super) functions: &'a EngineFunctions,
+    /// The checked script comes last, after its imports.
+    pub(super) scripts: &'a [ParsedScript],
+    /// The script that is being walked, and its index.
+    pub(super) script: &'a ParsedScript,
+    pub(super) script_index: usize,
+    /// False in a function that a run of the checked script never calls.
+    pub(super) is_running: bool,
+    pub(super) called: HashSet<usize>,
+    slots: HashMap<ValueSlot, ScriptType>,
+    scope: Vec<(&'a str, ValueSlot)>,
+    /// The function or closure that is being walked.
+    function: Option<usize>,
+    /// The values of `break` in the loop that is being walked.
+    loop_result: ScriptType,
+    walks: usize,
+    has_grown: bool,
+    findings: Vec<ScriptFinding>,
+}
+
+/// Finds the mistakes in a script, which is the last one, and in its imports.
+pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript]) -> Vec<ScriptFinding> {
+    let Some(script) = scripts.last() else { return Vec::new() };
+    let mut checker = FlowChecker {
+        interpreter,
+        functions: &EngineFunctions::from_engine(&interpreter.engine),
+        scripts,
+        script,
+        script_index: 0,
+        is_running: true,
+        called: HashSet::new(),
+        slots: HashMap::new(),
+        scope: Vec::new(),
+        function: None,
+        loop_result: ScriptType::Never,
+        walks: 0,
+        has_grown: false,
+        findings: Vec::new(),
+    };
+    checker.walk_until_stable();
+    // A function without a known call may get anything.
+    for (slot, value) in &mut checker.slots {
+        if matches!(slot, ValueSlot::Parameter(..) | ValueSlot::This(_)) && *value == ScriptType::Never {
+            *value = ScriptType::Any;
+        }
+    }
+    checker.walk_until_stable();
+    checker.findings
+}
+
+/// Findings.
+impl FlowChecker<'_> {
+    pub(super) fn report(&mut self, code: &'static str, problem: String, help: Option<String>, place: Position) {
+        self.findings.push(ScriptFinding { source: self.script.source.clone(), code, problem, help, place });
+    }
+
+    pub(super) fn report_error(&mut self, error: impl Into<Error>, place: Position) {
+        let error = error.into();
+        let help = error.help().map(|help| translate_text(&help));
+        self.report(error.code(), translate_text(&error.to_string()), help, place);
+    }
+
+    /// Reports a value whose type is certain, and not the expected one.
+    pub(super) fn expect_type(&mut self, value: &ScriptType, expected: &ScriptType, what: &str, place: Position) {
+        if let Some((found, expected)) = value.name().zip(expected.name()).filter(|(found, expected)| found != expected)
+        {
+            let help = (expected == "bool").then(|| "compare it with a value, such as != () or > 0".to_owned());
+            self.report(TYPE_MISMATCH, format!("{what} should be of the type {expected}, not {found}"), help, place);
+        }
+    }
+
+    /// Reports the use of a result that does not exist, and returns the type to go on with.
+    pub(super) fn use_value(&mut self, value: ScriptType, place: Position) -> ScriptType {
+        match value {
+            ScriptType::Nothing(Some(function)) => {
+                let help = match self.script.find_functions(&function).next() {
+                    Some(_) => "end the function with its result, or use return",
+                    None if self.functions.changes_in_place(&function) => {
+                        "it changes the value in place: call it on a variable in a statement of its own, then use the variable"
+                    }
+                    None => "call it in a statement of its own",
+                };
+                self.report(
+                    "no_result",
+                    format!("{function} returns nothing, but its result is used"),
+                    Some(help.to_owned()),
+                    place,
+                );
+                ScriptType::Never
+            }
+            ScriptType::Nothing(None) => ScriptType::Unit,
+            value => value,
+        }
+    }
+}
+
+/// Returns help that names the most similar name.
+pub(super) fn suggest_name(name: &str, known: &[&str]) -> Option<String> {
+    let same_letters = known.iter().find(|known| known.eq_ignore_ascii_case(name)).map(|known| (*known).to_owned());
+    let near = same_letters.or_else(|| find_similar_name(name, known)).filter(|near| near != name);
+    near.map(|near| format!("did you mean {}?", escape_word(&near)))
+}
+
+/// Variables and functions.
+impl<'a> FlowChecker<'a> {
+    fn walk_until_stable(&mut self) {
+        self.walks = 0;
+        loop {
+            let called = self.called.len();
+            (self.has_grown, self.walks, self.findings) = (false, self.walks + 1, Vec::new());
+            for (index, script) in self.scripts.iter().enumerate().rev() {
+                (self.script, self.script_index, self.is_running) = (script, index, true);
+                self.walk_block(&script.statements);
+                let is_library = index + 1 < self.scripts.len();
+                for function in script.functions.iter().filter(|function| !function.is_closure()) {
+                    self.is_running =
+                        self.called.contains(&address_of(function)) || (!is_library && script.statements.is_empty());
+                    self.walk_function(function, 0);
+                }
+            }
+            if !self.has_grown && called == self.called.len() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn load(&self, slot: ValueSlot) -> ScriptType {
+        self.slots.get(&slot).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn store(&mut self, slot: ValueSlot, value: &ScriptType) {
+        let stored = self.slots.entry(slot).or_default();
+        let joined = stored.join(value);
+        if joined != *stored {
+            *stored = if self.walks > MAX_WALKS || joined.is_too_large() { ScriptType::Any } else { joined };
+            self.has_grown = true;
+        }
+    }
+
+    fn declare(&mut self, name: &'a str, declaration: usize, value: &ScriptType) {
+        // With `f!()`, a function may change any variable.
+        self.store(ValueSlot::Variable(declaration), if self.script.shares_scope { &ScriptType::Any } else { value });
+        self.scope.push((name, ValueSlot::Variable(declaration)));
+    }
+
+    /// Returns the slot of a variable or of `this`.
+    pub(super) fn find_slot(&self, expr: &Expr) -> Option<ValueSlot> {
+        match expr {
+            Expr::Variable(variable, ..) if variable.2.is_empty() => {
+                self.scope.iter().rfind(|(name, _)| *name == variable.1.as_str()).map(|(_, slot)| *slot)
+            }
+            Expr::ThisPtr(_) => self.function.map(ValueSlot::This),
+            _ => None,
+        }
+    }
+
+    fn read_unscoped(&mut self, name: &str, place: Position) -> ScriptType {
+        match name {
+            "etcd" if selects_many(&self.interpreter.session.setup.flags) => ScriptType::Clusters,
+            "etcd" => ScriptType::Cluster,
+            "args" => ScriptType::list_of(TEXT),
+            "opts" => ScriptType::open_map(TEXT),
+            "script_path" => TEXT,
+            _ if self.script.find_functions(name).next().is_some() => self.point_to_function(name),
+            _ if self.script.tested_names.contains(name) || (self.script.shares_scope && self.function.is_some()) => {
+                ScriptType::Any
+            }
+            _ => {
+                let visible =
+                    PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).chain(self.scope.iter().map(|(name, _)| *name));
+                let mut known: Vec<_> = visible.collect();
+                known.sort_unstable();
+                known.dedup();
+                let help = match self.script.find_global(name) {
+                    Some(Stmt::Var(_, flags, _)) if flags.intersects(ASTFlags::CONSTANT) && self.function.is_some() => {
+                        Some(format!("a function sees only its parameters; write global::{name}"))
+                    }
+                    _ if self.script.variables.contains(name) => {
+                        Some("it is defined outside this scope; a function sees only its parameters".to_owned())
+                    }
+                    _ => suggest_name(name, &known),
+                };
+                self.report("unknown_variable", format!("there is no variable named {name}"), help, place);
+                ScriptType::Never
+            }
+        }
+    }
+
+    /// Returns the type of a pointer to a function of the script.
+    pub(super) fn point_to_function(&mut self, name: &str) -> ScriptType {
+        let functions: Vec<_> = self.script.find_functions(name).collect();
+        self.called.extend(functions.iter().filter(|_| self.is_running).map(|function| address_of(*function)));
+        match functions.as_slice() {
+            [only] => ScriptType::Closure(ClosureType { function: address_of(*only), params: only.params.len() }),
+            _ => ScriptType::Any,
+        }
+    }
+
+    /// Walks a function. A closure sees the variables around it, so its first parameters, which capture them, are left out.
+    fn walk_function(&mut self, function: &'a ScriptFunction, captured: usize) -> ScriptType {
+        let (id, variables) = (address_of(function), self.scope.len());
+        let params = function.params.get(captured..).unwrap_or_default();
+        for (index, name) in params.iter().enumerate() {
+            self.slots.entry(ValueSlot::Parameter(id, index)).or_default();
+            self.scope.push((name, ValueSlot::Parameter(id, index)));
+        }
+        self.slots.entry(ValueSlot::This(id)).or_default();
+        let outer = self.function.replace(id);
+        let result = self.walk_block(&function.body);
+        self.store(ValueSlot::Result(id), &result);
+        self.function = outer;
+        self.scope.truncate(variables);
+        ScriptType::Closure(ClosureType { function: id, params: params.len() })
+    }
+
+    fn walk_closure(&mut self, pointer: &Expr, captured: usize) -> Option<ScriptType> {
+        let Expr::DynamicConstant(pointer, _) = pointer else { return None };
+        let script = self.script;
+        let function = script.functions.iter().find(|function| {
+            pointer
+                .read_lock::<rhai::FnPtr>()
+                .is_some_and(|pointer| pointer.fn_name() == function.name && function.is_closure())
+        });
+        Some(self.walk_function(function?, captured))
+    }
+}
+
+/// Statements and expressions.
+impl<'a> FlowChecker<'a> {
+    fn walk_block(&mut self, statements: &'a [Stmt]) -> ScriptType {
+        // This is how Rhai writes a closure that captures variables.
+        if let [Stmt::Share(captured), Stmt::Expr(curry)] = statements
+            && let Expr::FnCall(curry, _) = &**curry
+            && let Some(closure) = curry.args.first().and_then(|pointer| self.walk_closure(pointer, captured.len()))
+        {
+            return closure;
+        }
+        let (variables, mut result) = (self.scope.len(), ScriptType::Nothing(None));
+        for (index, statement) in statements.iter().enumerate() {
+            result = self.walk_statement(statement);
+            if matches!(result, ScriptType::Rows(_))
+                && index + 1 < statements.len()
+                && super::chains::ends_with_map(statement)
+            {
+                let help = "use a for loop, or read the result with .to_array()".to_owned();
+                self.report(
+                    "unused_result",
+                    "this closure never runs, because nothing reads the rows".to_owned(),
+                    Some(help),
+                    statement.position(),
+                );
+            }
+        }
+        self.scope.truncate(variables);
+        result
+    }
+
+    fn walk_statement(&mut self, statement: &'a Stmt) -> ScriptType {
+        match statement {
+            Stmt::Expr(expr) => return self.walk_expression(expr),
+            Stmt::FnCall(call, place) => return self.walk_call(call, *place),
+            Stmt::Block(block) => return self.walk_block(block.statements()),
+            Stmt::Switch(parts, place) => return self.walk_switch(&parts.0, &parts.1, *place),
+            Stmt::If(flow, _) => {
+                self.walk_condition(&flow.expr);
+                return self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
+            }
+            Stmt::While(flow, _) | Stmt::Do(flow, ..) => {
+                self.walk_condition(&flow.expr);
+                return self.walk_loop(flow);
+            }
+            Stmt::For(parts, _) => return self.walk_for(&parts.0, parts.1.as_ref(), &parts.2),
+            Stmt::TryCatch(flow, _) => return self.walk_try(flow),
+            Stmt::Var(var, ..) => {
+                let value = self.read_value(&var.1);
+                // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
+                if matches!(&var.1, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
+                    self.use_value(ScriptType::Nothing(Some("exit".into())), var.1.position());
+                }
+                self.declare(&var.0.name, address_of(statement), &value);
+            }
+            Stmt::Assignment(parts) => {
+                let value = TypedExpr { expr: &parts.1.rhs, value: self.read_value(&parts.1.rhs) };
+                self.walk_assignment(&parts.1.lhs, parts.0.get_op_assignment_info().map(|info| info.5), value);
+            }
+            Stmt::BreakLoop(value, ..) => {
+                let value = value.as_ref().map(|value| self.walk_expression(value)).unwrap_or_default();
+                self.loop_result = self.loop_result.join(&value);
+                return ScriptType::Never;
+            }
+            Stmt::Return(value, flags, _) => {
+                let value = value.as_ref().map_or(ScriptType::Nothing(None), |value| self.walk_expression(value));
+                match (flags.intersects(ASTFlags::BREAK), self.function, &value) {
+                    (true, _, ScriptType::Map(map)) if !map.is_caught => self.store(ValueSlot::Thrown, &value),
+                    (false, Some(function), _) => self.store(ValueSlot::Result(function), &value),
+                    _ => {}
+                }
+                return ScriptType::Never;
+            }
+            Stmt::Import(import, _) => drop(self.read_value(&import.0)),
+            _ => {}
+        }
+        ScriptType::Nothing(None)
+    }
+
+    fn walk_loop(&mut self, flow: &'a FlowControl) -> ScriptType {
+        let outer = std::mem::replace(&mut self.loop_result, ScriptType::Nothing(None));
+        self.walk_block(flow.body.statements());
+        std::mem::replace(&mut self.loop_result, outer)
+    }
+
+    fn walk_for(&mut self, variable: &'a Ident, counter: Option<&'a Ident>, flow: &'a FlowControl) -> ScriptType {
+        let item = match self.read_value(&flow.expr) {
+            ScriptType::List(item) | ScriptType::Rows(item) => (*item).clone(),
+            ScriptType::Range | ScriptType::Blob => INTEGER,
+            ScriptType::Text(_) => ScriptType::Any,
+            other => {
+                if let Some(found) = other.name() {
+                    let help = if found == "map" {
+                        "loop over one of its fields, .keys() or .values()"
+                    } else {
+                        "loop over an array or a range"
+                    };
+                    self.report(
+                        TYPE_MISMATCH,
+                        format!("cannot loop over a value of the type {found}"),
+                        Some(help.to_owned()),
+                        flow.expr.start_position(),
+                    );
+                }
+                other.derive_unknown()
+            }
+        };
+        let variables = self.scope.len();
+        self.declare(&variable.name, address_of(variable), &item);
+        counter.into_iter().for_each(|counter| self.declare(&counter.name, address_of(counter), &INTEGER));
+        let result = self.walk_loop(flow);
+        self.scope.truncate(variables);
+        result
+    }
+
+    fn walk_try(&mut self, flow: &'a FlowControl) -> ScriptType {
+        let (tried, variables) = (self.walk_block(flow.body.statements()), self.scope.len());
+        if let Expr::Variable(variable, ..) = &flow.expr {
+            self.declare(&variable.1, address_of(&flow.expr), &self.describe_caught());
+        }
+        let result = tried.join(&self.walk_block(flow.branch.statements()));
+        self.scope.truncate(variables);
+        result
+    }
+
+    /// Returns the type of the variable of `catch`.
+    fn describe_caught(&self) -> ScriptType {
+        let mut caught = match self.load(ValueSlot::Thrown) {
+            ScriptType::Map(thrown) => thrown.without_field(None),
+            _ => MapType::default(),
+        };
+        let of_core = describe_error(&CallInterrupted.into(), &str::to_owned);
+        let of_core =
+            of_core.iter().map(|(name, sample)| (name.as_str(), ScriptType::from_value(sample).without_value()));
+        for (name, value) in of_core.chain(MORE_ERROR_FIELDS.split(' ').map(|name| (name, ScriptType::Any))) {
+            let field = caught.fields.entry(name.to_owned()).or_default();
+            field.value = match (name, value) {
+                // Comparisons know the codes that the script throws itself.
+                ("code", _) => ScriptType::Text(TextType::ErrorCode),
+                ("sent", _) => field.value.join(&ScriptType::Text(TextType::Choice(&["never", "maybe", "answered"]))),
+                (_, ScriptType::Unit) => field.value.join(&TEXT),
+                (_, value) => field.value.join(&value),
+            };
+        }
+        MapType { is_caught: true, ..caught }.into()
+    }
+
+    pub(super) fn walk_condition(&mut self, condition: &'a Expr) {
+        let value = self.read_value(condition);
+        self.expect_type(&value, &BOOLEAN, "a condition", condition.start_position());
+    }
+
+    /// Walks an expression whose value is used.
+    pub(super) fn read_value(&mut self, expr: &'a Expr) -> ScriptType {
+        let value = self.walk_expression(expr);
+        self.use_value(value, super::chains::find_last_position(expr))
+    }
+
+    pub(super) fn walk_expression(&mut self, expr: &'a Expr) -> ScriptType {
+        match expr {
+            Expr::Variable(variable, _, place) => match (self.find_slot(expr), variable.2.path.as_slice()) {
+                (Some(slot), _) => self.load(slot),
+                (None, []) => self.read_unscoped(&variable.1, *place),
+                (None, [module]) => self.read_module_variable(module, &variable.1),
+                _ => ScriptType::Any,
+            },
+            Expr::ThisPtr(_) => self.find_slot(expr).map_or(ScriptType::Any, |slot| self.load(slot)),
+            Expr::Stmt(block) => self.walk_block(block.statements()),
+            Expr::FnCall(call, place) => self.walk_call(call, *place),
+            Expr::Dot(..) | Expr::Index(..) => self.walk_chain(expr, None),
+            Expr::Array(items, _) => ScriptType::list_of(items.iter().map(|item| self.read_value(item)).collect()),
+            Expr::Map(fields, _) => {
+                let mut map = MapType::default();
+                for (name, value) in &fields.0 {
+                    let origin = Some(FieldOrigin { script: self.script_index, place: name.pos, is_added: false });
+                    map.fields.insert(name.name.to_string(), FieldType { value: self.read_value(value), origin });
+                }
+                map.into()
+            }
+            Expr::InterpolatedString(parts, _) => {
+                parts.iter().for_each(|part| drop(self.read_value(part)));
+                TEXT
+            }
+            Expr::And(conditions, _) | Expr::Or(conditions, _) => {
+                conditions.iter().for_each(|condition| self.walk_condition(condition));
+                BOOLEAN
+            }
+            Expr::Coalesce(values, _) => values.iter().map(|value| self.walk_expression(value)).collect(),
+            _ => self.walk_closure(expr, 0).unwrap_or_else(|| {
+                expr.get_literal_value(None).map_or(ScriptType::Any, |value| ScriptType::from_value(&value))
+            }),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Finds mistakes in scripts without running them. `flow` follows the `types` of values through a script, beginning with the cards
+//! of the operations. Only a mistake that is certain for the types that it knows is reported.
+
+mod arguments;
+mod calls;
+mod chains;
+mod flow;
+mod functions;
+mod operators;
+mod script;
+mod types;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use etcdsh_core::text_file::read_text;
+use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
+
+#[cfg(test)]
+pub(crate) use self::operators::ERROR_CODES;
+use self::script::{ParsedScript, ScriptImport};
+use crate::script::engine::{Interpreter, ScriptFailure};
+use crate::script::report::wrong_character_help;
+use crate::script::resolver::{ScriptModuleResolver, missing_module_message};
+
+/// Code of a call that needs a grant which the session lacks.
+pub const NOT_ALLOWED: &str = "not_allowed";
+/// Code of a syntax error.
+pub const SYNTAX: &str = "syntax";
+
+/// A mistake in a script.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScriptFinding {
+    /// Name of the script.
+    pub source: String,
+    /// Code of the mistake. Codes never change.
+    pub code: &'static str,
+    /// Description.
+    pub problem: String,
+    /// Suggested correction.
+    pub help: Option<String>,
+    /// Position in the script.
+    pub place: Position,
+}
+
+/// Prepares an engine for [`lint_script`]. The optimizer would remove unreachable code together with its mistakes.
+pub fn keep_all_code(engine: &mut Engine) {
+    engine.set_optimization_level(OptimizationLevel::None);
+}
+
+/// Finds mistakes in a script and its imports. Nothing is run or connected.
+pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<ScriptFinding> {
+    let script = Some(source).filter(|source| interpreter.session.setup.places.cwd.join(source).is_file());
+    let resolver =
+        ScriptModuleResolver::for_script(&interpreter.session.setup, script, Arc::clone(&interpreter.sources));
+    let mut loader = ScriptLoader {
+        interpreter,
+        resolver,
+        modules: HashMap::new(),
+        loading: Vec::new(),
+        scripts: Vec::new(),
+        findings: Vec::new(),
+    };
+    loader.load_script(source, text);
+    let mut findings = loader.findings;
+    findings.extend(flow::find_mistakes(interpreter, &loader.scripts));
+    findings.sort_by_key(|found| {
+        (found.source != source, found.source.clone(), found.place.line(), found.place.position())
+    });
+    findings.dedup();
+    findings
+}
+
+/// Loads a script with its imports.
+struct ScriptLoader<'a> {
+    interpreter: &'a Interpreter,
+    resolver: ScriptModuleResolver,
+    /// Indices of imported modules by path; `None` if the module has a syntax error or could not be read.
+    modules: HashMap<PathBuf, Option<usize>>,
+    /// Modules being loaded, outermost first.
+    loading: Vec<PathBuf>,
+    scripts: Vec<ParsedScript>,
+    findings: Vec<ScriptFinding>,
+}
+
+impl ScriptLoader<'_> {
+    /// Loads a script after its imports, and returns its index.
+    fn load_script(&mut self, source: &str, text: &str) -> Option<usize> {
+        let ast = match self.interpreter.compile(source, text) {
+            Ok(ast) => ast,
+            Err(ScriptFailure::Syntax { error, .. }) => {
+                let help = wrong_character_help(error.err_type());
+                self.add_finding(source, SYNTAX, error.err_type().to_string(), help, error.position());
+                return None;
+            }
+            Err(_) => return None,
+        };
+        let mut script = ParsedScript::from_ast(source, &ast);
+        for at in 0..script.imports.len() {
+            let module = script.imports.get(at).and_then(|import| self.load_import(source, import));
+            if let Some(import) = script.imports.get_mut(at) {
+                import.module = module;
+            }
+        }
+        self.scripts.push(script);
+        Some(self.scripts.len() - 1)
+    }
+
+    fn load_import(&mut self, source: &str, import: &ScriptImport) -> Option<usize> {
+        let path = import.path.as_deref()?;
+        let (file, name) = match self.resolver.find_module(Some(source), path, import.place) {
+            Ok(found) => found,
+            Err(error) => {
+                let problem = match *error {
+                    EvalAltResult::ErrorRuntime(problem, _) => problem.to_string(),
+                    _ => missing_module_message(path),
+                };
+                self.add_finding(source, "cannot_import", problem, None, import.place);
+                return None;
+            }
+        };
+        if let Some(known) = self.modules.get(&file) {
+            return *known;
+        }
+        if self.loading.contains(&file) {
+            // An import inside a function runs after loading, so it is not circular.
+            if import.at_once {
+                let problem = format!("cannot import {path:?}: it would import itself");
+                self.add_finding(source, "cannot_import", problem, None, import.place);
+            }
+            return None;
+        }
+        self.loading.push(file.clone());
+        let module = self.load_script_file(source, import, &file, &name);
+        self.loading.pop();
+        self.modules.insert(file, module);
+        module
+    }
+
+    fn load_script_file(&mut self, source: &str, import: &ScriptImport, file: &Path, name: &str) -> Option<usize> {
+        match read_text(file) {
+            Ok(text) => self.load_script(name, &text),
+            Err(error) => {
+                self.add_finding(source, "cannot_import", format!("cannot import {name}: {error}"), None, import.place);
+                None
+            }
+        }
+    }
+
+    fn add_finding(
+        &mut self,
+        source: &str,
+        code: &'static str,
+        problem: String,
+        help: Option<String>,
+        place: Position,
+    ) {
+        self.findings.push(ScriptFinding { source: source.to_owned(), code, problem, help, place });
+    }
+}

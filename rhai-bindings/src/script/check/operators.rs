@@ -1,0 +1,331 @@
+//! Checks operators and `switch`. The engine applies an operator to samples of the types, so `check` has no rules of its own for
+//! sizes, durations and times. A word that is compared with a column or a code must be one that can occur.
+
+use std::sync::LazyLock;
+
+use rhai::{Array, Dynamic, EvalAltResult, Expr, FnCallExpr, INT, Map, Position, Scope, Stmt, SwitchCasesCollection};
+
+use super::calls::{list_written_items, merge_maps};
+use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name};
+use super::types::{BOOLEAN, INTEGER, ScriptType, TEXT, TextType};
+use crate::script::quantities::{NumberUnit, read_time};
+
+/// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it complete.
+pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let rows = include_str!("../../../../docs/errors.md").lines();
+    let mut codes: Vec<_> = rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
+    codes.dedup();
+    codes
+});
+
+/// Limit for the words that a help lists.
+const MAX_LISTED_WORDS: usize = 12;
+
+/// The problem and the help of an operator or conversion that fails.
+type SampleFailure = (String, Option<String>);
+
+/// Returns values that stand for all of a type; none if the type is not certain.
+fn list_samples(value: &ScriptType) -> Vec<Dynamic> {
+    const NUMBER: INT = 1_000_000_000;
+    const TIME: &str = "2026-01-01T00:00:00Z";
+    match value {
+        _ if value.name().is_none() => Vec::new(),
+        ScriptType::Bool(_) => vec![true.into()],
+        ScriptType::Int(number, Some(unit)) => vec![unit.to_number(number.unwrap_or(NUMBER))],
+        ScriptType::Int(Some(number), None) => vec![(*number).into()],
+        ScriptType::Int(None, None) => {
+            vec![
+                NUMBER.into(),
+                (NUMBER * NUMBER).into(),
+                NumberUnit::Bytes.to_number(NUMBER),
+                NumberUnit::Nanoseconds.to_number(NUMBER),
+            ]
+        }
+        ScriptType::Float(number) => vec![number.unwrap_or(1e18).into()],
+        ScriptType::Text(TextType::Literals(texts)) => texts.iter().cloned().map(Dynamic::from).collect(),
+        ScriptType::Text(TextType::Time) => vec![TIME.into()],
+        ScriptType::Text(TextType::Unknown | TextType::KeyBytes) => ["a", "1s", "1kB", TIME].map(Dynamic::from).into(),
+        ScriptType::Text(_) => vec!["a".into()],
+        ScriptType::Char => vec!['a'.into()],
+        ScriptType::List(_) => vec![Array::new().into()],
+        ScriptType::Map(_) => vec![Map::new().into()],
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the group of types whose values can be equal, or be ordered.
+fn find_group(value: &ScriptType) -> Option<&'static str> {
+    value.name().map(|name| match name {
+        "int" | "float" => "number",
+        "string" | "char" | "blob" => "text",
+        other => other,
+    })
+}
+
+impl<'a> FlowChecker<'a> {
+    pub(super) fn walk_operator(&mut self, call: &'a FnCallExpr, place: Position) -> ScriptType {
+        let is_test = matches!(call.name.as_str(), "==" | "!=") && call.args.iter().any(Expr::is_unit);
+        let mut read =
+            |expr| TypedExpr { expr, value: if is_test { self.walk_expression(expr) } else { self.read_value(expr) } };
+        let args: Vec<_> = call.args.iter().map(&mut read).collect();
+        match (call.name.as_str(), args.as_slice()) {
+            ("!", [condition]) => {
+                self.expect_type(&condition.value, &BOOLEAN, "a condition", condition.expr.start_position());
+                BOOLEAN
+            }
+            (_, [number]) if find_group(&number.value) == Some("number") => match number.value {
+                ScriptType::Int(..) => INTEGER,
+                _ => ScriptType::Float(None),
+            },
+            (".." | "..=", [from, to]) => {
+                [from, to]
+                    .into_iter()
+                    .for_each(|end| self.expect_type(&end.value, &INTEGER, "the end of a range", place));
+                ScriptType::Range
+            }
+            ("==" | "!=", [left, right]) => {
+                self.inspect_equality(left, right, place);
+                BOOLEAN
+            }
+            ("<" | "<=" | ">" | ">=", [left, right]) => {
+                let groups = [find_group(&left.value), find_group(&right.value)];
+                if groups.iter().all(|group| matches!(group, Some("number" | "text"))) {
+                    self.apply_operator(&call.name, left, right, place);
+                } else if groups.iter().all(Option::is_some) && groups.first() != groups.last() {
+                    self.report_never_equal(left, right, "cannot be ordered against", place);
+                }
+                BOOLEAN
+            }
+            (operator, [left, right]) => self.apply_operator(operator, left, right, place),
+            (_, args) => args.iter().map(|arg| arg.value.derive_unknown()).collect(),
+        }
+    }
+
+    /// Returns the type of a variable after `+=` or its like.
+    pub(super) fn apply_in_place(
+        &mut self,
+        operator: &str,
+        target: &TypedExpr<'a>,
+        value: &TypedExpr<'a>,
+    ) -> ScriptType {
+        match (operator, &target.value, &value.value) {
+            ("+", ScriptType::List(_), ScriptType::List(_)) => value.value.clone(),
+            ("+", ScriptType::List(_), item) => ScriptType::list_of(item.clone()),
+            _ => self.apply_operator(operator, target, value, value.expr.start_position()),
+        }
+    }
+
+    fn apply_operator(
+        &mut self,
+        operator: &str,
+        left: &TypedExpr<'a>,
+        right: &TypedExpr<'a>,
+        place: Position,
+    ) -> ScriptType {
+        let (a, b) = (&left.value, &right.value);
+        let (lefts, rights) = (list_samples(a), list_samples(b));
+        match (operator, a, b) {
+            ("+", ScriptType::List(_), ScriptType::List(_)) => return a.join(b),
+            ("+", ScriptType::Map(map), ScriptType::Map(_)) => return merge_maps(map, b),
+            (_, ScriptType::Never, _) | (_, _, ScriptType::Never) => return ScriptType::Never,
+            ("+", ScriptType::Text(TextType::Name | TextType::Choice(_)), _) => return TEXT,
+            ("+", ScriptType::Text(TextType::KeyBytes), _) | ("+", _, ScriptType::Text(TextType::KeyBytes)) => {
+                return ScriptType::Any;
+            }
+            _ if lefts.is_empty() || rights.is_empty() => return ScriptType::Any,
+            _ => {}
+        }
+        let is_exact = a.is_literal() && b.is_literal() && lefts.len() * rights.len() == 1;
+        let (expression, mut result, mut failure, mut has_worked) =
+            (format!("a {operator} b"), ScriptType::Never, None, false);
+        // Among many literals, some show what the operator does.
+        for (a, b) in lefts.iter().take(4).flat_map(|a| rights.iter().take(4).map(move |b| (a, b))) {
+            match self.evaluate_sample(&expression, a, b) {
+                Ok(value) => {
+                    has_worked = true;
+                    result = result.join(&value.map(|value| describe_sample(&value, is_exact)).unwrap_or_default());
+                }
+                Err(problem) => failure = failure.or(Some(problem)),
+            }
+        }
+        if let Some((problem, help)) = failure.filter(|_| !has_worked) {
+            let names = (a.name().unwrap_or_default(), b.name().unwrap_or_default());
+            let text = [a, b]
+                .into_iter()
+                .find(|value| matches!(value, ScriptType::Text(text) if !matches!(text, TextType::Literals(_))));
+            let problem = match text {
+                _ if problem.is_empty() => format!("{operator} does not take ({}, {})", names.0, names.1),
+                // The message would quote the sample.
+                Some(ScriptType::Text(TextType::Time)) if problem.contains("2026-01-01") => {
+                    "a number that is no time meets a time".to_owned()
+                }
+                Some(_) if problem.contains("\"a\"") => {
+                    "a number meets a text that is no size, duration or time".to_owned()
+                }
+                _ => problem,
+            };
+            self.report(TYPE_MISMATCH, problem, help, place);
+        }
+        result
+    }
+
+    /// Evaluates an expression of `a` and `b`. An overflow or a division by zero says nothing about their types, and has no value.
+    fn evaluate_sample(&self, expression: &str, a: &Dynamic, b: &Dynamic) -> Result<Option<Dynamic>, SampleFailure> {
+        let mut scope = Scope::new();
+        scope.push_dynamic("a", a.clone()).push_dynamic("b", b.clone());
+        match self.interpreter.engine.eval_expression_with_scope(&mut scope, expression).map_err(|error| *error) {
+            Ok(value) => Ok(Some(value)),
+            Err(EvalAltResult::ErrorFunctionNotFound(..)) => Err((String::new(), None)),
+            Err(EvalAltResult::ErrorRuntime(error, _)) => {
+                let error = error.try_cast::<Map>().unwrap_or_default();
+                let text = |name: &str| error.get(name).filter(|text| text.is_string()).map(ToString::to_string);
+                Err((text("message").unwrap_or_default(), text("hint")))
+            }
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Checks a text that is written in a call such as `parse_duration("1d")`.
+    pub(super) fn inspect_conversion(&mut self, function: &str, text: &Dynamic, place: Position) {
+        if let Err((problem, help)) = self.evaluate_sample(&format!("{function}(a)"), text, text) {
+            self.report("invalid_argument", problem, help, place);
+        }
+    }
+
+    fn inspect_equality(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, place: Position) {
+        self.inspect_word(&left.value, &right.value, right.expr.start_position());
+        self.inspect_word(&right.value, &left.value, left.expr.start_position());
+        // A variable or parameter with a written value may be meant for several types.
+        let is_written = |side: &TypedExpr<'_>| side.value.is_literal() && !matches!(side.expr, Expr::Dot(..));
+        let differ = find_group(&left.value).zip(find_group(&right.value)).is_some_and(|(left, right)| left != right);
+        if differ && !(is_written(left) && is_written(right)) {
+            self.report_never_equal(left, right, "is never equal to", place);
+        }
+    }
+
+    fn report_never_equal(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, verb: &str, place: Position) {
+        let (left, right) = (left.value.name().unwrap_or_default(), right.value.name().unwrap_or_default());
+        let has = |names: &[&str]| names.contains(&left) || names.contains(&right);
+        let help = match (has(&["int", "float"]), has(&["string"])) {
+            (true, true) => {
+                Some("== converts nothing: use < or >, or convert the text with to_int, parse_size or parse_duration")
+            }
+            (true, false) if has(&["array", "Rows"]) => Some("compare its .len()"),
+            (false, true) if has(&["bool"]) => Some("write true or false without quotes"),
+            _ => None,
+        };
+        self.report(
+            TYPE_MISMATCH,
+            format!("a value of the type {left} {verb} one of the type {right}"),
+            help.map(str::to_owned),
+            place,
+        );
+    }
+
+    /// Checks `value in list`.
+    pub(super) fn inspect_membership(&mut self, value: &TypedExpr<'a>, list: &TypedExpr<'a>, item: &ScriptType) {
+        self.inspect_word(item, &value.value, value.expr.start_position());
+        let ScriptType::Text(TextType::Literals(words)) = item else { return };
+        let items = list_written_items(list.expr);
+        for word in words.iter() {
+            let written =
+                items.iter().find(|item| matches!(item, Expr::StringConstant(text, _) if text == word.as_str()));
+            self.inspect_word(
+                &value.value,
+                &ScriptType::from_literal(word),
+                written.unwrap_or(&list.expr).start_position(),
+            );
+        }
+    }
+
+    /// Reports a written word that a column or a code can never be.
+    fn inspect_word(&mut self, subject: &ScriptType, word: &ScriptType, place: Position) {
+        let Some(word) = word.as_literal().filter(|word| !word.is_empty()) else { return };
+        let own_codes = match self.load(ValueSlot::Thrown) {
+            ScriptType::Map(thrown) => thrown.find_field("code").unwrap_or_default(),
+            _ => ScriptType::Never,
+        };
+        let mut known = match subject {
+            ScriptType::Text(TextType::Choice(words)) => words.to_vec(),
+            ScriptType::Text(TextType::ErrorCode) => ERROR_CODES.clone(),
+            _ => return,
+        };
+        let is_code = *subject == ScriptType::Text(TextType::ErrorCode);
+        match &own_codes {
+            ScriptType::Text(TextType::Literals(codes)) if is_code => known.extend(codes.iter().map(String::as_str)),
+            ScriptType::Text(TextType::ErrorCode | TextType::Choice(_)) | ScriptType::Never => {}
+            // The script throws codes that it computes.
+            _ if is_code => return,
+            _ => {}
+        }
+        if known.contains(&word) {
+            return;
+        }
+        let help = suggest_name(word, &known).unwrap_or_else(|| match known.len() {
+            ..=MAX_LISTED_WORDS => format!("it is one of {}", known.join(", ")),
+            _ => "docs/errors.md lists all codes".to_owned(),
+        });
+        let (code, problem) = match is_code {
+            true => ("unknown_code", format!("there is no error code {word:?}")),
+            false => ("unknown_word", format!("this value is never {word:?}")),
+        };
+        self.report(code, problem, Some(help), place);
+    }
+
+    pub(super) fn walk_switch(
+        &mut self,
+        subject: &'a Expr,
+        cases: &'a SwitchCasesCollection,
+        place: Position,
+    ) -> ScriptType {
+        let value = self.read_value(subject);
+        let is_other_type = find_group(&value).is_some_and(|group| group != "text") && !value.is_literal();
+        if is_other_type || matches!(value, ScriptType::Text(TextType::Choice(_) | TextType::ErrorCode)) {
+            for (word, at) in self.find_case_words(cases, place) {
+                let word = ScriptType::from_literal(&word);
+                self.inspect_word(&value, &word, at);
+                self.expect_type(&word, &value, "this case", at);
+            }
+        }
+        let mut result = if cases.def_case.is_some() { ScriptType::Never } else { ScriptType::Nothing(None) };
+        for case in &cases.expressions {
+            self.walk_condition(&case.lhs);
+            result = result.join(&self.walk_expression(&case.rhs));
+        }
+        result
+    }
+
+    /// Finds the texts of the cases of a `switch`. Its tree has only their hashes, so the source is searched for texts that have them.
+    fn find_case_words(&self, cases: &SwitchCasesCollection, switch: Position) -> Vec<(String, Position)> {
+        let is_case = |word: &str| {
+            let sample = self.interpreter.engine.compile(format!("switch 0 {{ {word:?} => 0 }}"));
+            matches!(sample.as_ref().map(|sample| sample.statements()), Ok([Stmt::Switch(sample, _)])
+                if sample.1.cases.keys().all(|hash| cases.cases.contains_key(hash)))
+        };
+        let last_line = cases.expressions.iter().filter_map(|case| case.rhs.start_position().line()).max();
+        let mut words: Vec<(String, Position)> = Vec::new();
+        for number in switch.line().zip(last_line).into_iter().flat_map(|(first, last)| first..=last) {
+            let line = self.interpreter.sources.find_line(&self.script.source, number).unwrap_or_default();
+            for (start, _) in line.match_indices('"') {
+                let (before, after) = line.split_at(start);
+                let Some((word, rest)) = after.get(1..).and_then(|after| after.split_once('"')) else { continue };
+                let ends_case = rest.trim().is_empty()
+                    || ["=>", "|", "if ", "//"].iter().any(|end| rest.trim_start().starts_with(end));
+                if ends_case && words.iter().all(|(known, _)| known != word) && is_case(word) {
+                    let short = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
+                    words.push((word.to_owned(), Position::new(short(number), short(before.chars().count() + 1))));
+                }
+            }
+        }
+        words
+    }
+}
+
+/// Returns the type of the result of an operator. Its value only counts if the operands were the real ones.
+fn describe_sample(value: &Dynamic, is_exact: bool) -> ScriptType {
+    match ScriptType::from_value(value) {
+        ScriptType::Text(_) if read_time(&value.to_string()).is_some() => ScriptType::Text(TextType::Time),
+        known @ (ScriptType::Int(..) | ScriptType::Float(_)) if is_exact => known,
+        other => other.without_value(),
+    }
+}

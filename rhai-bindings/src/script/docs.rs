@@ -1,0 +1,241 @@
+//! Builds the Rhai documentation of operations: signatures, doc comments and examples.
+
+use std::fmt::Write as _;
+
+use etcdsh_core::args::{Kind, Param};
+use etcdsh_core::card::{OperationCard, OperationExample};
+use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
+use etcdsh_core::many_clusters::ClusterColumns;
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::report::Row;
+use etcdsh_core::report::{Column, ReportShape};
+use etcdsh_core::text_commands::TextCommand;
+use rhai::Engine;
+
+use crate::render::rhai_syntax::{format_call, translate_text};
+use crate::script::script_io::OuterFunction;
+
+/// Returns the parameters of the function with this number of arguments, followed by its return type, in the form of
+/// Rhai's metadata.
+pub fn function_signature(entry: &CatalogueEntry, arguments: usize) -> Vec<String> {
+    let mut params = vec!["cluster: Cluster".to_owned()];
+    params.extend(
+        entry
+            .positional_params()
+            .take(arguments)
+            .map(|param| format!("{}: {}", param.name, parameter_type(param.kind))),
+    );
+    if arguments > entry.positional_params().count() {
+        params.push("options: map".to_owned());
+    }
+    params.push(return_type(entry).to_owned());
+    params
+}
+
+/// Finds an operation by the name of its function.
+pub fn find_operation(function: &str) -> Option<&'static CatalogueEntry> {
+    CATALOGUE.iter().find(|entry| entry.card.to_identifier() == function)
+}
+
+/// Returns the existing operation whose name is most similar.
+pub fn find_similar_operation(name: &str) -> Option<String> {
+    suggest_operation(name).map(OperationCard::to_identifier)
+}
+
+/// Returns the call in one line: `etcd.member_add(name, #{ peer_urls, … })`.
+pub fn call_usage(entry: &CatalogueEntry) -> String {
+    let required = |param: &&Param| param.required && !param.positional;
+    let mut words: Vec<String> = entry.positional_params().map(|param| param.name.to_owned()).collect();
+    let mut named: Vec<_> = entry.all_params().filter(required).map(|param| param.name).collect();
+    if entry.all_params().any(|param| !param.positional && !param.required) {
+        named.push("…");
+    }
+    if !named.is_empty() {
+        words.push(format!("#{{ {} }}", named.join(", ")));
+    }
+    format!("etcd.{}({}) -> {}", entry.card.to_identifier(), words.join(", "), return_type(entry))
+}
+
+fn return_type(entry: &CatalogueEntry) -> &'static str {
+    match entry.shape {
+        ReportShape::Record(_) => "map",
+        ReportShape::Maybe(_) => "map or ()",
+        ReportShape::Table(_) => "array",
+        ReportShape::Stream(_) => "Rows",
+    }
+}
+
+/// Returns the Rhai type of a parameter.
+pub fn parameter_type(kind: Kind) -> String {
+    match kind {
+        Kind::Bool => "bool".to_owned(),
+        Kind::Int => "int".to_owned(),
+        Kind::Float | Kind::Share => "float".to_owned(),
+        Kind::Text | Kind::Message | Kind::Path | Kind::SecretFile | Kind::Member | Kind::Profile => {
+            "string".to_owned()
+        }
+        Kind::Sandbox | Kind::SandboxMember | Kind::Run { .. } => "string".to_owned(),
+        Kind::KeyBytes => "string or blob".to_owned(),
+        Kind::Size => "size".to_owned(),
+        Kind::Elapsed => "duration".to_owned(),
+        Kind::Time => "time".to_owned(),
+        Kind::Closure => "closure".to_owned(),
+        Kind::Choice(words) => words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" | "),
+        Kind::List(item) => format!("array of {}", self::parameter_type(*item)),
+        Kind::Record(_) | Kind::Map => "map".to_owned(),
+    }
+}
+
+/// Returns the Rhai type of a column. Rhai has no types for sizes, durations and times.
+fn column_type(kind: Kind) -> String {
+    match kind {
+        Kind::Size => "int (bytes)".to_owned(),
+        Kind::Elapsed => "int (nanoseconds)".to_owned(),
+        Kind::Time => "string (RFC 3339)".to_owned(),
+        Kind::List(item) => format!("array of {}", column_type(*item)),
+        other => self::parameter_type(other),
+    }
+}
+
+/// Returns the reference of all functions as Markdown.
+pub fn reference_page(engine: &Engine) -> String {
+    let mut pages: Vec<_> =
+        CATALOGUE.iter().map(|entry| format!("## {}\n\n{}\n", call_usage(entry), operation_page(entry))).collect();
+    for name in HAND_WRITTEN.iter().filter_map(|(name, _)| name.strip_prefix("rhai: ")) {
+        let found = function_docs(engine, name, false);
+        let signatures: Vec<_> = found.iter().map(|(signature, _)| signature.as_str()).collect();
+        let page = found.first().map_or("", |(_, page)| page);
+        pages.push(format!("## {}\n\n{page}\n", signatures.join(" · ")));
+    }
+    // Headings inside a page belong below the heading of the function.
+    pages.join("\n").replace("\n# ", "\n### ")
+}
+
+/// Returns signature and documentation of all functions with this name, except operations. Rhai's own functions are
+/// optional.
+pub fn function_docs(engine: &Engine, name: &str, with_rhais_own: bool) -> Vec<(String, String)> {
+    let mut found = engine.collect_fn_metadata(
+        None,
+        |info| {
+            let found = info.metadata;
+            (found.name == name).then(|| {
+                let page =
+                    found.comments.iter().map(|comment| strip_comment_marks(comment)).collect::<Vec<_>>().join("\n");
+                (found.gen_signature(|kind| kind.into()), page.trim().to_owned())
+            })
+        },
+        with_rhais_own,
+    );
+    found.sort();
+    found.dedup();
+    found
+}
+
+fn strip_comment_marks(comment: &str) -> String {
+    let line = |line: &str| {
+        let line = line.trim_start().trim_start_matches("///");
+        line.strip_prefix(' ').unwrap_or(line).to_owned()
+    };
+    comment.lines().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the documentation of an operation as Markdown.
+pub fn operation_page(entry: &CatalogueEntry) -> String {
+    let mut page = translate_text(entry.card.summary);
+    if !entry.card.details.is_empty() {
+        let _ = write!(page, "\n\n{}", translate_text(entry.card.details.trim()));
+    }
+    write_section(&mut page, "Arguments", entry.positional_params().map(param_line));
+    write_section(&mut page, "Options", entry.all_params().filter(|param| !param.positional).map(param_line));
+    write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
+    write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
+    if entry.card.many.is_some() {
+        page.push_str("\n\nOn many clusters, from `connect` with `profiles` or `label`, it returns one array with these further columns:\n");
+        ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
+    }
+    let _ = write!(page, "\n\n# Example\n```rhai");
+    for (about, code) in example_calls(entry) {
+        let _ = write!(page, "\n// {about}\n{code}");
+    }
+    page.push_str("\n```");
+    if entry.card.capability != etcdsh_core::card::Capability::Read {
+        let dry_run = if entry.has_dry_run() { "; a dry run does not" } else { "" };
+        let _ = write!(page, "\n\nA script needs `--allow {}`{dry_run}.", entry.card.capability);
+    }
+    page
+}
+
+/// Returns the documentation of an operation as a doc comment.
+pub fn operation_comment(entry: &CatalogueEntry) -> String {
+    to_comment(&operation_page(entry))
+}
+
+/// Returns the parameters and the return type of a function that reaches beyond the script, like [`function_signature`].
+pub fn outer_signature(function: &OuterFunction, arguments: usize) -> Vec<String> {
+    let describe = |param: &Param| match param.kind {
+        Kind::Map => format!("{}: any", param.name),
+        // Rhai removes the blanks of a type.
+        Kind::List(_) => format!("{}: array", param.name),
+        kind => format!("{}: {}", param.name, parameter_type(kind).replace(" or ", "|")),
+    };
+    let mut params: Vec<_> = function.params.positional_params().map(describe).collect();
+    params.resize(arguments, "options: map".to_owned());
+    params.push(function.result.map_or_else(|| "()".to_owned(), parameter_type));
+    params
+}
+
+/// Returns the documentation of a function that reaches beyond the script, as a doc comment.
+pub fn outer_comment(function: &OuterFunction) -> String {
+    let mut page = function.about.to_owned();
+    write_section(&mut page, "Arguments", function.params.positional_params().map(param_line));
+    write_section(&mut page, "Options", function.params.all_params().filter(|param| !param.positional).map(param_line));
+    if let Some(Kind::Record(columns)) = function.result {
+        write_section(&mut page, "Columns", columns.iter().map(column_line));
+    }
+    let _ = write!(page, "\n\n# Example\n```rhai\n{}\n```", function.example);
+    if function.capability != etcdsh_core::card::Capability::Read {
+        let _ = write!(page, "\n\nA script needs `--allow {}`.", function.capability);
+    }
+    to_comment(&page)
+}
+
+fn to_comment(page: &str) -> String {
+    page.lines().map(|line| format!("/// {line}").trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}
+
+fn write_section(page: &mut String, title: &str, lines: impl Iterator<Item = String>) {
+    let lines: Vec<_> = lines.collect();
+    if !lines.is_empty() {
+        let _ = write!(page, "\n\n# {title}\n{}", lines.join("\n"));
+    }
+}
+
+fn param_line(param: &Param) -> String {
+    let more = match (param.default, param.required) {
+        (Some(default), _) => format!(" (default {default})"),
+        (None, true) => " (required)".to_owned(),
+        (None, false) => String::new(),
+    };
+    let doc = translate_text(param.trimmed_doc());
+    format!("- `{}`: {}. {doc}{more}", param.name, parameter_type(param.kind))
+}
+
+fn column_line(column: &Column) -> String {
+    let or_nothing = if column.optional { " or ()" } else { "" };
+    let doc = translate_text(column.doc.trim());
+    format!("- `{}`: {}{or_nothing}. {doc}", column.name, column_type(column.kind))
+}
+
+/// Returns the examples of an operation as code, each with its description.
+pub fn example_calls(entry: &CatalogueEntry) -> Vec<(&'static str, String)> {
+    let samples = if entry.card.examples.is_empty() {
+        &[OperationExample { about: "Without arguments", args: &[] }]
+    } else {
+        entry.card.examples
+    };
+    let calls = samples.iter().map(|example| {
+        let command = TextCommand::from_example(entry, example);
+        (example.about, format_call(entry, &command.arguments))
+    });
+    calls.collect()
+}

@@ -1,0 +1,195 @@
+//! Functions of the shell that are not operations. The list `HAND_WRITTEN` of the catalogue names them too.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use etcdsh_core::Result;
+use etcdsh_core::args::{BadArgument, ParamList, from_record};
+use etcdsh_core::data_source::SelectionArgs;
+use etcdsh_core::profile::ConnectionSettings;
+use etcdsh_core::units::{ElapsedTime, format_rfc3339};
+use etcdsh_core::value::{Record, Value};
+use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
+
+use crate::script::cluster::Cluster;
+use crate::script::docs;
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::script_io::find_outer_function;
+use crate::script::session::ScriptSession;
+use crate::script::stop_reason::StopReason;
+use crate::script::value::ArgumentClosures;
+
+etcdsh_core::args! {
+    /// Arguments of `sleep`.
+    pub struct SleepArgs(
+        /// Duration.
+        span: ElapsedTime,
+    ) {}
+}
+
+etcdsh_core::args! {
+    /// Arguments of `open_db`.
+    pub struct OpenDbArgs(
+        /// Snapshot file, or data dir of a stopped member.
+        db: std::path::PathBuf,
+    ) {
+        /// Read the file even if its SHA-256 checksum does not match.
+        skip_hash_check: bool,
+        /// Read this time from the folder of `backup follow`.
+        at: Option<etcdsh_core::units::UtcTimestamp>,
+    }
+}
+
+/// Returns the name and the parameters of a function. `connect` has only the settings in its map, or a profile name.
+pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
+    match function {
+        "connect" => Some(("connect", ParamList::for_groups::<ConnectionSettings, SelectionArgs>())),
+        "open_db" => Some(("open_db", ParamList::for_args::<OpenDbArgs>())),
+        "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
+        _ => find_outer_function(function)
+            .map(|outer| (outer.name, outer.params))
+            .or_else(|| docs::find_operation(function).map(|entry| (entry.card.name, entry.param_list))),
+    }
+}
+
+/// Registers the functions.
+pub fn register_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    register_connect(engine, session);
+    register_open_db(engine, session);
+    register_sleep(engine, session);
+    register_exit(engine);
+    register_now(engine, session);
+    let show = |cluster: &mut Cluster| cluster.to_string();
+    engine.register_fn("to_string", show).register_fn("to_debug", show);
+}
+
+fn register_connect(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let shared = Arc::clone(session);
+    FuncRegistration::new("connect")
+        .with_params_info(["which: string|map", "Cluster"])
+        .with_comments(["/// Returns a handle for another cluster. Pass the name of a profile, or a map of connection settings\n\
+                         /// (`endpoints`, `cacert`, `user`, `password`, …). Flags and environment variables are ignored, except\n\
+                         /// `ETCDCTL_PASSWORD` for a profile without a password. The first operation opens the connection.\n///\n\
+                         /// With `profiles` or `label`, the handle stands for many clusters, and results have a column `cluster`:\n\
+                         /// `connect(#{ profiles: \"prod-*\" }).health()`.\n///\n\
+                         /// # Example\n/// ```rhai\n/// let backup = connect(#{ endpoints: [\"https://10.0.0.7:2379\"], cacert: \"ca.pem\" });\n/// ```"])
+        .with_volatility(true)
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, which: Dynamic| -> EngineResult<Cluster> {
+            connect_cluster(&shared, which).map_err(|error| to_engine_error(error, &shared, Some(&ctx)))
+        });
+}
+
+fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let describe = |params: &[&str]| {
+        FuncRegistration::new("open_db")
+            .with_params_info(params)
+            .with_comments(["/// Returns a handle for a snapshot, or for the data dir of a stopped member. It has the same methods as a\n\
+                             /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
+                             /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
+                             /// Option: `at` opens a past second in the folder of `backup follow`.\n///\n\
+                             /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
+            .with_volatility(true)
+    };
+    let shared = Arc::clone(session);
+    let call = move |ctx: &NativeCallContext<'_>, db: Dynamic, options: Map| -> EngineResult<Cluster> {
+        open_file(&shared, db, options).map_err(|error| to_engine_error(error, &shared, Some(ctx)))
+    };
+    let short = call.clone();
+    describe(&["db: string", "Cluster"])
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic| short(&ctx, db, Map::new()));
+    describe(&["db: string", "options: map", "Cluster"])
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic, options: Map| {
+            call(&ctx, db, options)
+        });
+}
+
+fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {
+    let mut hooks = ArgumentClosures::default();
+    let db = hooks.read_argument("db", db)?;
+    let mut settings =
+        ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], hooks.read_named_arguments(options)?)?;
+    etcdsh_core::data_source::move_time_into_db(&mut settings)?;
+    Cluster::from_script(session, settings)
+}
+
+fn connect_cluster(session: &Arc<ScriptSession>, which: Dynamic) -> Result<Cluster> {
+    Cluster::from_script(session, connect_settings(ArgumentClosures::default().read_argument("profile", which)?)?)
+}
+
+/// Reads the argument of `connect`.
+///
+/// # Errors
+/// It is neither a profile name nor a map.
+pub fn connect_settings(which: Value) -> Result<Record, BadArgument> {
+    match which {
+        Value::Record(settings) => Ok(settings),
+        name @ Value::Text(_) => Ok([("profile", name)].into_iter().collect()),
+        other => {
+            let (name, found) = (Some("profile".to_owned()), other.type_name().to_owned());
+            let expected = "the name of a profile, or a map of settings".to_owned();
+            Err(BadArgument::Type { name, expected, found })
+        }
+    }
+}
+
+fn register_sleep(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let describe = |kind: &str| {
+        FuncRegistration::new("sleep")
+            .with_params_info([format!("span: {kind}"), "()".to_owned()])
+            .with_comments(["/// Waits for a duration: `\"250ms\"`, `\"30s\"`, `\"5min\"`, a number of seconds, or a duration from a result.\n/// Ctrl-C interrupts it."])
+    };
+    let mut module = Module::new();
+    // Rhai has its own `sleep` for each number type. It would be used if there were no replacement for that type.
+    for (kind, type_id) in
+        [("float", TypeId::of::<FLOAT>()), ("int", TypeId::of::<INT>()), ("string", TypeId::of::<ImmutableString>())]
+    {
+        let session = Arc::clone(session);
+        let pause = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
+            let span = args.first().map(|span| span.flatten_clone()).unwrap_or_default();
+            let span = ArgumentClosures::default().read_argument("span", span);
+            let args = span.and_then(|span| Ok(from_record::<SleepArgs>([("span", span)].into_iter().collect())?));
+            let SleepArgs { span } = args.map_err(|error| to_engine_error(error, &session, ctx.as_ref()))?;
+            session.sleep_interruptibly(span.to_duration()).map(Dynamic::from)
+        };
+        let pause = RhaiFunc::Method { func: Arc::new(pause), has_context: true, is_pure: true, is_volatile: true };
+        describe(kind).in_global_namespace().set_into_module_raw(&mut module, [type_id], pause);
+    }
+    engine.register_global_module(module.into());
+}
+
+fn register_exit(engine: &mut Engine) {
+    let describe = |params: &[&str]| {
+        FuncRegistration::new("exit")
+            .with_params_info(params)
+            .with_comments(["/// Ends the script with an exit code from 0 to 255. The default is 0."])
+            .with_volatility(true)
+    };
+    describe(&["()"]).register_into_engine(engine, || -> EngineResult<()> { Err(StopReason::Exit(0).into_error()) });
+    // This accepts any value, because Rhai's own `exit` would be used for all types that it does not accept.
+    describe(&["code: int", "()"]).register_into_engine(engine, |code: Dynamic| -> EngineResult<()> {
+        Err(StopReason::Exit(parse_exit_code(&code)?).into_error())
+    });
+}
+
+fn register_now(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let session = Arc::clone(session);
+    FuncRegistration::new("now")
+        .with_params_info(["string"])
+        .with_comments([
+            "/// Returns the current time in UTC as RFC 3339 text. Times can be compared and subtracted, and a\n\
+                         /// duration can be added.\n///\n\
+                         /// # Example\n/// ```rhai\n/// let day = now().sub_string(0, 10);\n\
+                         /// let is_late = now() - \"2026-01-01\" > \"30d\";\n/// ```",
+        ])
+        .with_volatility(true)
+        .register_into_engine(engine, move || format_rfc3339(session.now().0));
+}
+
+/// Reads the argument of `exit`.
+///
+/// # Errors
+/// It is not an exit code.
+pub fn parse_exit_code(code: &Dynamic) -> std::result::Result<u8, String> {
+    let number = code.as_int().ok().and_then(|code| u8::try_from(code).ok());
+    number.ok_or_else(|| format!("exit codes go from 0 to 255, not {code:?}"))
+}

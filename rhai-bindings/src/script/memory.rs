@@ -1,0 +1,50 @@
+//! Memory limit for scripts. Rhai's own size limits are off. With any of them, Rhai measures the whole value after
+//! every change, so that building a list takes quadratic time.
+
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+use crate::script::session::ScriptSession;
+
+/// Interval for checking the memory of the process. How much a script can allocate in between depends on the speed of
+/// the machine.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Divisor of the free memory: a script may use a quarter. A script that doubles a value briefly needs three times its
+/// size, and members of the cluster may run on the same machine.
+const MEMORY_DIVISOR: u64 = 4;
+
+/// Upper limit. On a machine with much memory, a runaway script would otherwise run for minutes.
+const MAX_MEMORY: u64 = 4 << 30;
+
+/// Watches the memory until the returned sender is dropped. Without `/proc`, memory is not limited.
+pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
+    let (running, ended) = channel();
+    let session = Arc::clone(session);
+    let evaluation = session.new_evaluation();
+    let observe = move || {
+        // Read after the first interval, because most scripts have finished by then.
+        let mut limit = None;
+        while ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let Some(held) = read_memory_field("/proc/self/status", "VmRSS:") else { return };
+            let limit = *limit
+                .get_or_insert_with(|| held.saturating_add(session.setup.memory.unwrap_or_else(default_memory_limit)));
+            if held > limit {
+                return session.mark_memory_exceeded(evaluation);
+            }
+        }
+    };
+    std::thread::Builder::new().name("memory".to_owned()).spawn(observe).ok().map(|_| running)
+}
+
+fn default_memory_limit() -> u64 {
+    read_memory_field("/proc/meminfo", "MemAvailable:").map_or(MAX_MEMORY, |free| MAX_MEMORY.min(free / MEMORY_DIVISOR))
+}
+
+/// Reads a field of a file in `/proc`, converted from kilobytes to bytes.
+fn read_memory_field(file: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}

@@ -1,0 +1,188 @@
+//! Registers the operations of the catalogue as methods of the cluster handle. Names, parameters and documentation come
+//! from the operation cards.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use etcdsh_core::Result;
+use etcdsh_core::args::CLOSURE_RESULT;
+use etcdsh_core::args::{BadArgument, Kind, ParamList};
+use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::card::Capability;
+use etcdsh_core::context::ClosureFn;
+use etcdsh_core::data_source::selects_many;
+use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::report::OperationOutput;
+use etcdsh_core::value::{Record, Value};
+use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext, RhaiFunc};
+
+use crate::script::cluster::Cluster;
+use crate::script::docs;
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::session::ScriptSession;
+use crate::script::stop_reason::StopReason;
+use crate::script::stream::Rows;
+use crate::script::value::{ArgumentClosures, to_dynamic};
+use crate::terminal::secret_input::read_secret;
+
+/// Registers operations, once for each number of arguments, because Rhai selects functions by that number. Building
+/// their documentation takes longer than many scripts run, so it is optional.
+pub fn register_operations(engine: &mut Engine, entries: &'static [CatalogueEntry], documented: bool) {
+    let mut module = Module::new();
+    for entry in entries {
+        // All positional arguments, and the map of named arguments.
+        for arguments in 0..=entry.positional_params().count() + 1 {
+            register_operation(&mut module, entry, arguments, documented);
+        }
+    }
+    engine.register_global_module(module.into());
+}
+
+fn register_operation(module: &mut Module, entry: &'static CatalogueEntry, arguments: usize, documented: bool) {
+    let mut types = vec![TypeId::of::<Dynamic>(); arguments + 1];
+    if let Some(receiver) = types.first_mut() {
+        *receiver = TypeId::of::<Cluster>();
+    }
+    let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
+        let (Some(ctx), Some((receiver, rest))) = (ctx, args.split_first_mut()) else { return Ok(Dynamic::UNIT) };
+        let Some(cluster) = receiver.read_lock::<Cluster>().map(|handle| handle.clone()) else {
+            return Ok(Dynamic::UNIT);
+        };
+        let values = rest.iter_mut().map(|argument| std::mem::take(*argument)).collect();
+        run_operation(&ctx, &cluster, entry, values)
+            .map_err(|error| to_engine_error(error, cluster.session(), Some(&ctx)))
+    };
+    let mut function = FuncRegistration::new(entry.card.to_identifier()).in_global_namespace();
+    if documented {
+        function = function
+            .with_params_info(docs::function_signature(entry, arguments))
+            .with_comments([docs::operation_comment(entry)]);
+    }
+    // "Pure" in Rhai means that the receiver is not changed. So a constant handle works too.
+    let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+    function.set_into_module_raw(module, types, call);
+}
+
+/// Runs an operation for a script.
+fn run_operation(
+    ctx: &NativeCallContext<'_>,
+    cluster: &Cluster,
+    entry: &'static CatalogueEntry,
+    values: Vec<Dynamic>,
+) -> Result<Dynamic> {
+    let session = cluster.session();
+    let mut hooks = ArgumentClosures::default();
+    let args = read_arguments(entry.card.name, entry.param_list, values, &mut hooks)?;
+    if selects_many(&args) {
+        return Err(refuse_selection(entry).into());
+    }
+    check_allowed(session, entry.required_capability(&session.setup.places, &args), &entry.card.to_identifier())?;
+    let hooks = hooks.into_inner();
+    let hooks: Vec<ClosureFn<'_>> = hooks.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
+    let subject = entry
+        .card
+        .needs_source(&args, cluster.is_many(&Record::new()))
+        .then(|| cluster.resolve_subject())
+        .transpose()?;
+    let answer = session.driver()?.run_call(OperationCall {
+        subject,
+        hooks: &hooks,
+        events: &*session.setup.events,
+        secrets: &|what| read_secret(&session.interrupt, what),
+        cancel: session.interrupt.stop_token(),
+        ..OperationCall::new(entry, args, &session.setup.places)
+    })?;
+    Ok(match answer {
+        OperationOutput::Value(value) => to_dynamic(value),
+        OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.card.name, stream)),
+    })
+}
+
+/// Returns the error for a call that has `profiles` or `label` among its arguments.
+fn refuse_selection(entry: &CatalogueEntry) -> BadArgument {
+    let help =
+        format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.card.to_identifier());
+    BadArgument::invalid("profiles", "belongs to connect, as does label", help)
+}
+
+/// Reads the arguments of a call: positional arguments, and one map of named arguments. The map may come before or
+/// after a closure.
+pub(crate) fn read_arguments(
+    function: &'static str,
+    params: ParamList,
+    mut values: Vec<Dynamic>,
+    hooks: &mut ArgumentClosures,
+) -> Result<Record> {
+    let places: Vec<_> = params.positional_params().collect();
+    let takes_map = |at: usize| places.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+    let named = values.iter().enumerate().rposition(|(at, value)| value.is_map() && !takes_map(at));
+    let named = named.map(|at| values.remove(at));
+    let named = hooks.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
+    let positional = values.into_iter().enumerate().map(|(at, value)| {
+        hooks.read_argument(places.get(at).map_or("after the last place", |param| param.name), value)
+    });
+    let positional = positional.collect::<Result<Vec<Value>>>()?;
+    let mut args = params.merge_args(function, positional, named)?;
+    // To a parameter that is no duration, a duration is the number that the script sees.
+    for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {
+        if let Some(&Value::Elapsed(number)) = args.get(param.name) {
+            args.insert(param.name, Value::Int(number));
+        }
+    }
+    Ok(args)
+}
+
+fn closure_callback<'a>(
+    ctx: &'a NativeCallContext<'_>,
+    entry: &'static CatalogueEntry,
+    callback: &'a FnPtr,
+) -> ClosureFn<'a> {
+    Box::new(move |record| {
+        let result = callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),));
+        let value = result.map_err(|thrown| match thrown.unwrap_inner() {
+            EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()) => {
+                ClosureArityError(entry.card.to_identifier()).into()
+            }
+            // Report the state of the change, as for any other interruption.
+            _ if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
+                CallInterrupted.into()
+            }
+            _ => Error::from_closure(thrown.to_string(), thrown),
+        })?;
+        // A returned closure would outlive this call, so only data is accepted.
+        ArgumentClosures::default().read_argument(CLOSURE_RESULT, value)
+    })
+}
+
+/// Checks that the script has a capability, and that it does not ignore `--dry-run`.
+pub fn check_allowed(session: &ScriptSession, capability: Capability, function: &str) -> Result<()> {
+    if !session.setup.grants.contains(capability) {
+        return Err(CapabilityMissing { capability, function: function.to_owned() }.into());
+    }
+    if capability != Capability::Read && session.ignores_dry_run() {
+        return Err(DryRunIgnored.into());
+    }
+    Ok(())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("this script was called with --dry-run, but does not read its options")]
+#[info(code = "dry_run_ignored")]
+#[help("remove --dry-run, or read it in the script: options(#{{ dry_run: false }})")]
+struct DryRunIgnored;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("this script is not allowed to use {function}, which needs the capability {capability}")]
+#[info(code = "not_allowed")]
+#[help("run the script with --allow {capability}")]
+struct CapabilityMissing {
+    capability: Capability,
+    function: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the closure for {0} should take one parameter")]
+#[info(code = "invalid_argument")]
+#[help("write it as |it| …")]
+struct ClosureArityError(String);

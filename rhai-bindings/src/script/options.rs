@@ -1,0 +1,406 @@
+//! The function `options`, which parses the arguments of a script. Unknown options are refused: if a script ignored a
+//! mistyped `--dry-run`, it would make the changes.
+
+use std::sync::Arc;
+
+use etcdsh_core::args::{BadArgument, is_dry_run_flag};
+use etcdsh_core::data_source::list_source_params;
+use etcdsh_core::error::{ErrorInfo, Result, find_similar_name};
+use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FuncRegistration, Map, NativeCallContext, Stmt};
+
+use crate::script::engine::strip_shebang;
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::session::{ScriptSession, SessionSetup};
+
+/// Suffix of the last argument name if it takes all remaining arguments.
+const REST_SUFFIX: &str = "...";
+
+/// Returns the options of `etcdsh run`, which users often write after the script by mistake.
+pub fn list_run_options() -> impl Iterator<Item = String> {
+    let own = ["allow", "at", "events", "print-result", "set"].map(str::to_owned);
+    list_source_params().map(|param| param.name.replace('_', "-")).chain(own)
+}
+
+/// Registers the function.
+pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let describe = |params: &[&str]| {
+        FuncRegistration::new("options")
+            .with_params_info(params)
+            .with_comments([
+                "/// Parses the arguments of the script and returns a map. It has the positional arguments named in `words`, and the\n\
+                 /// options in `defaults`. All other arguments are refused.\n///\n\
+                 /// Users pass an option after the script as `--name VALUE` or `--name=VALUE`, or before it as `--set NAME=VALUE`.\n\
+                 /// On the command line, a `_` in the name may be written `-`. The default sets the type: `true` or `false` for a\n\
+                 /// switch (`--name` or `--name=false`), an integer, or a string. Use `()` for an optional string.\n///\n\
+                 /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
+                 /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
+                 /// The argument `--` ends the options of the script.\n///\n\
+                 /// `--help` shows the comments at the head of the script, and its options with the comments behind them.\n///\n\
+                 /// # Example\n/// ```rhai\n\
+                 /// let params = options([\"folder\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
+                 /// if params.dry_run { print(`would write to ${params.folder}`); }\n/// ```",
+            ])
+            .with_volatility(true)
+    };
+    let shared = Arc::clone(session);
+    let call = move |ctx: &NativeCallContext<'_>, words: Array, defaults: Map| -> EngineResult<Map> {
+        shared.mark_arguments_read();
+        let parsed = parse_arguments(&shared.setup, words, defaults);
+        let parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
+        let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
+        shared.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
+        Ok(parsed)
+    };
+    let short = call.clone();
+    describe(&["defaults: map", "map"])
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, defaults: Map| {
+            short(&ctx, Array::new(), defaults)
+        });
+    describe(&["words: array", "defaults: map", "map"])
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, words: Array, defaults: Map| {
+            call(&ctx, words, defaults)
+        });
+}
+
+/// Options and arguments that a script declares.
+struct DeclaredOptions {
+    options: Vec<ScriptOption>,
+    /// Names of the positional arguments.
+    words: Vec<String>,
+    /// Name of the list of remaining arguments, if declared.
+    rest: Option<String>,
+}
+
+/// One option.
+struct ScriptOption {
+    /// Name in the script.
+    name: String,
+    takes: OptionType,
+    /// Value from the command line, or the default.
+    value: Dynamic,
+    is_set: bool,
+}
+
+/// Type of an option's value.
+#[derive(Clone, Copy, PartialEq)]
+enum OptionType {
+    Switch,
+    Int,
+    Text,
+}
+
+/// Error in the arguments of a script.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_argument")]
+enum ScriptOptionError {
+    #[error("there is no option {option}")]
+    #[info(argument = option.as_str())]
+    #[help(if *is_of_run, "this is an option of `etcdsh run`; put it before the script: etcdsh run {option} … FILE")]
+    #[help(if let Some(near) = near, "did you mean {near}?")]
+    #[help("usage: {usage}")]
+    Unknown { option: String, is_of_run: bool, near: Option<String>, usage: String },
+    #[error("the option {option} should be {expected}, not {found:?}")]
+    #[info(argument = option.as_str())]
+    Value { option: String, expected: &'static str, found: String },
+    #[error("the option {option} needs a value")]
+    #[info(argument = option.as_str())]
+    #[help("use {option} VALUE or {option}=VALUE")]
+    NoValue { option: String },
+    #[error("the option {option} is given twice")]
+    #[info(argument = option.as_str())]
+    #[help("pass it once, either after the script or with --set")]
+    Twice { option: String },
+    #[error("the argument {word} is missing")]
+    #[info(argument = word.as_str())]
+    #[help("usage: {usage}")]
+    Missing { word: String, usage: String },
+    #[error("unexpected argument {word:?}")]
+    #[info(argument = word.as_str())]
+    #[help("usage: {usage}")]
+    TooMany { word: String, usage: String },
+    #[error("this script does not support --dry-run")]
+    #[info(argument = option.as_str())]
+    #[help("remove {option}; if it belongs to the command in the arguments, put -- before that command")]
+    NoDryRun { option: String },
+}
+
+/// Checks the arguments of a call of `options`.
+///
+/// # Errors
+/// A default has a type that no option can have, or a name is used twice.
+pub(crate) fn check_declaration(arguments: &[Dynamic]) -> Result<(), BadArgument> {
+    read_declaration(arguments)
+        .map_or(Ok(()), |(words, defaults)| DeclaredOptions::from_script(words, defaults).map(drop))
+}
+
+fn read_declaration(arguments: &[Dynamic]) -> Option<(Array, Map)> {
+    match arguments {
+        [defaults] => Some((Array::new(), defaults.clone().try_cast()?)),
+        [words, defaults] => Some((words.clone().try_cast()?, defaults.clone().try_cast()?)),
+        _ => None,
+    }
+}
+
+/// Finds the words and defaults that a script passes to `options`, if they are written in the call or in a variable before it.
+fn find_declaration(script: &AST) -> Option<(Array, Map)> {
+    let resolve = |argument: &Expr| {
+        let declared = script.statements().iter().find_map(|statement| match (statement, argument) {
+            (Stmt::Var(var, ..), Expr::Variable(name, ..)) if var.0.name == name.1 => Some(&var.1),
+            _ => None,
+        });
+        declared.unwrap_or(argument).get_literal_value(None)
+    };
+    let mut found = None;
+    script.walk(&mut |path: &[ASTNode<'_>]| {
+        if let Some(ASTNode::Expr(Expr::FnCall(call, _)) | ASTNode::Stmt(Stmt::FnCall(call, _))) = path.last()
+            && call.name == "options"
+        {
+            found =
+                call.args.iter().map(resolve).collect::<Option<Vec<_>>>().and_then(|values| read_declaration(&values));
+        }
+        found.is_none()
+    });
+    found
+}
+
+/// Returns the help of a script, if its arguments ask for it and the script has no use of its own for that word. Nothing is run.
+pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Option<String> {
+    let word =
+        setup.args.iter().take_while(|word| *word != "--").find(|word| matches!(word.as_str(), "--help" | "-h"))?;
+    let declaration = find_declaration(script);
+    let is_scripts_word = match declaration.clone() {
+        Some((words, defaults)) => defaults.contains_key("help") || parse_arguments(setup, words, defaults).is_ok(),
+        None => text.contains(&format!("\"{word}\"")),
+    };
+    if is_scripts_word {
+        return None;
+    }
+    let lines = strip_shebang(text).lines().map(str::trim).skip_while(|line| line.is_empty());
+    let head = lines.map_while(|line| {
+        line.strip_prefix("//!").or_else(|| line.strip_prefix("//").filter(|rest| !rest.starts_with('/')))
+    });
+    let head: Vec<_> = head.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+    let name = script.source().unwrap_or_default();
+    let usage = match declaration.and_then(|(words, defaults)| DeclaredOptions::from_script(words, defaults).ok()) {
+        Some(declared) => declared.describe(name, text),
+        None => format!("Usage: {name} [ARGS...]"),
+    };
+    Some(format!("{}\n\n{usage}", head.join("\n")).trim().to_owned())
+}
+
+fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<Map> {
+    let mut declared = DeclaredOptions::from_script(words, defaults)?;
+    for (name, value) in &setup.opts {
+        declared.find_option(name)?.set_value(value)?;
+    }
+    let mut plain: Vec<&str> = Vec::new();
+    let (mut words, mut ended) = (setup.args.iter().map(String::as_str), false);
+    while let Some(word) = words.next() {
+        let in_rest = declared.rest.is_some() && plain.len() > declared.words.len();
+        let name = match word.strip_prefix("--") {
+            _ if ended => None,
+            Some("") => {
+                ended = true;
+                // After the first word of a command, `--` belongs to the command.
+                plain.extend(in_rest.then_some(word));
+                continue;
+            }
+            name if is_dry_run_flag(word) => declared.resolve_dry_run(word, name, in_rest)?,
+            // After the first word of a command, options belong to the command.
+            _ if in_rest => None,
+            None if word.starts_with('-') && word != "-" => {
+                return Err(declared.unknown_option(word.to_owned()).into());
+            }
+            name => name,
+        };
+        let Some(name) = name else {
+            plain.push(word);
+            continue;
+        };
+        let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value)));
+        let option = declared.find_option(name)?;
+        let value = match value {
+            Some(value) => value,
+            None if option.takes == OptionType::Switch => "true",
+            // A following option is not taken as the value, because the value was probably forgotten.
+            None => match words.next().filter(|value| !value.starts_with("--")) {
+                Some(value) => value,
+                None => return Err(ScriptOptionError::NoValue { option: flag_name(name) }.into()),
+            },
+        };
+        option.set_value(value)?;
+    }
+    declared.assign_arguments(&plain)
+}
+
+impl DeclaredOptions {
+    fn from_script(words: Array, defaults: Map) -> Result<Self, BadArgument> {
+        let options = defaults.into_iter().map(|(name, default)| ScriptOption::from_default(&name, default));
+        let options = options.collect::<Result<Vec<_>, _>>()?;
+        let mut names = Vec::new();
+        for word in words {
+            let kind = word.type_name();
+            let name = word.into_string().map_err(|_| BadArgument::Type {
+                name: Some("words".to_owned()),
+                expected: "an array of texts".to_owned(),
+                found: format!("one with a value of the type {kind}"),
+            })?;
+            if names.iter().any(|known: &String| known.ends_with(REST_SUFFIX)) {
+                let help = format!("only the last name may end in {REST_SUFFIX}");
+                return Err(BadArgument::invalid(
+                    "words",
+                    format!("has {name:?} after a name that ends in {REST_SUFFIX}"),
+                    help,
+                ));
+            }
+            if names.contains(&name) || options.iter().any(|option| option.has_name(name.trim_end_matches(REST_SUFFIX)))
+            {
+                let help = "use a different name for each option and argument";
+                return Err(BadArgument::invalid(
+                    "words",
+                    format!("has the name {name:?}, which is already used"),
+                    help,
+                ));
+            }
+            names.push(name);
+        }
+        let rest =
+            names.pop_if(|name| name.ends_with(REST_SUFFIX)).map(|name| name.trim_end_matches(REST_SUFFIX).to_owned());
+        Ok(DeclaredOptions { options, words: names, rest })
+    }
+
+    /// Returns the option name if a `--dry-run` belongs to the script, and `None` if it belongs to a command. A
+    /// spelling that the script does not know is refused, so that a requested dry run never makes changes.
+    fn resolve_dry_run<'w>(
+        &self,
+        word: &str,
+        name: Option<&'w str>,
+        in_rest: bool,
+    ) -> Result<Option<&'w str>, ScriptOptionError> {
+        let bare = |name: &str| name.split('=').next().unwrap_or_default().to_owned();
+        let option = name.and_then(|name| self.options.iter().find(|option| option.has_name(&bare(name))));
+        match option {
+            // The script already does a dry run, so this one belongs to the command.
+            Some(option) if in_rest && option.is_set && option.value.as_bool() == Ok(true) => Ok(None),
+            Some(_) => Ok(name),
+            None if in_rest && !self.options.iter().any(|option| option.has_name("dry_run")) => {
+                Err(ScriptOptionError::NoDryRun { option: word.to_owned() })
+            }
+            None => Err(self.unknown_option(word.to_owned())),
+        }
+    }
+
+    fn find_option(&mut self, name: &str) -> Result<&mut ScriptOption, ScriptOptionError> {
+        let unknown = self.unknown_option(format!("--{name}"));
+        self.options.iter_mut().find(|option| option.has_name(name)).ok_or(unknown)
+    }
+
+    fn unknown_option(&self, option: String) -> ScriptOptionError {
+        let known: Vec<&str> = self.options.iter().map(|option| option.name.as_str()).collect();
+        let near =
+            find_similar_name(&option.trim_start_matches('-').replace('-', "_"), &known).map(|near| flag_name(&near));
+        let is_of_run = list_run_options().any(|name| name == option.trim_start_matches('-'));
+        ScriptOptionError::Unknown { option, is_of_run, near, usage: self.usage_line() }
+    }
+
+    /// Returns the usage line of the script.
+    fn usage_line(&self) -> String {
+        let mut parts: Vec<String> = self.words.iter().map(|word| placeholder_name(word)).collect();
+        parts.extend(self.options.iter().map(|option| format!("[{}]", option.usage())));
+        parts.extend(self.rest.iter().map(|rest| format!("[{}{REST_SUFFIX}]", placeholder_name(rest))));
+        if parts.is_empty() { "no arguments or options".to_owned() } else { parts.join(" ") }
+    }
+
+    /// Returns the usage line, and each option with its default and the comment behind it in the text of the script.
+    fn describe(&self, script: &str, text: &str) -> String {
+        let words = self.words.iter().map(|word| format!(" {}", placeholder_name(word)));
+        let words = words.chain((!self.options.is_empty()).then(|| " [OPTIONS]".to_owned()));
+        let words = words.chain(self.rest.iter().map(|rest| format!(" [{}{REST_SUFFIX}]", placeholder_name(rest))));
+        let mut lines = vec![format!("Usage: {script}{}", words.collect::<String>())];
+        let flags: Vec<_> = self.options.iter().map(ScriptOption::usage).collect();
+        let width = flags.iter().map(String::len).max().unwrap_or_default();
+        lines.extend((!flags.is_empty()).then(|| "\nOptions:".to_owned()));
+        for (option, flag) in self.options.iter().zip(flags) {
+            let line = text.lines().find(|line| line.trim_start().starts_with(&format!("{}:", option.name)));
+            let comment = line.and_then(|line| line.rsplit_once(" // ")).map(|(_, comment)| comment.trim().to_owned());
+            let default = Some(option.value.to_string()).filter(|value| !matches!(value.as_str(), "" | "false"));
+            let notes: Vec<_> = comment.into_iter().chain(default.map(|value| format!("[default: {value}]"))).collect();
+            lines.push(format!("  {flag:width$}  {}", notes.join(" ")).trim_end().to_owned());
+        }
+        lines.join("\n")
+    }
+
+    /// Assigns the positional arguments to their names.
+    fn assign_arguments(self, plain: &[&str]) -> Result<Map> {
+        if let Some(word) = self.words.get(plain.len()) {
+            return Err(ScriptOptionError::Missing { word: placeholder_name(word), usage: self.usage_line() }.into());
+        }
+        let (named, rest) = plain.split_at(self.words.len());
+        if let (None, Some(word)) = (&self.rest, rest.first()) {
+            return Err(ScriptOptionError::TooMany { word: (*word).to_owned(), usage: self.usage_line() }.into());
+        }
+        let named =
+            self.words.iter().zip(named).map(|(name, word)| (name.as_str().into(), Dynamic::from((*word).to_owned())));
+        let mut map: Map = named.collect();
+        if let Some(name) = self.rest {
+            let rest = rest.iter().map(|word| Dynamic::from((*word).to_owned()));
+            map.insert(name.into(), Dynamic::from_array(rest.collect()));
+        }
+        map.extend(self.options.into_iter().map(|option| (option.name.into(), option.value)));
+        Ok(map)
+    }
+}
+
+impl ScriptOption {
+    fn from_default(name: &str, default: Dynamic) -> Result<Self, BadArgument> {
+        let value = default.flatten();
+        let takes = if value.is_bool() {
+            OptionType::Switch
+        } else if value.is_int() {
+            OptionType::Int
+        } else if value.is_string() || value.is_unit() {
+            OptionType::Text
+        } else {
+            let (expected, found) = ("true, false, an integer, a text or ()", value.type_name());
+            let (expected, found) = (expected.to_owned(), format!("a value of the type {found}"));
+            return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
+        };
+        Ok(ScriptOption { name: name.to_owned(), takes, value, is_set: false })
+    }
+
+    fn usage(&self) -> String {
+        match self.takes {
+            OptionType::Switch => flag_name(&self.name),
+            OptionType::Int | OptionType::Text => format!("{} {}", flag_name(&self.name), placeholder_name(&self.name)),
+        }
+    }
+
+    fn has_name(&self, name: &str) -> bool {
+        flag_name(&self.name) == flag_name(name)
+    }
+
+    /// Parses and stores the value from the command line.
+    fn set_value(&mut self, text: &str) -> Result<(), ScriptOptionError> {
+        let option = flag_name(&self.name);
+        if std::mem::replace(&mut self.is_set, true) {
+            return Err(ScriptOptionError::Twice { option });
+        }
+        let value = match self.takes {
+            OptionType::Switch => text.parse::<bool>().map_err(|_| "true or false").map(Dynamic::from),
+            OptionType::Int => text.parse::<i64>().map_err(|_| "an integer").map(Dynamic::from),
+            OptionType::Text => Ok(Dynamic::from(text.to_owned())),
+        };
+        self.value = value.map_err(|expected| ScriptOptionError::Value { option, expected, found: text.to_owned() })?;
+        Ok(())
+    }
+}
+
+/// Returns the command-line form of an option name.
+fn flag_name(name: &str) -> String {
+    format!("--{}", name.replace('_', "-"))
+}
+
+/// Returns the placeholder for a value in the usage line.
+fn placeholder_name(name: &str) -> String {
+    name.replace('_', "-").to_uppercase()
+}

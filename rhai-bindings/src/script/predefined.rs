@@ -1,0 +1,152 @@
+//! Predefined variables such as `etcd`. Unlike other variables, they are visible in every function and closure.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use etcdsh_core::error::ErrorInfo;
+use rhai::{AST, ASTNode, Dynamic, Engine, EvalContext, Expr, Scope, Stmt};
+
+use crate::script::cluster::Cluster;
+use crate::script::error::to_engine_error;
+use crate::script::session::ScriptSession;
+use crate::script::stream;
+
+/// Name of the variable that holds the default cluster.
+const ETCD: &str = "etcd";
+
+/// Predefined variables and their descriptions.
+pub const PREDEFINED_VARIABLES: &[(&str, &str)] = &[
+    (ETCD, "the cluster from the command line, the environment or config.toml"),
+    ("args", "the arguments of the script, as an array of strings"),
+    ("opts", "the values of --set NAME=VALUE, as a map of strings"),
+    ("script_path", "the path of the script file, or ()"),
+];
+
+/// Values of the predefined variables.
+pub(crate) struct PredefinedVariables {
+    session: Arc<ScriptSession>,
+    /// Value of `etcd`, set again for each evaluation.
+    etcd: Mutex<Dynamic>,
+    args: Dynamic,
+    opts: Dynamic,
+    script_path: Dynamic,
+    /// Scripts that have defined their own `etcd` in this evaluation.
+    redefined_in: Mutex<Vec<String>>,
+}
+
+impl PredefinedVariables {
+    pub(crate) fn new(session: &Arc<ScriptSession>) -> Self {
+        let setup = &session.setup;
+        let opts = setup.opts.iter().map(|(name, value)| (name.as_str().into(), value.clone().into()));
+        PredefinedVariables {
+            session: Arc::clone(session),
+            etcd: Mutex::new(Dynamic::from(Cluster::from_settings(session))),
+            args: Dynamic::from_array(setup.args.iter().cloned().map(Dynamic::from).collect()),
+            opts: Dynamic::from_map(opts.collect()),
+            script_path: setup.script_path.clone().map_or(Dynamic::UNIT, Dynamic::from),
+            redefined_in: Mutex::default(),
+        }
+    }
+
+    /// Sets and returns `etcd`: the variable of that name, or else the cluster from the settings, which are read again.
+    pub(crate) fn refresh_etcd(&self, scope: &Scope<'_>) -> Dynamic {
+        let own = scope.get(ETCD).map(Dynamic::flatten_clone);
+        let etcd = own.unwrap_or_else(|| Dynamic::from(Cluster::from_settings(&self.session)));
+        *lock_value(&self.etcd) = etcd.clone();
+        etcd
+    }
+
+    /// Prepares an evaluation.
+    pub(crate) fn begin_evaluation(&self, scope: &Scope<'_>, script: &AST) {
+        drop(self.refresh_etcd(scope));
+        let mut redefined_in = lock_value(&self.redefined_in);
+        redefined_in.clear();
+        if scope.contains(ETCD) && assigns_etcd(script) {
+            redefined_in.push(script.source().unwrap_or_default().to_owned());
+        }
+    }
+
+    /// Returns the value of `etcd`.
+    pub(crate) fn current_etcd(&self) -> Dynamic {
+        lock_value(&self.etcd).clone()
+    }
+
+    fn find_value(&self, name: &str) -> Option<Dynamic> {
+        match name {
+            ETCD => Some(self.current_etcd()),
+            "args" | "opts" => {
+                self.session.mark_arguments_read();
+                Some(if name == "args" { self.args.clone() } else { self.opts.clone() })
+            }
+            "script_path" => Some(self.script_path.clone()),
+            _ => None,
+        }
+    }
+
+    /// Reports whether `etcd` means one cluster in a function and another one in its script.
+    fn is_redefined(&self, context: &EvalContext<'_, '_, '_, '_, '_, '_>) -> bool {
+        let source = context.source().unwrap_or_default();
+        context.call_level() > 0 && lock_value(&self.redefined_in).iter().any(|known| known == source)
+    }
+}
+
+fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reports whether a script assigns a value to an existing `etcd`.
+fn assigns_etcd(script: &AST) -> bool {
+    let mut found = false;
+    script.walk(&mut |path: &[ASTNode<'_>]| {
+        if let Some(ASTNode::Stmt(Stmt::Assignment(parts))) = path.last() {
+            found |= matches!(&parts.1.lhs, Expr::Variable(variable, ..) if variable.1 == ETCD);
+        }
+        !found
+    });
+    found
+}
+
+/// Resolves the predefined variables, and copies captured handles.
+#[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
+pub(crate) fn resolve_variables(engine: &mut Engine, ambient: &Arc<PredefinedVariables>) {
+    let values = Arc::clone(ambient);
+    engine.on_var(move |name, index, context| {
+        if let Some(handle) = captured_handle(name, index, &context) {
+            return Ok(Some(handle));
+        }
+        if index > 0 || context.scope().contains(name) {
+            return Ok(None);
+        }
+        if name == ETCD && values.is_redefined(&context) {
+            return Err(to_engine_error(AmbiguousCluster.into(), &values.session, None));
+        }
+        Ok(values.find_value(name))
+    });
+    let values = Arc::clone(ambient);
+    engine.on_def_var(move |runs, variable, context| {
+        if runs && variable.name() == ETCD && variable.nesting_level() == 0 && context.call_level() == 0 {
+            lock_value(&values.redefined_in).push(context.source().unwrap_or_default().to_owned());
+        }
+        Ok(true)
+    });
+}
+
+/// Returns a copy of a captured handle. Rhai locks a captured variable while one of its methods runs, so a closure
+/// passed to that method could not use the handle.
+fn captured_handle(name: &str, index: usize, context: &EvalContext<'_, '_, '_, '_, '_, '_>) -> Option<Dynamic> {
+    let mut variables = context.scope().iter_raw();
+    let value = match index {
+        0 => variables.find(|(known, ..)| *known == name)?.2,
+        _ => variables.nth(index - 1)?.2,
+    };
+    if !value.is_shared() {
+        return None;
+    }
+    let copy = value.flatten_clone();
+    (copy.is::<Cluster>() || copy.is::<stream::Rows>()).then_some(copy)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the script defines its own `etcd`, but this function would use the default cluster")]
+#[info(code = "ambiguous_cluster")]
+#[help("pass the cluster as a parameter: fn f(etcd) {{ … }}")]
+struct AmbiguousCluster;

@@ -1,0 +1,145 @@
+//! Runs a program, for the function `run` and for the commands of changes.
+//! The program is an array of words and never passes through a shell.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use etcdsh_core::args;
+use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
+use etcdsh_core::units::ElapsedTime;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncWriteExt;
+use tokio::process::{Child, Command};
+
+use crate::script::session::ScriptSession;
+
+/// Time between SIGTERM and SIGKILL for a program that is stopped.
+const TERMINATION_GRACE: Duration = Duration::from_secs(5);
+
+args! {
+    /// Arguments of `run`.
+    pub struct ProgramArgs(
+        /// The program and its arguments.
+        words: Vec<String>,
+    ) {
+        /// Text for standard input.
+        stdin: Option<String>,
+        /// Working directory.
+        cwd: Option<std::path::PathBuf>,
+        /// Time limit.
+        timeout: Option<ElapsedTime>,
+        /// Only say what would be run, and return success. It needs no grant.
+        dry_run: bool,
+    }
+}
+
+etcdsh_core::record! {
+    /// Result of a program.
+    pub struct ProgramResult {
+        /// True if the exit code is 0.
+        success: bool,
+        /// Exit code; null if a signal ended the program.
+        status: Option<i64>,
+        /// Standard output, as text.
+        stdout: String,
+        /// Standard error, as text.
+        stderr: String,
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+enum RunProgramError {
+    #[error("no program to run")]
+    #[info(code = "invalid_argument")]
+    #[help("pass an array: run([\"systemctl\", \"stop\", \"etcd\"])")]
+    Empty,
+    #[error("cannot start {program}")]
+    #[info(code = "command_failed")]
+    #[help("check that the program and its working directory exist")]
+    Start { program: String, source: std::io::Error },
+    #[error("cannot get the result of {program}")]
+    #[info(code = "command_failed")]
+    Lost { program: String, source: std::io::Error },
+    #[error("{program} did not exit within {limit}")]
+    #[info(code = "command_timeout")]
+    Timeout { program: String, limit: ElapsedTime },
+}
+
+/// Runs a program with additional environment variables, and waits for it.
+///
+/// # Errors
+/// It cannot be started, or was stopped.
+pub(crate) async fn run_program(
+    session: &ScriptSession,
+    options: ProgramArgs,
+    env: Vec<(String, String)>,
+) -> Result<ProgramResult> {
+    let (program, arguments) = options.words.split_first().ok_or(RunProgramError::Empty)?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .envs(env)
+        .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.places.cwd))
+        .stdin(if options.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        // With a process group of its own, the program gets signals only from etcdsh, and its child processes end with
+        // it.
+        .process_group(0)
+        .kill_on_drop(true);
+    let started = command.spawn().map_err(|source| RunProgramError::Start { program: program.clone(), source });
+    let child = started?;
+    let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    let limit = options.timeout.map(ElapsedTime::to_duration);
+    let (stop, abandon) = (session.interrupt.stop_token(), session.interrupt.kill_token());
+    let mut work = std::pin::pin!(wait_for_exit(child, options.stdin));
+    let ended = tokio::select! {
+        done = &mut work => return to_program_result(program, done),
+        () = stop.cancelled() => CallInterrupted.into(),
+        limit = wait_until_elapsed(limit) => Error::from(RunProgramError::Timeout { program: program.clone(), limit }),
+    };
+    signal_process_group(group, Signal::TERM);
+    tokio::select! {
+        _ = &mut work => {}
+        () = abandon.cancelled() => signal_process_group(group, Signal::KILL),
+        _ = wait_until_elapsed(Some(TERMINATION_GRACE)) => signal_process_group(group, Signal::KILL),
+    }
+    Err(ended)
+}
+
+/// Waits until a time limit passes; without a limit, it never returns.
+async fn wait_until_elapsed(limit: Option<Duration>) -> ElapsedTime {
+    let never = std::future::pending::<()>();
+    match limit {
+        Some(limit) => drop(tokio::time::timeout(limit, never).await),
+        None => never.await,
+    }
+    limit.unwrap_or_default().into()
+}
+
+/// Writes the input and waits until the program exits.
+async fn wait_for_exit(mut child: Child, input: Option<String>) -> std::io::Result<std::process::Output> {
+    if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
+        // This needs its own task, because a program may write output before it has read all input. It may also ignore
+        // its input, so write errors are ignored.
+        tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
+    }
+    child.wait_with_output().await
+}
+
+fn to_program_result(program: &str, done: std::io::Result<std::process::Output>) -> Result<ProgramResult> {
+    let output = done.map_err(|source| RunProgramError::Lost { program: program.to_owned(), source })?;
+    Ok(ProgramResult {
+        success: output.status.success(),
+        status: output.status.code().map(i64::from),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
+}
+
+fn signal_process_group(group: Option<Pid>, signal: Signal) {
+    if let Some(group) = group {
+        // The program may have exited already.
+        let _ = kill_process_group(group, signal);
+    }
+}

@@ -1,0 +1,403 @@
+//! Error reports for scripts: message, source line, help and call stack.
+
+use std::fmt::Write as _;
+
+use etcdsh_core::catalogue::{find_entry, suggest_operation};
+use etcdsh_core::error::{Error, find_similar_name};
+use etcdsh_core::units::escape_text;
+use nu_ansi_term::Style;
+use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseErrorType, Position};
+use serde_json::Value as Json;
+
+use crate::render::display::ColourRole;
+use crate::render::json_value::SerializedValue;
+use crate::render::language::CommandLanguage;
+use crate::script::check::ScriptFinding;
+use crate::script::docs;
+use crate::script::engine::{Interpreter, MAX_CALL_LEVELS, ScriptFailure};
+use crate::script::error::{ETCD_ERROR, describe_error};
+use crate::script::field_help::{MapFields, suggest_field};
+use crate::script::predefined::PREDEFINED_VARIABLES;
+use crate::script::source::SourceTexts;
+use crate::script::stop_reason::StopReason;
+use crate::script::value::from_dynamic;
+
+/// Limit for reported calls.
+const MAX_FRAMES: usize = 8;
+
+/// Description of a failure.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FailureReport {
+    headline: String,
+    place: Option<SourcePosition>,
+    /// Labelled lines below the source line.
+    notes: Vec<(&'static str, String)>,
+    /// Fields of the thrown map, for JSON output.
+    thrown_fields: serde_json::Map<String, Json>,
+}
+
+/// Fields of a thrown map that JSON output includes, besides message and position.
+const JSON_FIELDS: &[&str] =
+    &["code", "hint", "member", "endpoint", "sent", "retryable", "outcome", "argument", "causes", "report"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SourcePosition {
+    source: String,
+    line: usize,
+    /// Column in characters, from one. Some errors have only a line.
+    column: Option<usize>,
+}
+
+impl SourcePosition {
+    fn new(source: &str, position: Position) -> Option<SourcePosition> {
+        Some(SourcePosition { source: source.to_owned(), line: position.line()?, column: position.position() })
+    }
+}
+
+impl std::fmt::Display for SourcePosition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.source, self.line)?;
+        self.column.map_or(Ok(()), |column| write!(f, ":{column}"))
+    }
+}
+
+impl FailureReport {
+    /// Creates a report without a script position.
+    pub fn from_message(problem: &str) -> Self {
+        FailureReport { headline: problem.to_owned(), ..FailureReport::default() }
+    }
+
+    /// Creates the report of an error of core.
+    pub fn from_core_error(error: &Error, translate: &dyn Fn(&str) -> String) -> Self {
+        let mut report = FailureReport::default();
+        describe_thrown_map(&mut report, &describe_error(error, translate));
+        report
+    }
+
+    /// Adds advice.
+    #[must_use]
+    pub fn with_help(mut self, help: impl Into<String>) -> Self {
+        self.notes.push(("help", help.into()));
+        self
+    }
+
+    /// Returns the fields for JSON output. Missing fields are null.
+    pub fn json_fields(&self) -> serde_json::Map<String, Json> {
+        let mut fields: serde_json::Map<_, _> = JSON_FIELDS
+            .iter()
+            .map(|name| ((*name).to_owned(), self.thrown_fields.get(*name).cloned().unwrap_or_default()))
+            .collect();
+        let mut set = |name: &str, value: Json| drop(fields.insert(name.to_owned(), value));
+        if !self.thrown_fields.contains_key("hint") {
+            set("hint", self.notes.iter().find(|(label, _)| *label == "help").map(|(_, help)| help.as_str()).into());
+        }
+        set("message", self.headline.as_str().into());
+        set("source", self.place.as_ref().map(|place| place.source.as_str()).into());
+        set("line", self.place.as_ref().map(|place| place.line).into());
+        set("position", self.place.as_ref().and_then(|place| place.column).into());
+        fields
+    }
+}
+
+impl Interpreter {
+    /// Describes a failure. Returns `None` if the script ended itself.
+    pub fn describe_failure(&self, failure: ScriptFailure) -> Option<FailureReport> {
+        match failure {
+            ScriptFailure::Syntax { source, error } => Some(FailureReport {
+                headline: error.err_type().to_string(),
+                place: SourcePosition::new(&source, error.position()),
+                notes: wrong_character_help(error.err_type()).into_iter().map(|help| ("help", help)).collect(),
+                ..FailureReport::default()
+            }),
+            ScriptFailure::Thrown { source, error, maps } => {
+                let field = match error.unwrap_inner() {
+                    EvalAltResult::ErrorPropertyNotFound(field, _) => Some(field.clone()),
+                    _ => None,
+                };
+                let mut report = describe_thrown_error(&self.engine, source, *error);
+                let help = field.and_then(|field| self.suggest_field(&report, &field, &maps));
+                report.notes.splice(0..0, help.map(|help| ("help", help)));
+                Some(report)
+            }
+            ScriptFailure::Stopped(StopReason::Interrupted(map)) => {
+                let mut report = FailureReport::from_message("interrupted");
+                if let Some(map) = map {
+                    describe_thrown_map(&mut report, &map);
+                }
+                Some(report)
+            }
+            ScriptFailure::Stopped(StopReason::OutputFailed(reason)) => {
+                Some(FailureReport::from_message(&format!("cannot write the output: {reason}")))
+            }
+            ScriptFailure::Stopped(StopReason::MemoryExceeded) => Some(FailureReport {
+                headline: "the script was stopped because it used too much memory".to_owned(),
+                notes: vec![("help", "process rows in a loop, and keep only the data that you need".to_owned())],
+                ..FailureReport::default()
+            }),
+            ScriptFailure::Stopped(StopReason::Exit(_) | StopReason::OutputClosed) => None,
+        }
+    }
+
+    /// Suggests a field in place of a missing one.
+    fn suggest_field(&self, report: &FailureReport, field: &str, maps: &[MapFields]) -> Option<String> {
+        let place = report.place.as_ref()?;
+        let line = self.sources.find_line(&place.source, place.line)?;
+        let before: String = line.chars().take(place.column?.saturating_sub(1)).collect();
+        let lines = (1..).map_while(|line| self.sources.find_line(&place.source, line));
+        suggest_field(field, &before, &lines.collect::<Vec<_>>().join("\n"), maps)
+    }
+
+    /// Describes a mistake found by `check`.
+    pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
+        let mut notes = vec![("code", finding.code.to_owned())];
+        notes.extend(finding.help.map(|help| ("help", help)));
+        let place = SourcePosition::new(&finding.source, finding.place);
+        FailureReport { headline: finding.problem, place, notes, ..FailureReport::default() }
+    }
+
+    /// Formats a report with its source line.
+    pub fn format_report(&self, report: &FailureReport, colour: bool) -> String {
+        format_report(report, &self.sources, colour)
+    }
+}
+
+/// Formats a report. The line of its position comes from the texts of compiled scripts.
+pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool) -> String {
+    let paint = |style: Style, text: &str| if colour { style.paint(text).to_string() } else { text.to_owned() };
+    let (red, dim) = (ColourRole::Error.style(), ColourRole::Comment.style());
+    let mut text = format!("{} {}", paint(red, "error:"), escape_text(&report.headline));
+    let width = report.place.as_ref().map_or(0, |place| place.line.to_string().len());
+    let margin = " ".repeat(width);
+    if let Some(place) = &report.place {
+        let _ = write!(text, "\n{margin}{} {}", paint(dim, "-->"), escape_text(&place.to_string()));
+        if let Some(line) = sources.find_line(&place.source, place.line).map(crate::script::webhook::hide_secrets) {
+            let bar = paint(dim, "|");
+            let _ =
+                write!(text, "\n{margin} {bar}\n{} {bar} {}", paint(dim, &place.line.to_string()), escape_text(&line));
+            if let Some(marks) = place.column.map(|column| underline_word(&line, column)) {
+                let _ = write!(text, "\n{margin} {bar} {}", paint(red, &marks));
+            }
+        }
+    }
+    for (label, note) in &report.notes {
+        let note = escape_text(note).replace('\n', &format!("\n{margin}   {}", " ".repeat(label.len() + 2)));
+        let _ = write!(text, "\n{margin} {} {}: {note}", paint(dim, "="), paint(Style::new().bold(), label));
+    }
+    text
+}
+
+/// Returns help for strings without quotes, as in a shell, and for characters of word processors and web pages.
+pub fn wrong_character_help(error: &ParseErrorType) -> Option<String> {
+    let help = match error {
+        ParseErrorType::BadInput(LexError::MalformedChar(_)) => "put strings and paths in double quotes",
+        ParseErrorType::Reserved(symbol) if symbol == "~" => "put strings and paths in double quotes",
+        ParseErrorType::BadInput(LexError::UnexpectedInput(text)) if text.contains(TYPOGRAPHIC_QUOTES) => {
+            "use straight double quotes (\")"
+        }
+        ParseErrorType::BadInput(LexError::UnexpectedInput(text)) if text.contains(char::is_whitespace) => {
+            "this is a special space, such as web pages have; type an ordinary one"
+        }
+        _ => return None,
+    };
+    Some(help.to_owned())
+}
+
+/// Quotes that word processors and web pages write.
+const TYPOGRAPHIC_QUOTES: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{ab}', '\u{bb}'];
+
+/// Returns the markers below the word at a column.
+fn underline_word(line: &str, column: usize) -> String {
+    let start = column.saturating_sub(1);
+    let blanks: String = line.chars().take(start).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
+    let word = line.chars().skip(start).take_while(|c| c.is_alphanumeric() || *c == '_').count();
+    format!("{blanks}{}", "^".repeat(word.max(1)))
+}
+
+fn describe_thrown_error(engine: &Engine, mut source: String, mut error: EvalAltResult) -> FailureReport {
+    let mut frames = Vec::new();
+    let mut inner = loop {
+        match error {
+            EvalAltResult::ErrorInFunctionCall(name, inside, next, position) => {
+                let name = if name.starts_with("anon$") { "a closure" } else { &name };
+                frames.extend(SourcePosition::new(&source, position).map(|place| format!("{name}, called at {place}")));
+                if !inside.is_empty() {
+                    source = inside;
+                }
+                error = *next;
+            }
+            EvalAltResult::ErrorInModule(module, next, position) => {
+                frames.extend(
+                    SourcePosition::new(&source, position).map(|place| format!("{module}, imported at {place}")),
+                );
+                source = module;
+                error = *next;
+            }
+            other => break other,
+        }
+    };
+    let mut report =
+        FailureReport { place: SourcePosition::new(&source, inner.position()), ..FailureReport::default() };
+    describe_engine_error(&mut report, engine, &mut inner, !frames.is_empty());
+    let more = frames.len().saturating_sub(MAX_FRAMES);
+    report.notes.extend(frames.into_iter().rev().take(MAX_FRAMES).map(|frame| ("in", frame)));
+    if more > 0 {
+        report.notes.push(("in", format!("{more} more calls")));
+    }
+    report
+}
+
+fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mut EvalAltResult, in_function: bool) {
+    match error {
+        EvalAltResult::ErrorRuntime(value, _) => describe_thrown_value(report, value),
+        EvalAltResult::ErrorParsing(kind, _) => report.headline = kind.to_string(),
+        EvalAltResult::ErrorFunctionNotFound(signature, _) => describe_missing_function(report, engine, signature),
+        EvalAltResult::ErrorVariableNotFound(name, _) => {
+            report.headline = format!("there is no variable named {name}");
+            let ambient: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
+            let operation = suggest_operation(name).and_then(|card| find_entry(card.name));
+            let help = match (find_similar_name(name, &ambient), operation) {
+                (Some(near), _) => format!("did you mean {near}?"),
+                (None, Some(entry)) => format!("did you mean the operation {}?", docs::call_usage(entry)),
+                (None, None) if in_function => {
+                    "a function sees only its parameters; pass the value, or use a closure".into()
+                }
+                (None, None) => return,
+            };
+            report.notes.push(("help", help));
+        }
+        EvalAltResult::ErrorPropertyNotFound(name, _) => {
+            report.headline = format!("there is no field named {name}");
+        }
+        EvalAltResult::ErrorAssignmentToConstant(name, _)
+            if PREDEFINED_VARIABLES.iter().any(|(ambient, _)| ambient == name) =>
+        {
+            report.headline = format!("{name} is predefined and cannot be assigned to");
+            report.notes.push(("help", format!("define your own variable: let {name} = …")));
+        }
+        EvalAltResult::ErrorModuleNotFound(path, _) => {
+            report.headline = crate::script::resolver::missing_module_message(path)
+        }
+        EvalAltResult::ErrorDotExpr(problem, _) => describe_missing_field(report, problem),
+        EvalAltResult::ErrorStackOverflow(_) => {
+            report.headline = format!("function calls are more than {MAX_CALL_LEVELS} levels deep");
+        }
+        EvalAltResult::ErrorDataRace(..) => {
+            report.headline = "a closure uses the value whose method it was passed to".to_owned();
+            let help =
+                "call the method as a function, and use the parameter of the closure instead of the captured value";
+            report.notes.push(("help", help.to_owned()));
+        }
+        other => {
+            other.clear_position();
+            report.headline = other.to_string();
+        }
+    }
+}
+
+fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
+    if let Some(map) = value.read_lock::<Map>() {
+        describe_thrown_map(report, &map);
+    } else if let Some(text) = value.read_lock::<ImmutableString>() {
+        report.headline = text.to_string();
+    } else if value.is_unit() {
+        report.headline = "thrown without a value".to_owned();
+    } else {
+        report.headline = format!("thrown: {value:?}");
+    }
+}
+
+/// Describes a thrown map. It comes from core or Rhai, or a script built it in the same form.
+fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
+    let text = |name: &str| map.get(name).and_then(|value| value.clone().into_string().ok());
+    let count = |name: &str| map.get(name).and_then(|value| usize::try_from(value.as_int().ok()?).ok());
+    report.headline = text("message").unwrap_or_else(|| format!("thrown: {:?}", Dynamic::from_map(map.clone())));
+    if let (Some(source), Some(line)) = (text("source"), count("line")) {
+        report.place = Some(SourcePosition { source, line, column: count("position") });
+    }
+    let fields = JSON_FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), to_json(map.get(*name)?))));
+    report.thrown_fields = fields.collect();
+    let of_core = text("error").is_some_and(|kind| kind == ETCD_ERROR);
+    for (label, name) in [("code", "code"), ("member", "member"), ("endpoint", "endpoint"), ("help", "hint")] {
+        report.notes.extend(text(name).filter(|_| of_core || name == "hint").map(|note| (label, note)));
+    }
+    report.notes.extend(text("outcome").filter(|_| of_core).map(|note| ("outcome", note)));
+    let causes = map.get("causes").and_then(|causes| causes.clone().into_typed_array::<String>().ok());
+    report.notes.extend(causes.unwrap_or_default().into_iter().map(|cause| ("cause", cause)));
+}
+
+/// Converts a value to JSON. A number that JSON cannot express becomes null.
+fn to_json(value: &Dynamic) -> Json {
+    let text = serde_json::to_string(&SerializedValue(&from_dynamic(value), CommandLanguage::Rhai));
+    text.and_then(|text| serde_json::from_str(&text)).unwrap_or_default()
+}
+
+fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signature: &str) {
+    let (name, arguments) = signature.split_once(" (").unwrap_or((signature, ""));
+    let arguments = arguments.trim_end_matches(')');
+    let on_cluster = arguments.starts_with("Cluster");
+    if name.starts_with("anon$") {
+        report.headline = "a closure was called with the wrong number of arguments".to_owned();
+        return;
+    }
+    let arguments =
+        arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").collect::<Vec<_>>().join(", ");
+    if let Some(entry) = docs::find_operation(name) {
+        report.headline = format!("{name} does not take ({arguments})");
+        report.notes.push(("help", docs::call_usage(entry)));
+        return;
+    }
+    let known = function_names(engine);
+    if known.iter().any(|known| known == name) {
+        report.headline = format!("{name} does not take ({arguments})");
+        let forms: Vec<_> = docs::function_docs(engine, name, false).into_iter().map(|(form, _)| form).collect();
+        let help = if arguments.starts_with("Rows") {
+            // Rows are streamed, but array functions need all of them.
+            format!("use a loop, or convert the rows to an array first: .to_array().{name}(…)")
+        } else {
+            forms.join(", or ")
+        };
+        report.notes.extend(Some(help).filter(|help| !help.is_empty()).map(|help| ("help", help)));
+        return;
+    }
+    report.headline = format!("there is no function named {name}");
+    let known: Vec<_> = known.iter().map(String::as_str).collect();
+    let near = if on_cluster { docs::find_similar_operation(name) } else { find_similar_name(name, &known) };
+    report.notes.extend(near.map(|near| ("help", format!("did you mean {near}?"))));
+}
+
+/// Returns the name that scripts use for an engine type.
+fn script_type_name(engines: &str) -> &str {
+    match engines {
+        "&str | ImmutableString | String" => "string",
+        "i64" => "int",
+        "f64" => "float",
+        other => other,
+    }
+}
+
+/// Describes access to a field of a value without fields. The engine's error has field name and type only in its text.
+fn describe_missing_field(report: &mut FailureReport, problem: &str) {
+    let quoted: Vec<&str> = problem.split('\'').collect();
+    let [_, name, _, kind, _] = quoted.as_slice() else {
+        report.headline = problem.to_owned();
+        return;
+    };
+    let kind = script_type_name(kind);
+    report.headline = format!("{kind} has no field named {name}");
+    let operation = docs::find_operation(name).filter(|_| kind == "Cluster");
+    report.notes.extend(match (operation, kind) {
+        (Some(entry), _) => Some(("help", format!("this is a function: {}", docs::call_usage(entry)))),
+        (None, "array" | "Rows") => Some(("help", format!("use a loop, and read .{name} of each item"))),
+        _ => None,
+    });
+}
+
+/// Returns the names of all functions that scripts can call.
+pub fn function_names(engine: &Engine) -> Vec<String> {
+    let named = |name: &str| name.starts_with(|c: char| c.is_alphabetic() || c == '_') && !name.contains('$');
+    let mut names =
+        engine.collect_fn_metadata(None, |info| Some(info.metadata.name.to_string()).filter(|name| named(name)), true);
+    names.sort();
+    names.dedup();
+    names
+}

@@ -1,0 +1,447 @@
+//! Functions that reach beyond a script and its clusters: the clock, files, programs, webhooks and the person at the terminal.
+//! Each is declared once, for the engine, the reference, completion and `check`. All go through [`ScriptSurroundings`].
+
+use std::any::TypeId;
+use std::fs::{File, OpenOptions, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcdsh_core::args;
+use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, ParamList, Typed, complete_args};
+use etcdsh_core::card::Capability;
+use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
+use etcdsh_core::text_file::decode_text;
+use etcdsh_core::units::{ByteSize, ClosureId, ElapsedTime, KeyBytes, UtcTimestamp};
+use etcdsh_core::value::{Record, Value, to_value};
+use rhai::{
+    Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, ImmutableString, Map, Module, NativeCallContext,
+    RhaiFunc,
+};
+
+use crate::script::docs;
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::operations::{check_allowed, read_arguments};
+use crate::script::program::{ProgramArgs, ProgramResult, run_program};
+use crate::script::session::ScriptSession;
+use crate::script::value::{ArgumentClosures, to_dynamic};
+use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
+use crate::terminal::secret_input::ask_line;
+
+/// Limit for a file that a script reads.
+const MAX_FILE_SIZE: u64 = 64 << 20;
+
+/// Takes the place of the real clock, files, programs, network and person, as in a replay.
+pub trait ScriptSurroundings: Send + Sync {
+    /// Returns the current time.
+    fn now(&self) -> UtcTimestamp;
+
+    /// Moves the clock without waiting. Returns false if the time has to pass for real.
+    fn skip_time(&self, span: Duration) -> bool;
+
+    /// Answers a call of `run`, `read_file`, `file_exists`, `write_file`, `webhook`, `ask` or `confirm`, whose arguments are
+    /// complete and which is allowed. Without an answer, the call is carried out.
+    fn answer_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>>;
+}
+
+/// A function that reaches beyond the script.
+pub struct OuterFunction {
+    /// Name in scripts.
+    pub name: &'static str,
+    /// Help text.
+    pub about: &'static str,
+    /// An example call.
+    pub example: &'static str,
+    /// Parameters.
+    pub params: ParamList,
+    /// Kind of the result, if there is one.
+    pub result: Option<Kind>,
+    /// Capability that it needs. `webhook` needs the grant of its address instead.
+    pub capability: Capability,
+    body: fn(&OuterCall<'_>, Record) -> Result<Value>,
+}
+
+/// Name of the function whose grant is an address.
+pub const WEBHOOK: &str = "webhook";
+
+/// All such functions.
+pub const OUTER_FUNCTIONS: &[OuterFunction] = &[
+    OuterFunction {
+        name: "run",
+        about: "Runs a program. Pass the program and its arguments as an array; no shell is involved. The program also runs in a \
+                dry run of the script, because it may only read: pass `dry_run` for one that changes something.",
+        example: "let version = run([\"etcd\", \"--version\"]).stdout;",
+        params: ParamList::for_args::<ProgramArgs>(),
+        result: Some(ProgramResult::KIND),
+        capability: Capability::Exec,
+        body: run,
+    },
+    OuterFunction {
+        name: "read_file",
+        about: "Reads a text file of up to 64 MiB, in UTF-8 or UTF-16. All line ends become `\\n`.",
+        example: "let settings = parse_json(read_file(\"settings.json\"));",
+        params: ParamList::for_args::<FilePathArgs>(),
+        result: Some(Kind::Text),
+        capability: Capability::Read,
+        body: read_file,
+    },
+    OuterFunction {
+        name: "file_exists",
+        about: "Returns whether a file or folder exists.",
+        example: "if file_exists(\"/etc/maintenance\") { exit(0); }",
+        params: ParamList::for_args::<FilePathArgs>(),
+        result: Some(Kind::Bool),
+        capability: Capability::Read,
+        body: file_exists,
+    },
+    OuterFunction {
+        name: "write_file",
+        about: "Writes a file. Readers see the old or the new content, never a part. A dry run of the script writes nothing.",
+        example: "write_file(\"report.txt\", `${now()} all is well` + \"\\n\", #{ append: true });",
+        params: ParamList::for_args::<WriteFileArgs>(),
+        result: None,
+        capability: Capability::Files,
+        body: write_file,
+    },
+    OuterFunction {
+        name: WEBHOOK,
+        about: "Sends a POST request, and fails unless the answer has a status from 200 to 299. A redirect is not followed. \
+                Messages show the host of the URL, but not its path, which is often a secret. A dry run of the script sends \
+                nothing.\n\nA script needs `--allow webhook=HOST`, or `--allow webhook=URL` for the addresses below a URL.",
+        example: "webhook(\"https://hooks.example.com/etcd\", #{ text: \"the backup is old\" });",
+        params: ParamList::for_args::<WebhookArgs>(),
+        result: Some(WebhookResult::KIND),
+        capability: Capability::Read,
+        body: webhook,
+    },
+    OuterFunction {
+        name: "wait_until",
+        about: "Calls a closure until it returns true, and fails with `wait_timeout` when the time is over. An error of the \
+                closure that is `retryable` counts as false. A dry run of the script calls it once, and returns its answer.",
+        example: "wait_until(|| etcd.quorum().verdict == \"healthy\", \"2min\");",
+        params: ParamList::for_args::<WaitUntilArgs>(),
+        result: Some(Kind::Bool),
+        capability: Capability::Read,
+        body: wait_until,
+    },
+    OuterFunction {
+        name: "ask",
+        about: "Asks the person at the terminal for a line of text. Without a terminal, it fails with `no_terminal`.",
+        example: "let member = ask(\"Which member?\");",
+        params: ParamList::for_args::<QuestionArgs>(),
+        result: Some(Kind::Text),
+        capability: Capability::Read,
+        body: ask,
+    },
+    OuterFunction {
+        name: "confirm",
+        about: "Asks the person at the terminal, and returns true for `y` or `yes`. Without a terminal, it fails with `no_terminal`.",
+        example: "if !confirm(\"Replace infra2?\") { exit(1); }",
+        params: ParamList::for_args::<QuestionArgs>(),
+        result: Some(Kind::Bool),
+        capability: Capability::Read,
+        body: confirm,
+    },
+];
+
+args! {
+    /// Arguments of `read_file` and `file_exists`.
+    pub struct FilePathArgs(
+        /// Path of the file.
+        path: PathBuf,
+    ) {}
+}
+
+args! {
+    /// Arguments of `write_file`.
+    pub struct WriteFileArgs(
+        /// Path of the file. Its folder must exist.
+        path: PathBuf,
+        /// Content.
+        content: KeyBytes,
+    ) {
+        /// Add the content to the end of the file.
+        append: bool,
+        /// Permissions in octal, such as 644. By default a file keeps its own, and only its owner can read a new one.
+        mode: Option<String>,
+        /// Only say what would be written; by default true in a dry run of the script.
+        dry_run: bool,
+    }
+}
+
+args! {
+    /// Arguments of `wait_until`.
+    pub struct WaitUntilArgs(
+        /// Closure without parameters that returns true or false.
+        condition: ClosureId,
+        /// Time limit.
+        timeout: ElapsedTime = "5min",
+    ) {
+        /// Time between two calls.
+        interval: ElapsedTime = "1s",
+    }
+}
+
+args! {
+    /// Arguments of `ask` and `confirm`.
+    pub struct QuestionArgs(
+        /// The question.
+        question: String,
+    ) {}
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+enum OuterCallError {
+    #[error("cannot read {}", path.display())]
+    #[info(code = "unreadable")]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "check the path, or ask first with file_exists(path)")]
+    Unreadable { path: PathBuf, source: io::Error },
+    #[error("cannot write {}", path.display())]
+    #[info(code = "unwritable")]
+    #[help("check that the folder exists and is writable, and that its disk has room")]
+    Unwritable { path: PathBuf, source: io::Error },
+    #[error("the condition is still false after {}", limit.to_words())]
+    #[info(code = "wait_timeout")]
+    #[help(if let Some(error) = last_error, "its last call failed: {error}")]
+    #[help("pass a longer time: wait_until(|| …, \"15min\")")]
+    WaitTimeout { limit: ElapsedTime, last_error: Option<String> },
+}
+
+/// Finds a function by its name.
+pub fn find_outer_function(name: &str) -> Option<&'static OuterFunction> {
+    OUTER_FUNCTIONS.iter().find(|function| function.name == name)
+}
+
+/// Registers the functions, once for each number of arguments.
+pub fn register_outer_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let mut module = Module::new();
+    for function in OUTER_FUNCTIONS {
+        let params = function.params;
+        let least = params.positional_params().filter(|param| param.required).count().max(1);
+        let most = params.positional_params().count() + usize::from(params.all_params().any(|param| !param.positional));
+        for count in least..=most {
+            let mut types: Vec<_> =
+                params.positional_params().take(count).map(|param| find_rhai_type(param.kind)).collect();
+            types.resize(count, TypeId::of::<Map>());
+            let session = Arc::clone(session);
+            let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
+                let Some(ctx) = ctx else { return Ok(Dynamic::UNIT) };
+                let values = args.iter().map(|argument| argument.flatten_clone()).collect();
+                let result = call_function(function, &session, &ctx, values);
+                result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
+            };
+            let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+            FuncRegistration::new(function.name)
+                .in_global_namespace()
+                .with_params_info(docs::outer_signature(function, count))
+                .with_comments([docs::outer_comment(function)])
+                .set_into_module_raw(&mut module, types, call);
+        }
+    }
+    engine.register_global_module(module.into());
+}
+
+/// Returns the type that Rhai demands of an argument. Core checks the others.
+fn find_rhai_type(kind: Kind) -> TypeId {
+    match kind {
+        Kind::List(_) => TypeId::of::<Array>(),
+        Kind::Closure => TypeId::of::<FnPtr>(),
+        Kind::Text | Kind::Path => TypeId::of::<ImmutableString>(),
+        _ => TypeId::of::<Dynamic>(),
+    }
+}
+
+/// One call of a function.
+struct OuterCall<'a> {
+    function: &'static OuterFunction,
+    session: &'a ScriptSession,
+    ctx: &'a NativeCallContext<'a>,
+    closures: Vec<FnPtr>,
+    /// The argument `dry_run`, if it is given.
+    dry_run: Option<bool>,
+}
+
+fn call_function(
+    function: &'static OuterFunction,
+    session: &ScriptSession,
+    ctx: &NativeCallContext<'_>,
+    values: Vec<Dynamic>,
+) -> Result<Value> {
+    let mut closures = ArgumentClosures::default();
+    let args = read_arguments(function.name, function.params, values, &mut closures)?;
+    let dry_run = args.get(DRY_RUN).filter(|given| **given != Value::Null).map(|given| *given == Value::Bool(true));
+    let args = complete_args(&function.params.params, args, &|path| session.setup.places.absolute_path(path))?;
+    (function.body)(&OuterCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
+}
+
+impl OuterCall<'_> {
+    /// Checks the grant. Then the surroundings answer the call, or it is carried out.
+    fn carry_out(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
+        check_allowed(self.session, self.function.capability, self.function.name)?;
+        let answer = self.session.surroundings().and_then(|other| other.answer_call(self.function.name, args));
+        answer.unwrap_or_else(work)
+    }
+
+    /// Reports whether an effect is left out, and says so. The argument `dry_run` has priority over that of the script.
+    fn skip_effect(&self, effect: &str) -> bool {
+        let is_dry = self.dry_run.unwrap_or_else(|| self.session.is_dry_run());
+        if is_dry {
+            self.session.debug(&format!("dry run: would {effect}"));
+        }
+        is_dry
+    }
+}
+
+fn run(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let program = ProgramArgs::read(args.clone())?;
+    if program.dry_run && call.skip_effect(&format!("run {}", shell_words::join(&program.words))) {
+        let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
+        return to_value(&skipped).map_err(Error::internal);
+    }
+    call.carry_out(&args, || {
+        let result = call.session.driver()?.block_on(run_program(call.session, program, Vec::new()))?;
+        to_value(&result).map_err(Error::internal)
+    })
+}
+
+fn webhook(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let WebhookArgs { url, timeout, .. } = WebhookArgs::read(args.clone())?;
+    let url = WebhookUrl::parse(&url)?;
+    let request = build_request(&url, &args)?;
+    if call.skip_effect(&format!("send a webhook to {url}")) {
+        return to_value(&WebhookResult { status: 0, body: String::new() }).map_err(Error::internal);
+    }
+    call.session.setup.grants.check_webhook(&url)?;
+    call.carry_out(&args, || {
+        let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
+        to_value(&result).map_err(Error::internal)
+    })
+}
+
+fn file_exists(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let FilePathArgs { path } = FilePathArgs::read(args.clone())?;
+    call.carry_out(&args, || match path.try_exists() {
+        Err(source) if source.kind() != io::ErrorKind::NotADirectory => {
+            Err(OuterCallError::Unreadable { path, source }.into())
+        }
+        exists => Ok(Value::Bool(exists.unwrap_or(false))),
+    })
+}
+
+fn read_file(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let FilePathArgs { path } = FilePathArgs::read(args.clone())?;
+    call.carry_out(&args, || {
+        read_limited(&path).map(Value::Text).map_err(|source| OuterCallError::Unreadable { path, source }.into())
+    })
+}
+
+fn read_limited(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    // Ctrl-C could not end the wait for a pipe or a device.
+    check_regular_file(&path.metadata()?)?;
+    File::open(path)?.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_SIZE {
+        return Err(io::Error::other("it is larger than 64 MiB"));
+    }
+    decode_text(&bytes)
+}
+
+fn check_regular_file(file: &std::fs::Metadata) -> io::Result<()> {
+    if file.is_file() { Ok(()) } else { Err(io::Error::other("it is a folder, a pipe or a device")) }
+}
+
+fn write_file(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let WriteFileArgs { path, content, append, mode, .. } = WriteFileArgs::read(args.clone())?;
+    let parse_mode = |mode: String| {
+        let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o777);
+        bits.ok_or_else(|| BadArgument::invalid("mode", "is not three octal digits", "write it as \"644\""))
+    };
+    let mode = mode.map(parse_mode).transpose()?;
+    if call.skip_effect(&format!("write {} to {}", ByteSize::new(content.0.len() as u64), path.display())) {
+        return Ok(Value::Null);
+    }
+    call.carry_out(&args, || {
+        let written = write_content(&path, &content.0, append, mode);
+        written.map(|()| Value::Null).map_err(|source| OuterCallError::Unwritable { path, source }.into())
+    })
+}
+
+/// Appends to a file, or replaces it by a new one with the same owner and permissions.
+fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -> io::Result<()> {
+    // Such a link leads to an open file of this process, such as its output.
+    if path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
+        return Err(io::Error::other("it is a stream; use print or debug"));
+    }
+    let old = path.metadata().ok();
+    old.as_ref().map_or(Ok(()), check_regular_file)?;
+    let write = |mut file: &File, mode: Option<u32>| {
+        mode.map_or(Ok(()), |mode| file.set_permissions(Permissions::from_mode(mode)))?;
+        file.write_all(content).and_then(|()| file.sync_all())
+    };
+    if append {
+        return write(&OpenOptions::new().append(true).create(true).mode(0o600).open(path)?, mode);
+    }
+    // A link stays, and its target is replaced.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let part = path.with_file_name(format!(".etcdsh-{}-{}.part", std::process::id(), UtcTimestamp::now().0));
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
+    if let Some(old) = &old {
+        // Only root may give a file to another user.
+        let _ = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
+    }
+    let written = write(&file, mode.or(old.map(|old| old.mode() & 0o777))).and_then(|()| std::fs::rename(&part, path));
+    written.inspect_err(|_| drop(std::fs::remove_file(&part)))
+}
+
+fn wait_until(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let WaitUntilArgs { timeout, interval, .. } = WaitUntilArgs::read(args)?;
+    let condition = call.closures.first().ok_or_else(|| Error::internal("the call has no closure"))?;
+    let (session, start) = (call.session, call.session.read_stopwatch());
+    loop {
+        let last_error = match condition.call_within_context::<Dynamic>(call.ctx, ()) {
+            Ok(answer) => match answer.as_bool() {
+                Ok(true) => return Ok(Value::Bool(true)),
+                Ok(false) => None,
+                Err(found) => {
+                    let (problem, help) = (format!("returns {found}"), "return true or false, as a comparison does");
+                    return Err(BadArgument::invalid("condition", problem, help).into());
+                }
+            },
+            Err(thrown) => {
+                Some(find_retryable_message(&thrown).ok_or_else(|| Error::from_closure(thrown.to_string(), thrown))?)
+            }
+        };
+        // The change that the script waits for was not made.
+        if call.skip_effect(&format!("wait up to {} for a condition", timeout.to_words())) {
+            return Ok(Value::Bool(false));
+        }
+        let left = timeout.to_duration().saturating_sub(session.read_stopwatch().saturating_sub(start));
+        if left.is_zero() {
+            return Err(OuterCallError::WaitTimeout { limit: timeout, last_error }.into());
+        }
+        let pause = interval.to_duration().max(Duration::from_millis(1)).min(left);
+        session.sleep_interruptibly(pause).map_err(|_| CallInterrupted)?;
+    }
+}
+
+/// Returns the message of a thrown error if a retry may help.
+fn find_retryable_message(thrown: &EvalAltResult) -> Option<String> {
+    let EvalAltResult::ErrorRuntime(error, _) = thrown.unwrap_inner() else { return None };
+    let error = error.read_lock::<Map>()?;
+    error.get("retryable")?.as_bool().ok()?.then(|| error.get("message").map(ToString::to_string).unwrap_or_default())
+}
+
+fn ask(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let QuestionArgs { question } = QuestionArgs::read(args.clone())?;
+    call.carry_out(&args, || ask_line(&call.session.interrupt, &question, "").map(Value::Text))
+}
+
+fn confirm(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+    let QuestionArgs { question } = QuestionArgs::read(args.clone())?;
+    call.carry_out(&args, || {
+        let answer = ask_line(&call.session.interrupt, &question, "[y/N] ")?;
+        Ok(Value::Bool(matches!(answer.to_lowercase().as_str(), "y" | "yes")))
+    })
+}

@@ -1,0 +1,342 @@
+//! State shared by all functions of an engine: settings, capabilities, output and interrupts.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::script::simulation::Rehearsal;
+use etcdsh_core::Result;
+use etcdsh_core::args::is_dry_run_flag;
+use etcdsh_core::blocking::OperationRunner;
+use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::card::Capability;
+use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::error::ErrorInfo;
+use etcdsh_core::event::OperationEvent;
+use etcdsh_core::profile::{self, SettingLayers};
+use etcdsh_core::units::{UtcTimestamp, escape_text};
+use etcdsh_core::value::Record;
+
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::script_io::ScriptSurroundings;
+use crate::script::stop_reason::StopReason;
+use crate::script::webhook::WebhookUrl;
+use crate::terminal::interrupt::InterruptState;
+
+/// Returns an environment variable.
+pub type EnvFn = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
+/// Writes one line of a script's output.
+pub type PrintFn = Box<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
+/// Handles the events of a running operation.
+pub type EventFn = Box<dyn Fn(&OperationEvent) + Send + Sync>;
+
+/// Capabilities of a script.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantedCapabilities {
+    capabilities: Vec<Capability>,
+    /// Addresses for webhooks; without a list, all are allowed.
+    webhooks: Option<Vec<WebhookUrl>>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("this script is not allowed to send a webhook to this address of {0}")]
+#[info(code = "not_allowed")]
+#[help("run the script with --allow webhook={_0}")]
+struct WebhookNotAllowed(String);
+
+impl GrantedCapabilities {
+    /// All capabilities and addresses, for interactive use.
+    pub fn all() -> Self {
+        GrantedCapabilities { capabilities: Capability::ALL.to_vec(), webhooks: None }
+    }
+
+    /// Reading, and the listed capabilities.
+    pub fn read_only_and(more: &[Capability]) -> Self {
+        GrantedCapabilities { capabilities: [&[Capability::Read], more].concat(), webhooks: Some(Vec::new()) }
+    }
+
+    #[must_use]
+    pub fn without(mut self, withheld: &[Capability]) -> Self {
+        self.capabilities.retain(|capability| !withheld.contains(capability));
+        self
+    }
+
+    /// Allows webhooks to these addresses only.
+    #[must_use]
+    pub fn with_webhooks(self, addresses: Vec<WebhookUrl>) -> Self {
+        GrantedCapabilities { webhooks: Some(addresses), ..self }
+    }
+
+    /// Reports whether a capability is granted.
+    pub fn contains(&self, capability: Capability) -> bool {
+        self.capabilities.contains(&capability)
+    }
+
+    /// Reports whether a webhook may go anywhere at all.
+    pub fn has_webhooks(&self) -> bool {
+        self.webhooks.as_ref().is_none_or(|addresses| !addresses.is_empty())
+    }
+
+    /// Checks that a webhook may go to this address.
+    ///
+    /// # Errors
+    /// No grant covers it.
+    pub fn check_webhook(&self, url: &WebhookUrl) -> Result<()> {
+        let is_allowed =
+            self.webhooks.as_ref().is_none_or(|addresses| addresses.iter().any(|address| address.covers(url)));
+        if is_allowed { Ok(()) } else { Err(WebhookNotAllowed(url.to_string()).into()) }
+    }
+}
+
+/// Settings and output functions of a session.
+pub struct SessionSetup {
+    /// Folders of the caller.
+    pub places: CallerDirs,
+    /// Environment of the caller.
+    pub env: EnvFn,
+    /// Connection flags of the command line.
+    pub flags: Record,
+    /// Capabilities of the script.
+    pub grants: GrantedCapabilities,
+    /// Arguments of the script.
+    pub args: Vec<String>,
+    /// Values of `--set`.
+    pub opts: Vec<(String, String)>,
+    /// Path of the script file.
+    pub script_path: Option<String>,
+    /// Memory limit in bytes; by default a part of the free memory.
+    pub memory: Option<u64>,
+    /// Output of `print`.
+    pub print: PrintFn,
+    /// Output of `debug`.
+    pub debug: PrintFn,
+    /// Handler for the events of operations.
+    pub events: EventFn,
+}
+
+/// State shared by all functions of an engine.
+pub struct ScriptSession {
+    /// Settings and output functions.
+    pub setup: SessionSetup,
+    /// Interrupt state.
+    pub interrupt: Arc<InterruptState>,
+    driver: Mutex<Option<Arc<OperationRunner>>>,
+    /// Reason why output can no longer be written.
+    unwritable: OnceLock<StopReason>,
+    /// Number of the running evaluation, and of the last one that exceeded the memory limit.
+    evaluation: AtomicU64,
+    exhausted: AtomicU64,
+    /// True once the script has read its arguments or options.
+    has_read_words: AtomicBool,
+    has_printed: AtomicBool,
+    /// Value of the option `dry_run`, once `options` has read it.
+    declared_dry_run: OnceLock<bool>,
+    surroundings: OnceLock<Arc<dyn ScriptSurroundings>>,
+    /// The replay or test that this session belongs to, and whether it runs the test itself.
+    rehearsal: OnceLock<(Arc<Rehearsal>, bool)>,
+    started: Instant,
+}
+
+impl ScriptSession {
+    /// Creates a session. Nothing is started or connected yet.
+    pub fn new(setup: SessionSetup, interrupt: Arc<InterruptState>) -> Arc<Self> {
+        let (driver, unwritable, evaluation, exhausted) = Default::default();
+        let (has_read_words, has_printed, declared_dry_run, surroundings) = Default::default();
+        Arc::new(ScriptSession {
+            setup,
+            interrupt,
+            driver,
+            unwritable,
+            evaluation,
+            exhausted,
+            has_read_words,
+            has_printed,
+            declared_dry_run,
+            surroundings,
+            rehearsal: OnceLock::new(),
+            started: Instant::now(),
+        })
+    }
+
+    /// Returns the driver. It starts on first use, because scripts without network access need no threads.
+    ///
+    /// # Errors
+    /// The threads could not be started.
+    pub fn driver(&self) -> Result<Arc<OperationRunner>> {
+        let mut driver = self.driver.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*driver {
+            Some(driver) => Ok(Arc::clone(driver)),
+            None => {
+                let replay = self.rehearsal().and_then(|rehearsal| rehearsal.replay().cloned());
+                Ok(Arc::clone(driver.insert(Arc::new(OperationRunner::new()?.with_replay(replay)))))
+            }
+        }
+    }
+
+    /// Resolves the default cluster or file.
+    ///
+    /// # Errors
+    /// A setting is unknown or invalid. The error names its source.
+    pub fn resolve_default_subject(&self) -> Result<DataSource> {
+        self.resolve_with_environment(self.setup.flags.clone())
+    }
+
+    /// Resolves the cluster or file that flags, the environment and `config.toml` select.
+    ///
+    /// # Errors
+    /// A setting is unknown or invalid. The error names its source.
+    pub fn resolve_with_environment(&self, flags: Record) -> Result<DataSource> {
+        let flags = self.redirect_settings(flags)?;
+        DataSource::from_layers(SettingLayers { flags, env: &self.setup.env, shell: None }, &self.setup.places)
+    }
+
+    /// Resolves a cluster or file that a script names. The script must reach the same cluster from every shell, so
+    /// environment and flags are ignored. Only the password of a profile may come from the environment.
+    ///
+    /// # Errors
+    /// A setting is unknown or invalid. The error names its source.
+    pub fn resolve_subject(&self, settings: Record) -> Result<DataSource> {
+        let settings = self.redirect_settings(settings)?;
+        let has_profile = settings.get("profile").is_some() || selects_many(&settings);
+        let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
+        DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.places)
+    }
+}
+
+/// Arguments of the script.
+impl ScriptSession {
+    /// Records that the script has read its arguments or options.
+    pub fn mark_arguments_read(&self) {
+        self.has_read_words.store(true, Ordering::Relaxed);
+    }
+
+    /// Records whether the options of the script ask for a dry run.
+    pub fn declare_dry_run(&self, is_dry: bool) {
+        self.declared_dry_run.get_or_init(|| is_dry);
+    }
+
+    /// Reports whether the script is to change nothing: by its options, or else by a word among its arguments.
+    pub fn is_dry_run(&self) -> bool {
+        self.declared_dry_run.get().copied().unwrap_or_else(|| {
+            let mut options = self.setup.opts.iter().map(|(name, _)| format!("--{name}"));
+            self.setup.args.iter().any(|word| is_dry_run_flag(word)) || options.any(|name| is_dry_run_flag(&name))
+        })
+    }
+
+    /// Reports whether the script was called with `--dry-run` but has not read its arguments.
+    pub fn ignores_dry_run(&self) -> bool {
+        !self.has_read_words.load(Ordering::Relaxed) && self.is_dry_run()
+    }
+}
+
+/// The clock, and what else is beyond the script.
+impl ScriptSession {
+    /// Replaces the real clock, files, programs, network and person. Only the first call counts.
+    pub fn replace_surroundings(&self, surroundings: Arc<dyn ScriptSurroundings>) {
+        self.surroundings.get_or_init(|| surroundings);
+    }
+
+    /// Confines a new session to a recording or a sandbox.
+    pub fn begin_rehearsal(&self, rehearsal: Arc<Rehearsal>, is_test: bool) {
+        self.replace_surroundings(rehearsal.clone());
+        self.rehearsal.get_or_init(|| (rehearsal, is_test));
+    }
+
+    pub fn rehearsal(&self) -> Option<&Arc<Rehearsal>> {
+        self.rehearsal.get().map(|(rehearsal, _)| rehearsal)
+    }
+
+    pub fn is_test(&self) -> bool {
+        matches!(self.rehearsal.get(), Some((_, true)))
+    }
+
+    fn redirect_settings(&self, settings: Record) -> Result<Record> {
+        match self.rehearsal() {
+            Some(rehearsal) => rehearsal.redirect_settings(settings),
+            None => Ok(settings),
+        }
+    }
+
+    /// Returns the replacement of the real surroundings, if there is one.
+    pub fn surroundings(&self) -> Option<&dyn ScriptSurroundings> {
+        self.surroundings.get().map(Arc::as_ref)
+    }
+
+    /// Returns the current time.
+    pub fn now(&self) -> UtcTimestamp {
+        self.surroundings().map_or_else(UtcTimestamp::now, ScriptSurroundings::now)
+    }
+
+    /// Returns the time since some start. Setting the clock of the machine does not change it.
+    pub fn read_stopwatch(&self) -> Duration {
+        let replaced = self.surroundings().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
+        replaced.unwrap_or_else(|| self.started.elapsed())
+    }
+}
+
+/// Output, and reasons to stop.
+impl ScriptSession {
+    /// Writes a line of a script's output. It may contain data from the store, so control characters are escaped.
+    pub fn print(&self, text: &str) {
+        self.has_printed.store(true, Ordering::Relaxed);
+        if let Err(error) = (self.setup.print)(&escape_text(text)) {
+            let _ = self.unwritable.set(match error.kind() {
+                // The reader has exited, as `head` does.
+                io::ErrorKind::BrokenPipe => StopReason::OutputClosed,
+                _ => StopReason::OutputFailed(error.to_string()),
+            });
+        }
+    }
+
+    /// Reports whether the script has printed anything.
+    pub fn has_printed(&self) -> bool {
+        self.has_printed.load(Ordering::Relaxed)
+    }
+
+    /// Writes a line for `debug`.
+    pub fn debug(&self, text: &str) {
+        // Write errors are ignored, because they could not be reported.
+        let _ = (self.setup.debug)(&escape_text(text));
+    }
+
+    /// Returns the reason to stop the running evaluation, if there is one.
+    pub fn find_stop_reason(&self) -> Option<StopReason> {
+        if self.interrupt.is_cancelled() {
+            Some(StopReason::Interrupted(None))
+        } else if self.exhausted.load(Ordering::Relaxed) == self.evaluation.load(Ordering::Relaxed).max(1) {
+            Some(StopReason::MemoryExceeded)
+        } else {
+            self.lost_output_reason()
+        }
+    }
+
+    /// Starts a new evaluation and returns its number.
+    pub fn new_evaluation(&self) -> u64 {
+        self.evaluation.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Records that an evaluation exceeded the memory limit.
+    pub fn mark_memory_exceeded(&self, evaluation: u64) {
+        self.exhausted.store(evaluation, Ordering::Relaxed);
+    }
+
+    /// Returns the reason why output was lost, if it was.
+    pub fn lost_output_reason(&self) -> Option<StopReason> {
+        self.unwritable.get().cloned()
+    }
+
+    /// Sleeps, unless Ctrl-C interrupts it.
+    ///
+    /// # Errors
+    /// The evaluation was interrupted.
+    pub fn sleep_interruptibly(&self, span: Duration) -> EngineResult<()> {
+        if self.surroundings().is_some_and(|other| other.skip_time(span)) {
+            return Ok(());
+        }
+        let driver = self.driver().map_err(|error| to_engine_error(error, self, None))?;
+        let token = self.interrupt.stop_token();
+        let interrupted = driver.block_on(async { tokio::time::timeout(span, token.cancelled()).await }).is_ok();
+        if interrupted { Err(StopReason::Interrupted(None).into_error()) } else { Ok(()) }
+    }
+}

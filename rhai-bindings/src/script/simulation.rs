@@ -1,0 +1,335 @@
+//! A session that leaves the world as it is: one with `--replay`, or that of a test. It reaches one recording or one sandbox, and no other
+//! cluster. Programs, webhooks and writes to files are held back, and listed.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use etcdsh_core::Replay;
+use etcdsh_core::args::{Args, BadArgument};
+use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::context::CancelToken;
+use etcdsh_core::error::{Error, ErrorInfo, Result};
+use etcdsh_core::rpc::AlarmKind;
+use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
+use etcdsh_core::value::{Record, Value};
+use rhai::{Array, Dynamic, Engine, FuncRegistration, NativeCallContext};
+
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::script_io::ScriptSurroundings;
+use crate::script::session::{PrintFn, ScriptSession};
+use crate::script::value::{from_dynamic, to_dynamic};
+use crate::script::webhook::WebhookUrl;
+
+/// The cluster of a rehearsal.
+#[derive(Clone)]
+pub enum RehearsedCluster {
+    /// A recording, and its path as the user gave it.
+    Recording(Replay, Value),
+    /// The sandbox with the default name, in the session's own state folder.
+    Sandbox,
+    /// Tests of functions that need no cluster.
+    None,
+}
+
+/// The state of a rehearsal. A test shares it with the scripts that it runs.
+pub struct Rehearsal {
+    cluster: RehearsedCluster,
+    /// A test has nobody to ask.
+    is_test: bool,
+    /// Tells the user about each effect that is held back.
+    notify: PrintFn,
+    effects: Mutex<Vec<Record>>,
+    /// The answers that the next calls of these functions get.
+    answers: Mutex<Vec<(String, Value)>>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+enum RehearsalError {
+    #[error("a replay or a test reaches no other cluster than its own")]
+    #[info(code = "not_recorded")]
+    #[help("use `etcd`, or connect to the profile that was recorded")]
+    OtherCluster,
+    #[error("{0} needs a recording")]
+    #[info(code = "no_recording")]
+    #[help("make one with etcdsh record FILE, and pass --replay FILE")]
+    NoRecording(&'static str),
+    #[error("this test has no cluster")]
+    #[info(code = "no_recording")]
+    #[help("pass --replay FILE or --sandbox to etcdsh test")]
+    NoCluster,
+    #[error("{0} works only in a test or a replay")]
+    #[info(code = "no_recording")]
+    #[help("run the script with etcdsh test, or pass --replay FILE")]
+    NoRehearsal(&'static str),
+    #[error("a test has nobody to answer {0}")]
+    #[info(code = "no_terminal")]
+    #[help("give the answer first: assume_answer(\"{_0}\", …)")]
+    NoAnswer(&'static str),
+}
+
+/// The functions that can be given an answer.
+const ANSWERED: [&str; 6] = ["run", "webhook", "read_file", "file_exists", "ask", "confirm"];
+
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Rehearsal {
+    pub fn new(cluster: RehearsedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
+        Arc::new(Rehearsal { cluster, is_test, notify, effects: Mutex::default(), answers: Mutex::default() })
+    }
+
+    pub fn replay(&self) -> Option<&Replay> {
+        if let RehearsedCluster::Recording(replay, _) = &self.cluster { Some(replay) } else { None }
+    }
+
+    /// Returns the settings of its own cluster in place of those of a call.
+    ///
+    /// # Errors
+    /// They name another cluster.
+    pub fn redirect_settings(&self, settings: Record) -> Result<Record> {
+        if settings.get("db").is_some() {
+            return Ok(settings);
+        }
+        let (name, value, profile) = match &self.cluster {
+            RehearsedCluster::Recording(replay, path) => ("replay", path.clone(), replay.profile_name()),
+            RehearsedCluster::Sandbox => ("profile", "sandbox".into(), None),
+            RehearsedCluster::None => return Err(RehearsalError::NoCluster.into()),
+        };
+        let is_own = |key: &str, given: &Value| {
+            (key, given) == (name, &value) || (key == "profile" && given.as_text() == profile.as_deref())
+        };
+        let mut selecting = settings
+            .iter()
+            .filter(|(key, _)| ["profile", "profiles", "label", "endpoints", "discovery_srv", "replay"].contains(key));
+        if selecting.all(|(key, given)| is_own(key, given)) {
+            Ok([(name, value.clone())].into_iter().collect())
+        } else {
+            Err(RehearsalError::OtherCluster.into())
+        }
+    }
+
+    /// Returns what the script has written to a file, if it has.
+    fn find_written(&self, path: Option<&Value>) -> Option<String> {
+        let effects = lock(&self.effects);
+        let writes = effects.iter().filter(|effect| effect.get("content").is_some() && effect.get("path") == path);
+        writes.fold(None, |before, write| {
+            let read_old = || etcdsh_core::text_file::read_text(path?.as_text()?.as_ref()).ok();
+            let before = if write.get("append") == Some(&Value::Bool(true)) { before.or_else(read_old) } else { None };
+            Some(before.unwrap_or_default() + write.get("content")?.as_text()?)
+        })
+    }
+
+    /// Lists a call in place of making it, and returns what it answers if all goes well.
+    fn hold_back(&self, function: &'static str, args: &Record) -> Value {
+        let read_text = |name: &str| args.get(name).and_then(Value::as_text).unwrap_or_default();
+        let (effect, result): (_, Vec<(_, Value)>) = match function {
+            "run" => {
+                let words = args.get("words").and_then(Value::as_list).unwrap_or_default();
+                let line = shell_words::join(words.iter().filter_map(Value::as_text));
+                let result =
+                    [("success", true.into()), ("status", 0.into()), ("stdout", "".into()), ("stderr", "".into())];
+                (format!("run {line}"), result.into())
+            }
+            "webhook" => {
+                let url = WebhookUrl::parse(read_text("url")).map(|url| url.to_string()).unwrap_or_default();
+                (format!("send a webhook to {url}"), vec![("status", 200.into()), ("body", "".into())])
+            }
+            _ => (format!("write {}", read_text("path")), Vec::new()),
+        };
+        // The note is no output of the script, so its loss stops nothing.
+        let _ = (self.notify)(&escape_text(&format!("held back: would {effect}")));
+        let mut effect = args.clone();
+        effect.insert("function", function);
+        lock(&self.effects).push(effect);
+        if result.is_empty() { Value::Null } else { Value::Record(result.into_iter().collect()) }
+    }
+}
+
+impl ScriptSurroundings for Rehearsal {
+    fn now(&self) -> UtcTimestamp {
+        self.replay().map_or_else(UtcTimestamp::now, Replay::now)
+    }
+
+    fn skip_time(&self, span: Duration) -> bool {
+        self.replay().inspect(|replay| replay.let_time_pass(span)).is_some()
+    }
+
+    fn answer_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {
+        let assumed = {
+            let mut answers = lock(&self.answers);
+            answers.iter().position(|(name, _)| name == function).map(|at| answers.remove(at).1)
+        };
+        Some(Ok(match (function, assumed) {
+            ("read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => answer,
+            ("read_file", None) => self.find_written(args.get("path"))?.into(),
+            ("file_exists", None) => self.find_written(args.get("path")).is_some().then_some(true)?.into(),
+            ("ask" | "confirm", None) => return self.is_test.then(|| Err(RehearsalError::NoAnswer(function).into())),
+            // All others are held back, also those that are added later.
+            (_, assumed) => match (self.hold_back(function, args), assumed) {
+                (Value::Record(usual), Some(Value::Record(given))) => {
+                    Value::Record(crate::script::cluster::merge_settings(usual, given))
+                }
+                (usual, _) => usual,
+            },
+        }))
+    }
+}
+
+/// Runs an operation on the sandbox of a test.
+///
+/// # Errors
+/// The operation failed.
+pub fn run_on_sandbox(session: &ScriptSession, name: &str, args: Record, cancel: CancelToken) -> Result<()> {
+    let entry = find_entry(name).ok_or_else(|| Error::internal("the operation is not in the catalogue"))?;
+    let call = OperationCall { cancel, ..OperationCall::new(entry, args, &session.setup.places) };
+    session.driver()?.run_call(call).map(drop)
+}
+
+etcdsh_core::args! {
+    /// Arguments of the functions that change a recording.
+    pub struct AssumedFault() {
+        /// Kind of an alarm.
+        kind: Option<AlarmKind>,
+        /// Age of a backup.
+        age: Option<ElapsedTime>,
+    }
+}
+
+/// A function that works on the rehearsal: its name, parameters, help, and body.
+type RehearsalFunction = (&'static str, &'static [&'static str], &'static str, fn(&RehearsalCall<'_>) -> Result<Value>);
+
+const FUNCTIONS: &[RehearsalFunction] = &[
+    (
+        "assume_down",
+        &["member: string"],
+        "Stops a member of the recording, or kills one of the test's sandbox.",
+        |call| call.change_member("sandbox kill", Replay::stop_member),
+    ),
+    ("assume_up", &["member: string"], "Starts a member of the recording or of the test's sandbox again.", |call| {
+        call.change_member("sandbox restart", Replay::start_member)
+    }),
+    ("assume_no_quorum", &[], "Stops so many voters of the recording that it has no quorum.", |call| {
+        call.require_replay()?.break_quorum().map(|()| Value::Null)
+    }),
+    ("assume_disk_full", &["member: string"], "Fills the disk of a member of the recording.", |call| {
+        call.require_replay()?.fill_disk(call.read_text("member")?).map(|()| Value::Null)
+    }),
+    (
+        "assume_alarm",
+        &["member: string", "kind: string"],
+        "Raises `nospace` or `corrupt` for a member of the recording.",
+        |call| {
+            let kind = call.read_fault()?.kind.unwrap_or(AlarmKind::NoSpace);
+            call.require_replay()?.raise_alarm(call.read_text("member")?, kind).map(|()| Value::Null)
+        },
+    ),
+    (
+        "assume_backup_age",
+        &["age: string|int"],
+        "Moves the backups of the recording in time, so that the newest has this age.",
+        |call| {
+            let age = call.read_fault()?.age.unwrap_or_default();
+            call.require_replay()?.set_backup_age(age).map(|()| Value::Null)
+        },
+    ),
+    (
+        "assume_answer",
+        &["function: string", "answer: any"],
+        "Sets the answer to the next call of `run`, `webhook`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
+         the first two it is a map with the fields that differ from a success.",
+        |call| {
+            let (function, answer) =
+                (call.read_text("function")?, call.args.get("answer").cloned().unwrap_or(Value::Null));
+            if !ANSWERED.contains(&function) {
+                return Err(BadArgument::invalid(
+                    "function",
+                    "cannot be answered",
+                    format!("use one of {}", ANSWERED.join(", ")),
+                )
+                .into());
+            }
+            if ["run", "webhook"].contains(&function) && answer.as_record().is_none() {
+                return Err(BadArgument::invalid(
+                    "answer",
+                    "is not a map",
+                    "pass the fields of the result: #{ stdout: \"…\" }",
+                )
+                .into());
+            }
+            lock(&call.rehearsal.answers).push((function.to_owned(), answer));
+            Ok(Value::Null)
+        },
+    ),
+    (
+        "effects",
+        &[],
+        "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has held back: maps of `function` and the arguments.",
+        |call| Ok(Value::List(lock(&call.rehearsal.effects).iter().cloned().map(Value::Record).collect())),
+    ),
+];
+
+struct RehearsalCall<'a> {
+    name: &'static str,
+    args: Record,
+    session: &'a ScriptSession,
+    rehearsal: &'a Rehearsal,
+}
+
+impl RehearsalCall<'_> {
+    fn require_replay(&self) -> Result<&Replay> {
+        self.rehearsal.replay().ok_or_else(|| RehearsalError::NoRecording(self.name).into())
+    }
+
+    fn read_text(&self, name: &str) -> Result<&str> {
+        let value = self.args.get(name).unwrap_or(&Value::Null);
+        let (name, expected, found) = (Some(name.to_owned()), "a text".to_owned(), value.type_name().to_owned());
+        Ok(value.as_text().ok_or(BadArgument::Type { name, expected, found })?)
+    }
+
+    fn read_fault(&self) -> Result<AssumedFault> {
+        let mut args = self.args.clone();
+        args.remove("member");
+        Ok(AssumedFault::read(args)?)
+    }
+
+    fn change_member(&self, on_sandbox: &str, on_replay: fn(&Replay, &str) -> Result<()>) -> Result<Value> {
+        let done = match self.rehearsal.cluster {
+            RehearsedCluster::Sandbox => {
+                run_on_sandbox(self.session, on_sandbox, self.args.clone(), self.session.interrupt.stop_token())
+            }
+            _ => on_replay(self.require_replay()?, self.read_text("member")?),
+        };
+        done.map(|()| Value::Null)
+    }
+}
+
+/// Registers the functions. Every engine has them, so that `check` knows them.
+pub fn register_rehearsal_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    for &(name, params, about, body) in FUNCTIONS {
+        let session = Arc::clone(session);
+        let call = move |ctx: NativeCallContext<'_>, values: Array| -> EngineResult<Dynamic> {
+            let names = params.iter().filter_map(|param| param.split(':').next());
+            let args = names.zip(values.iter().map(from_dynamic)).collect();
+            let rehearsal = session.rehearsal().ok_or_else(|| Error::from(RehearsalError::NoRehearsal(name)));
+            let result =
+                rehearsal.and_then(|rehearsal| body(&RehearsalCall { name, args, session: &session, rehearsal }));
+            result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
+        };
+        let result = if name == "effects" { "array" } else { "()" };
+        let function = FuncRegistration::new(name)
+            .with_params_info(params.iter().copied().chain([result]))
+            .with_comments([format!("/// {about}")])
+            .with_volatility(true);
+        match params.len() {
+            0 => function.register_into_engine(engine, move |ctx: NativeCallContext<'_>| call(ctx, Vec::new())),
+            1 => {
+                function.register_into_engine(engine, move |ctx: NativeCallContext<'_>, a: Dynamic| call(ctx, vec![a]))
+            }
+            _ => function.register_into_engine(engine, move |ctx: NativeCallContext<'_>, a: Dynamic, b: Dynamic| {
+                call(ctx, vec![a, b])
+            }),
+        };
+    }
+}

@@ -1,0 +1,222 @@
+//! Functions on arrays of maps: choose columns, sort by one, and format a table.
+
+use std::any::TypeId;
+use std::cmp::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use etcdsh_core::args::BadArgument;
+use etcdsh_core::error::find_similar_name;
+use etcdsh_core::value::Value;
+use rhai::{Array, Dynamic, Engine, FuncRegistration, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
+
+use crate::render::display::{TextLayout, format_result};
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::quantities::read_time;
+use crate::script::session::ScriptSession;
+use crate::script::stream::Rows;
+use crate::script::value::from_dynamic_with_units;
+
+/// The lists of columns that scripts have chosen. A Rhai map is sorted by name, so its tag names the list with its order.
+static COLUMN_ORDERS: Mutex<Vec<Arc<[ImmutableString]>>> = Mutex::new(Vec::new());
+/// Tag of the first list.
+const FIRST_ORDER_TAG: i32 = 0x6575_0000;
+
+/// Columns that a script has chosen, in its order.
+#[derive(Clone)]
+pub struct ColumnChoice {
+    names: Arc<[ImmutableString]>,
+    tag: i32,
+}
+
+impl ColumnChoice {
+    /// Reads an array of names, or one text with commas.
+    pub(crate) fn from_argument(columns: Dynamic) -> Result<Self, BadArgument> {
+        let names = match columns.clone().into_immutable_string() {
+            Ok(text) => Some(text.split(',').map(|name| name.trim().into()).collect()),
+            Err(_) => columns.into_typed_array::<ImmutableString>().ok().filter(|names| !names.is_empty()),
+        };
+        let help = "pass an array: [\"name\", \"verdict\"]";
+        let names: Arc<[_]> = names.ok_or_else(|| BadArgument::invalid("columns", "has no names", help))?.into();
+        let mut orders = COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = orders.iter().position(|known| *known == names).unwrap_or_else(|| {
+            orders.push(Arc::clone(&names));
+            orders.len() - 1
+        });
+        Ok(ColumnChoice { names, tag: i32::try_from(index).map_or(0, |index| FIRST_ORDER_TAG.saturating_add(index)) })
+    }
+
+    /// Returns the chosen columns of a map from `select`.
+    pub(crate) fn find_order(map: &Dynamic) -> Option<Arc<[ImmutableString]>> {
+        let index = usize::try_from(map.tag().checked_sub(FIRST_ORDER_TAG)?).ok()?;
+        COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner).get(index).cloned()
+    }
+
+    /// Returns the rows with only these columns. Each column must be in one of the rows.
+    pub(crate) fn select(&self, rows: &[Dynamic]) -> Result<Array, BadArgument> {
+        self.names.iter().try_for_each(|name| check_column(rows, name))?;
+        let select = |row: &Dynamic| {
+            let mut row =
+                Dynamic::from_map(self.names.iter().map(|name| (name.into(), read_cell(row, name))).collect());
+            row.set_tag(self.tag);
+            row
+        };
+        Ok(rows.iter().map(select).collect())
+    }
+}
+
+fn read_cell(row: &Dynamic, column: &str) -> Dynamic {
+    row.read_lock::<Map>().and_then(|row| row.get(column).cloned()).unwrap_or_default()
+}
+
+/// Checks that the rows are maps, and that one of them has a column.
+fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
+    if !rows.iter().all(Dynamic::is_map) {
+        return Err(BadArgument::invalid("rows", "has an item that is no map", "pass rows, such as etcd.health()"));
+    }
+    let mut maps = rows.iter().filter_map(Dynamic::read_lock::<Map>);
+    let Some(first) = maps.clone().next().filter(|_| !maps.any(|row| row.contains_key(column))) else { return Ok(()) };
+    let known: Vec<_> = first.keys().map(|name| name.as_str()).collect();
+    let help = find_similar_name(column, &known)
+        .map_or_else(|| format!("available fields: {}", known.join(", ")), |near| format!("did you mean {near}?"));
+    Err(BadArgument::invalid("columns", format!("names {column}, which the rows do not have"), help))
+}
+
+/// A cell in the order of sorting. Cells of different types are sorted by their type.
+#[derive(PartialEq, PartialOrd)]
+enum SortKey {
+    Number(f64, i64),
+    Time(i64),
+    Text(String),
+    Empty,
+}
+
+impl SortKey {
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "the integer itself orders those that are rounded to the same float"
+    )]
+    fn new(cell: &Dynamic) -> Self {
+        match (cell.as_int(), cell.as_float()) {
+            (Ok(number), _) => SortKey::Number(number as f64, number),
+            (_, Ok(number)) if !number.is_nan() => SortKey::Number(number, 0),
+            _ if cell.is_unit() => SortKey::Empty,
+            _ => {
+                let text = cell.to_string();
+                read_time(&text).map_or(SortKey::Text(text), SortKey::Time)
+            }
+        }
+    }
+}
+
+/// Sorts rows by a column; by `-COLUMN`, the largest come first. Rows without a value come last.
+fn sort_rows(rows: Array, column: &str) -> Result<Array, BadArgument> {
+    let (column, is_descending) = column.strip_prefix('-').map_or((column, false), |column| (column, true));
+    check_column(&rows, column)?;
+    let mut keyed: Vec<_> = rows.into_iter().map(|row| (SortKey::new(&read_cell(&row, column)), row)).collect();
+    keyed.sort_by(|(a, _), (b, _)| {
+        let order = a.partial_cmp(b).unwrap_or(Ordering::Equal);
+        if is_descending && *a != SortKey::Empty && *b != SortKey::Empty { order.reverse() } else { order }
+    });
+    Ok(keyed.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Returns the rows of an array or a stream; a map is one row.
+fn collect_rows(rows: Dynamic) -> EngineResult<Array> {
+    match rows.flatten().try_cast_result::<Rows>() {
+        Ok(stream) => stream.take(usize::MAX),
+        Err(other) => Ok(other.try_cast_result::<Array>().unwrap_or_else(|row| vec![row])),
+    }
+}
+
+fn format_table(rows: Array) -> String {
+    let rows: Vec<_> = rows.iter().map(from_dynamic_with_units).collect();
+    let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+    if rows.is_empty() { String::new() } else { format_result(&Value::List(rows), None, layout) }
+}
+
+type TableFn = fn(&mut Dynamic, Dynamic, &dyn Fn(BadArgument) -> Box<rhai::EvalAltResult>) -> EngineResult<Dynamic>;
+
+const SELECT_HELP: &str = "/// Returns rows, or a map, with only these columns. Tables and other output show them in this order.\n///\n\
+    /// # Example\n/// ```rhai\n/// etcd.status().select([\"name\", \"db_size\"])\n/// ```";
+const SORT_HELP: &str = "/// Sorts rows by a column, and returns them. With `-` before the name, the largest come first. Rows without a\n\
+    /// value come last.\n///\n/// # Example\n/// ```rhai\n/// etcd.status().sort_by(\"-db_size\")\n/// ```";
+const TABLE_HELP: &str = "/// Formats rows as a table, with all columns or with the chosen ones.\n///\n\
+    /// # Example\n/// ```rhai\n/// print(table(etcd.health(), [\"name\", \"verdict\", \"latency\"]));\n/// ```";
+
+/// Registers the functions.
+pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let select: TableFn = |rows, columns, fail| {
+        let choice = ColumnChoice::from_argument(columns).map_err(fail)?;
+        if let Some(stream) = rows.read_lock::<Rows>() {
+            return Ok(Dynamic::from(stream.select(choice)));
+        }
+        let mut selected = choice.select(&collect_rows(rows.clone())?).map_err(fail)?;
+        Ok(if rows.is_map() { selected.pop().unwrap_or_default() } else { selected.into() })
+    };
+    let sort_by: TableFn = |rows, column, fail| {
+        let sorted = sort_rows(collect_rows(rows.clone())?, &column.to_string()).map_err(fail)?;
+        // Rhai's own `sort_by` changes the array, so a script may expect that too.
+        if rows.is_array() && !rows.is_read_only() {
+            *rows = sorted.clone().into();
+        }
+        Ok(sorted.into())
+    };
+    let table: TableFn = |rows, columns, fail| {
+        let rows = collect_rows(rows.clone())?;
+        let select = |rows: &[Dynamic]| ColumnChoice::from_argument(columns.clone())?.select(rows);
+        Ok(format_table(if columns.is_unit() { rows } else { select(&rows).map_err(fail)? }).into())
+    };
+    let (array, stream, map) =
+        (("array", TypeId::of::<Array>()), ("Rows", TypeId::of::<Rows>()), ("map", TypeId::of::<Map>()));
+    let (names, name) = (("columns: array", array.1), ("column: string", TypeId::of::<ImmutableString>()));
+    let mut module = Module::new();
+    let mut add = |function: &str,
+                   help: &str,
+                   rows: (&str, TypeId),
+                   more: Option<(&str, TypeId)>,
+                   result: &str,
+                   body: TableFn| {
+        let session = Arc::clone(session);
+        let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
+            let Some((rows, rest)) = args.split_first_mut() else { return Ok(Dynamic::UNIT) };
+            let argument = rest.first().map_or(Dynamic::UNIT, |argument| argument.flatten_clone());
+            body(rows, argument, &|bad| to_engine_error(bad.into(), &session, ctx.as_ref()))
+        };
+        let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+        let first = format!("rows: {}", rows.0);
+        FuncRegistration::new(function)
+            .in_global_namespace()
+            .with_params_info([first.as_str()].into_iter().chain(more.map(|more| more.0)).chain([result]))
+            .with_comments([help])
+            .set_into_module_raw(
+                &mut module,
+                [rows.1].into_iter().chain(more.map(|more| more.1)).collect::<Vec<_>>(),
+                call,
+            );
+    };
+    for rows in [array, stream, map] {
+        add("select", SELECT_HELP, rows, Some(names), rows.0, select);
+        add("select", SELECT_HELP, rows, Some(name), rows.0, select);
+        add("table", TABLE_HELP, rows, None, "string", table);
+        add("table", TABLE_HELP, rows, Some(names), "string", table);
+        add("table", TABLE_HELP, rows, Some(name), "string", table);
+    }
+    for rows in [array, stream] {
+        add("sort_by", SORT_HELP, rows, Some(name), "array", sort_by);
+    }
+    engine.register_global_module(module.into());
+    register_array_functions(engine);
+}
+
+fn register_array_functions(engine: &mut Engine) {
+    FuncRegistration::new("first")
+        .with_params_info(["items: array", "any"])
+        .with_comments(["/// Returns the first item of an array, or the next row of a stream; `()` if there is none."])
+        .register_into_engine(engine, |items: &mut Array| items.first().cloned().unwrap_or_default());
+    FuncRegistration::new("join")
+        .with_params_info(["items: array", "separator: string", "string"])
+        .with_comments(["/// Returns the items as one text, with a separator between them."])
+        .register_into_engine(engine, |items: &mut Array, separator: &str| {
+            items.iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
+        });
+}

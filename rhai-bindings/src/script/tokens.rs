@@ -1,0 +1,318 @@
+//! A simple tokenizer for unfinished Rhai code, which also finds the context of the cursor. It never fails, because
+//! unfinished input is usually invalid.
+
+use std::ops::Range;
+
+/// Token type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TokenKind {
+    /// A name or a keyword.
+    Word,
+    /// A number.
+    Number,
+    /// A string, with its quotes.
+    Text,
+    /// A comment.
+    Comment,
+    /// Any other character.
+    Mark(char),
+}
+
+/// A token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ScannedToken {
+    /// Type.
+    pub(crate) kind: TokenKind,
+    /// Position in bytes.
+    pub(crate) range: Range<usize>,
+    /// True if a string or comment is not closed before the end of the text.
+    pub(crate) open: bool,
+}
+
+/// Splits a text into tokens, without whitespace.
+pub(crate) fn tokenize(text: &str) -> Vec<ScannedToken> {
+    let mut pieces = Vec::new();
+    let mut at = 0;
+    while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
+        let Some(first) = rest.chars().next() else { break };
+        let (kind, length, open) = next_token(rest, first);
+        if let Some(kind) = kind {
+            pieces.push(ScannedToken { kind, range: at..at + length, open });
+        }
+        at += length;
+    }
+    pieces
+}
+
+fn next_token(rest: &str, first: char) -> (Option<TokenKind>, usize, bool) {
+    let length_of = |belongs: fn(char) -> bool| rest.find(|c| !belongs(c)).unwrap_or(rest.len());
+    match first {
+        c if c.is_whitespace() => (None, length_of(char::is_whitespace), false),
+        c if c.is_alphabetic() || c == '_' => {
+            (Some(TokenKind::Word), length_of(|c| c.is_alphanumeric() || c == '_'), false)
+        }
+        '0'..='9' => (Some(TokenKind::Number), length_of(|c| c.is_alphanumeric() || c == '_'), false),
+        '"' | '`' | '\'' => {
+            let (length, open) = string_length(rest, first);
+            (Some(TokenKind::Text), length, open)
+        }
+        '/' if rest.starts_with("//") => {
+            let length = rest.find('\n').unwrap_or(rest.len());
+            // The comment ends with its line, so it is not open.
+            (Some(TokenKind::Comment), length, false)
+        }
+        '/' if rest.starts_with("/*") => match rest.find("*/") {
+            Some(end) => (Some(TokenKind::Comment), end + 2, false),
+            None => (Some(TokenKind::Comment), rest.len(), true),
+        },
+        other => (Some(TokenKind::Mark(other)), other.len_utf8(), false),
+    }
+}
+
+/// Returns the length of a string with its quotes, and true if it is not closed.
+fn string_length(rest: &str, quote: char) -> (usize, bool) {
+    let mut escaped = false;
+    for (at, character) in rest.char_indices().skip(1) {
+        match character {
+            _ if escaped => escaped = false,
+            '\\' => escaped = true,
+            c if c == quote => return (at + c.len_utf8(), false),
+            // Only strings in backticks may span lines.
+            '\n' if quote != '`' => return (at, false),
+            _ => {}
+        }
+    }
+    (rest.len(), true)
+}
+
+/// Context of the cursor. `start` is the position where the completed word begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CursorContext<'a> {
+    /// Inside a string. `argument` is set if the string is an argument.
+    Text { start: usize, argument: Option<ArgumentContext<'a>> },
+    /// After the dot that follows a method call, or one item of its result.
+    CallResult { start: usize, function: &'a str, item: bool },
+    /// After another dot.
+    Method { start: usize, receiver: Option<&'a str> },
+    /// At a key in the map of named arguments.
+    Option { start: usize, function: &'a str },
+    /// At a name.
+    Word { start: usize, argument: Option<ArgumentContext<'a>> },
+    /// No completion is possible.
+    Nowhere,
+}
+
+/// An argument of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ArgumentContext<'a> {
+    /// Variable before the dot, for a method.
+    pub(crate) receiver: Option<&'a str>,
+    /// Name of the function.
+    pub(crate) function: &'a str,
+    /// Position or name of the argument.
+    pub(crate) which: ArgumentKey<'a>,
+}
+
+/// Position or name of an argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ArgumentKey<'a> {
+    /// Position, counted from zero.
+    Place(usize),
+    /// Name in the map of named arguments.
+    Named(&'a str),
+}
+
+/// An open bracket.
+struct OpenBracket<'a> {
+    bracket: char,
+    /// Name before a parenthesis, and the name before its dot.
+    function: Option<&'a str>,
+    receiver: Option<&'a str>,
+    commas: usize,
+    /// In a map, the key of the current value.
+    key: Option<&'a str>,
+    is_map: bool,
+}
+
+/// Returns the context at the end of a text.
+pub(crate) fn cursor_context(text: &str) -> CursorContext<'_> {
+    let mut pieces = tokenize(text);
+    let end = text.len();
+    let (start, in_text) = match pieces.last() {
+        Some(ScannedToken { kind: TokenKind::Comment, range, .. }) if range.end == end => {
+            return CursorContext::Nowhere;
+        }
+        Some(ScannedToken { kind: TokenKind::Number, range, .. }) if range.end == end => return CursorContext::Nowhere,
+        Some(ScannedToken { kind: TokenKind::Text, range, open: true }) => (range.start + 1, true),
+        Some(ScannedToken { kind: TokenKind::Word, range, .. }) if range.end == end => (range.start, false),
+        _ => (end, false),
+    };
+    // The word being completed is not part of its own context.
+    if in_text || start < end {
+        pieces.pop();
+    }
+    let frames = open_brackets(text, &pieces);
+    if in_text {
+        return CursorContext::Text { start, argument: find_argument(&frames) };
+    }
+    if let [chain @ .., ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice()
+        && let Some((function, item)) = find_result_access(text, chain)
+    {
+        return CursorContext::CallResult { start, function, item };
+    }
+    let word = |piece: &ScannedToken| (piece.kind == TokenKind::Word).then(|| text.get(piece.range.clone())).flatten();
+    if let [.., before, ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice() {
+        // `a?.b` accesses a member too.
+        let before = if before.kind == TokenKind::Mark('?') { pieces.iter().rev().nth(2) } else { Some(before) };
+        let simple = pieces.iter().rev().nth(2).is_none_or(|piece| piece.kind != TokenKind::Mark('.'));
+        return CursorContext::Method { start, receiver: before.filter(|_| simple).and_then(word) };
+    }
+    match frames.as_slice() {
+        [.., OpenBracket { function: Some(function), .. }, OpenBracket { is_map: true, key: None, .. }] => {
+            CursorContext::Option { start, function }
+        }
+        _ => CursorContext::Word { start, argument: find_argument(&frames) },
+    }
+}
+
+/// Returns the method whose result is accessed, and true if one item of the result is.
+fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken]) -> Option<(&'a str, bool)> {
+    let chain = match chain {
+        [before @ .., ScannedToken { kind: TokenKind::Mark('?'), .. }] => before,
+        all => all,
+    };
+    let (call, item) = match chain.last()?.kind {
+        TokenKind::Mark(']') => (before_brackets(chain)?, true),
+        _ => (chain, false),
+    };
+    if call.last()?.kind != TokenKind::Mark(')') {
+        return None;
+    }
+    match before_brackets(call)? {
+        [.., ScannedToken { kind: TokenKind::Mark('.'), .. }, ScannedToken { kind: TokenKind::Word, range, .. }] => {
+            Some((text.get(range.clone())?, item))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the tokens before the brackets at the end of a text.
+pub(crate) fn before_brackets(pieces: &[ScannedToken]) -> Option<&[ScannedToken]> {
+    let mut open = 0_usize;
+    for (at, piece) in pieces.iter().enumerate().rev() {
+        match piece.kind {
+            TokenKind::Mark(')' | ']' | '}') => open += 1,
+            TokenKind::Mark('(' | '[' | '{') => open = open.checked_sub(1)?,
+            _ => {}
+        }
+        if open == 0 {
+            return pieces.get(..at);
+        }
+    }
+    None
+}
+
+fn open_brackets<'a>(text: &'a str, pieces: &[ScannedToken]) -> Vec<OpenBracket<'a>> {
+    let mut frames: Vec<OpenBracket<'a>> = Vec::new();
+    for (at, piece) in pieces.iter().enumerate() {
+        let back = |steps: usize| at.checked_sub(steps).and_then(|at| pieces.get(at));
+        let word_at = |steps| back(steps).filter(|p| p.kind == TokenKind::Word).and_then(|p| text.get(p.range.clone()));
+        let word = word_at(1);
+        match piece.kind {
+            TokenKind::Mark(bracket @ ('(' | '[' | '{')) => frames.push(OpenBracket {
+                bracket,
+                function: word.filter(|_| bracket == '('),
+                receiver: back(2).filter(|piece| piece.kind == TokenKind::Mark('.')).and_then(|_| word_at(3)),
+                commas: 0,
+                key: None,
+                is_map: bracket == '{' && back(1).is_some_and(|piece| piece.kind == TokenKind::Mark('#')),
+            }),
+            TokenKind::Mark(')' | ']' | '}') => drop(frames.pop()),
+            TokenKind::Mark(',') => {
+                if let Some(frame) = frames.last_mut() {
+                    (frame.commas, frame.key) = (frame.commas + 1, None);
+                }
+            }
+            TokenKind::Mark(':') => {
+                if let Some(frame) = frames.last_mut().filter(|frame| frame.is_map) {
+                    frame.key = word;
+                }
+            }
+            _ => {}
+        }
+    }
+    frames
+}
+
+/// Returns the argument that the innermost open bracket contains.
+fn find_argument<'a>(frames: &[OpenBracket<'a>]) -> Option<ArgumentContext<'a>> {
+    // Items of a list are completed like the list itself.
+    let frames = match frames {
+        [outer @ .., OpenBracket { bracket: '[', .. }] => outer,
+        all => all,
+    };
+    match frames {
+        [
+            ..,
+            OpenBracket { function: Some(function), receiver, .. },
+            OpenBracket { is_map: true, key: Some(key), .. },
+        ] => Some(ArgumentContext { receiver: *receiver, function, which: ArgumentKey::Named(key) }),
+        [.., OpenBracket { function: Some(function), receiver, commas, .. }] => {
+            Some(ArgumentContext { receiver: *receiver, function, which: ArgumentKey::Place(*commas) })
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    fn named<'a>(function: &'a str, name: &'a str) -> Option<ArgumentContext<'a>> {
+        Some(ArgumentContext { receiver: Some("etcd"), function, which: ArgumentKey::Named(name) })
+    }
+
+    fn placed(function: &str, place: usize) -> Option<ArgumentContext<'_>> {
+        Some(ArgumentContext { receiver: Some("etcd"), function, which: ArgumentKey::Place(place) })
+    }
+
+    #[rstest]
+    #[case("et", CursorContext::Word { start: 0, argument: None })]
+    #[case("etcd.", CursorContext::Method { start: 5, receiver: Some("etcd") })]
+    #[case("let a = etcd.mem", CursorContext::Method { start: 13, receiver: Some("etcd") })]
+    #[case("a.b.", CursorContext::Method { start: 4, receiver: None })]
+    #[case("f().", CursorContext::Method { start: 4, receiver: None })]
+    #[case("etcd.quorum().", CursorContext::CallResult { start: 14, function: "quorum", item: false })]
+    #[case("etcd.get((1), #{ a: [2] })?.va", CursorContext::CallResult { start: 28, function: "get", item: false })]
+    #[case("print(c.health()[a(0)].na", CursorContext::CallResult { start: 23, function: "health", item: true })]
+    #[case("a.b()[0][1].", CursorContext::Method { start: 12, receiver: None })]
+    #[case(").", CursorContext::Method { start: 2, receiver: None })]
+    #[case("etcd.member_remove(\"in", CursorContext::Text { start: 20, argument: placed("member_remove", 0) })]
+    #[case("etcd.can(\"remove\", ", CursorContext::Word { start: 19, argument: placed("can", 1) })]
+    #[case("etcd.keys(\"\", #{ pre", CursorContext::Option { start: 17, function: "keys" })]
+    #[case("etcd.keys(#{ prefix: \"/a\", ", CursorContext::Option { start: 27, function: "keys" })]
+    #[case("etcd.x(#{ member: \"", CursorContext::Text { start: 19, argument: named("x", "member") })]
+    #[case("etcd.x(#{ members: [\"a\", \"", CursorContext::Text { start: 26, argument: named("x", "members") })]
+    #[case("connect(\"", CursorContext::Text { start: 9, argument: Some(ArgumentContext { receiver: None, function: "connect", which: ArgumentKey::Place(0) }) })]
+    #[case("// etcd.", CursorContext::Nowhere)]
+    #[case("\"etcd.", CursorContext::Text { start: 1, argument: None })]
+    #[case("\"a\\\"b", CursorContext::Text { start: 1, argument: None })]
+    #[case("12", CursorContext::Nowhere)]
+    #[case("if x { et", CursorContext::Word { start: 7, argument: None })]
+    #[case("é.", CursorContext::Method { start: 3, receiver: Some("é") })]
+    fn cursor_context_follows_the_text(#[case] text: &str, #[case] expected: CursorContext<'_>) {
+        assert_eq!(cursor_context(text), expected);
+    }
+
+    #[test]
+    fn any_text_is_tokenized() {
+        let text = "let é = etcd.keys(\"a\\\", #{ prefix: `x ${\"y\"}\n` /* */ }); // \u{1f600}\n'c' 0x1f \\ \u{0}";
+        for (end, _) in text.char_indices() {
+            let part = text.get(..end).unwrap();
+            let _ = cursor_context(part);
+            let pieces = tokenize(part);
+            assert!(pieces.iter().all(|piece| part.get(piece.range.clone()).is_some()), "{part:?}");
+        }
+    }
+}

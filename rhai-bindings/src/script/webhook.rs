@@ -1,0 +1,306 @@
+//! The function `webhook`: one POST request to an address that the caller of the script allows. The path and the query of a URL
+//! are often its secret, so no message shows them.
+
+use std::fmt;
+use std::sync::Arc;
+
+use etcdsh_core::args::{BadArgument, Kind, Typed};
+use etcdsh_core::error::{CallInterrupted, ErrorInfo, Result, SendState};
+use etcdsh_core::units::{ElapsedTime, escape_word};
+use etcdsh_core::value::{Record, Value};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING, USER_AGENT};
+use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Bytes;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+
+use crate::render::json_value::SerializedValue;
+use crate::render::language::CommandLanguage;
+use crate::script::session::ScriptSession;
+
+/// Limit for the body of a request. A longer answer is cut to this length.
+const MAX_BODY: usize = 1 << 20;
+
+/// An argument of any type. It is taken from the record of the call.
+#[derive(Debug, Clone, serde::Deserialize)]
+pub struct AnyValue(serde::de::IgnoredAny);
+
+impl Typed for AnyValue {
+    const KIND: Kind = Kind::Map;
+}
+
+etcdsh_core::args! {
+    /// Arguments of `webhook`.
+    pub struct WebhookArgs(
+        /// Address, with https or http.
+        url: String,
+        /// A text is sent as it is, other values as JSON; at most 1 MiB.
+        body: AnyValue,
+    ) {
+        /// Further headers, such as Authorization.
+        headers: Option<AnyValue>,
+        /// Time limit.
+        timeout: ElapsedTime = "10s",
+        /// Only say what would be sent; by default true in a dry run of the script.
+        dry_run: bool,
+    }
+}
+
+etcdsh_core::record! {
+    /// Answer to a webhook.
+    pub struct WebhookResult {
+        /// HTTP status; 0 if nothing was sent.
+        status: i64,
+        /// The first MiB of the answer, as text.
+        body: String,
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "webhook_failed")]
+enum WebhookError {
+    #[error("cannot connect to {origin}: {reason}")]
+    #[info(sent = SendState::Never, retryable)]
+    #[help("check the address; https needs a certificate that the CAs of this system or SSL_CERT_FILE have signed")]
+    Unreachable { origin: String, reason: String },
+    #[error("{origin} did not answer the webhook: {reason}")]
+    #[info(sent = SendState::Maybe)]
+    #[help("the webhook may have arrived; pass `timeout` to wait longer")]
+    Unanswered { origin: String, reason: String },
+    #[error("{origin} answered the webhook with the status {status}")]
+    #[info(sent = SendState::Answered, retryable = status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS)]
+    #[help(if status.is_redirection(), "redirects are not followed; pass the final URL")]
+    #[help("check the URL, the headers and the body")]
+    Refused { origin: String, status: StatusCode },
+}
+
+/// The address of a webhook, or the beginning of those that are allowed. It is shown without its path.
+#[derive(Clone, PartialEq, Eq)]
+pub struct WebhookUrl {
+    is_https: bool,
+    host: String,
+    port: u16,
+    /// Path and query.
+    target: String,
+}
+
+impl WebhookUrl {
+    /// Parses a URL. Blanks around it are ignored, because it often comes from a file.
+    ///
+    /// # Errors
+    /// It is no URL with https or http.
+    pub fn parse(text: &str) -> Result<Self, BadArgument> {
+        let invalid = |problem: &str| BadArgument::invalid("url", problem, "write it as https://HOST/PATH");
+        let uri: Uri = text.trim().parse().map_err(|_| invalid("is no URL"))?;
+        let (Some(scheme @ ("https" | "http")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+            return Err(invalid("does not begin with https:// or http://"));
+        };
+        if authority.as_str().contains('@') {
+            return Err(BadArgument::invalid(
+                "url",
+                "has a user or a password",
+                "pass them in the header Authorization",
+            ));
+        }
+        let is_https = scheme == "https";
+        let port = match authority.port_u16() {
+            Some(port) => port,
+            None if authority.as_str() != authority.host() => return Err(invalid("has an invalid port")),
+            None if is_https => 443,
+            None => 80,
+        };
+        if authority.host().is_empty() || authority.host().contains('*') {
+            return Err(invalid("has no single host"));
+        }
+        let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
+        Ok(WebhookUrl { is_https, host: authority.host().to_ascii_lowercase(), port, target })
+    }
+
+    /// Parses the address of a grant. Without a scheme, it is https.
+    ///
+    /// # Errors
+    /// It is neither a host nor a URL.
+    pub fn parse_grant(text: &str) -> Result<Self, BadArgument> {
+        if text.contains("://") { Self::parse(text) } else { Self::parse(&format!("https://{text}")) }
+    }
+
+    /// Reports whether a URL is this one or below it.
+    pub fn covers(&self, url: &WebhookUrl) -> bool {
+        let prefix = self.target.trim_end_matches('/');
+        let is_below = |rest: &str| {
+            // A server may read these as a step out of the allowed path.
+            let path = rest.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
+            (rest.is_empty() || rest.starts_with(['/', '?'])) && (prefix.is_empty() || !path.contains(".."))
+        };
+        (self.is_https, &self.host, self.port) == (url.is_https, &url.host, url.port)
+            && url.target.strip_prefix(prefix).is_some_and(is_below)
+    }
+
+    fn authority(&self) -> String {
+        match (self.is_https, self.port) {
+            (true, 443) | (false, 80) => self.host.clone(),
+            (_, port) => format!("{}:{port}", self.host),
+        }
+    }
+}
+
+impl fmt::Display for WebhookUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.is_https { "https" } else { "http" }, self.authority())
+    }
+}
+
+impl fmt::Debug for WebhookUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Returns a line of a script for an error report. In a line with a webhook, URLs and the texts of the call become stars.
+pub(crate) fn hide_secrets(line: String) -> String {
+    let Some(call) = line.find("webhook(") else { return line };
+    let (mut shown, mut is_quoted, mut is_hidden) = (String::new(), false, false);
+    for (at, character) in line.char_indices() {
+        if matches!(character, '"' | '`') && !line.get(..at).is_some_and(|before| before.ends_with('\\')) {
+            // A text in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
+            (is_quoted, is_hidden) = (!is_quoted, !is_quoted && at > call);
+            shown.push(character);
+            continue;
+        }
+        is_hidden |= is_quoted && shown.ends_with("://");
+        shown.push(if is_hidden { '*' } else { character });
+    }
+    shown
+}
+
+/// Sends a webhook, and waits for the answer.
+///
+/// # Errors
+/// The server cannot be reached or refuses it, or Ctrl-C was pressed.
+pub(crate) async fn send_webhook(
+    session: &ScriptSession,
+    url: &WebhookUrl,
+    request: WebhookRequest,
+    limit: ElapsedTime,
+) -> Result<WebhookResult> {
+    let deadline = Instant::now() + limit.to_duration();
+    let (origin, too_late) = (url.to_string(), format!("the time limit of {} has passed", limit.to_words()));
+    let work = async {
+        let socket = timeout_at(deadline, connect(url)).await.unwrap_or_else(|_| Err(too_late.clone()));
+        let socket = socket
+            .map_err(|reason| WebhookError::Unreachable { origin: origin.clone(), reason: escape_word(&reason) })?;
+        let answer = timeout_at(deadline, exchange(socket, request)).await;
+        match answer.map_or(Err(too_late), |answer| answer.map_err(|error| error.to_string())) {
+            Ok((status, body)) if status.is_success() => {
+                Ok(WebhookResult { status: status.as_u16().into(), body: String::from_utf8_lossy(&body).into_owned() })
+            }
+            // The body of the answer is left out, because many servers repeat the path in it.
+            Ok((status, _)) => Err(WebhookError::Refused { origin, status }),
+            Err(reason) => Err(WebhookError::Unanswered { origin, reason }),
+        }
+    };
+    let stop = session.interrupt.stop_token();
+    tokio::select! {
+        done = work => Ok(done?),
+        () = stop.cancelled() => Err(CallInterrupted.into()),
+    }
+}
+
+type WebhookRequest = Request<Full<Bytes>>;
+
+/// Builds the request from the arguments of a call.
+pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRequest, BadArgument> {
+    let (content_type, body) = match args.get("body").cloned().unwrap_or_default() {
+        Value::Text(text) if is_json_document(&text) => ("application/json", text.into_bytes()),
+        Value::Text(text) => ("text/plain; charset=utf-8", text.into_bytes()),
+        Value::Blob(bytes) => ("application/octet-stream", bytes),
+        data => {
+            ("application/json", serde_json::to_vec(&SerializedValue(&data, CommandLanguage::Rhai)).unwrap_or_default())
+        }
+    };
+    if body.len() > MAX_BODY {
+        return Err(BadArgument::invalid("body", "is larger than 1 MiB", "send a summary"));
+    }
+    let request = Request::post(&url.target)
+        .header(HOST, url.authority())
+        .header(USER_AGENT, concat!("etcdsh/", env!("CARGO_PKG_VERSION")))
+        .header(CONTENT_TYPE, content_type)
+        .header(CONTENT_LENGTH, body.len())
+        .header(CONNECTION, "close")
+        .body(Full::new(Bytes::from(body)));
+    let mut request = request.map_err(|_| BadArgument::invalid("url", "is no URL", "write it as https://HOST/PATH"))?;
+    let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of texts with one line each");
+    let headers = match args.get("headers") {
+        None | Some(Value::Null) => return Ok(request),
+        Some(Value::Record(headers)) => headers,
+        Some(_) => return Err(invalid("is no map".to_owned())),
+    };
+    for (name, value) in headers.iter() {
+        let value = value.as_text().and_then(|text| HeaderValue::from_str(text.trim()).ok());
+        // The first would name another server than the allowed one, and the others would change where the request ends.
+        let header =
+            HeaderName::try_from(name).ok().filter(|name| ![HOST, CONTENT_LENGTH, TRANSFER_ENCODING].contains(name));
+        let (header, value) =
+            header.zip(value).ok_or_else(|| invalid(format!("has {name:?}, which cannot be sent")))?;
+        request.headers_mut().insert(header, value);
+    }
+    Ok(request)
+}
+
+fn is_json_document(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
+}
+
+/// A connection with or without TLS.
+trait WebhookSocket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> WebhookSocket for T {}
+
+async fn connect(url: &WebhookUrl) -> Result<Box<dyn WebhookSocket>, String> {
+    let host = url.host.trim_matches(['[', ']']);
+    let socket = TcpStream::connect((host, url.port)).await.map_err(|error| error.to_string())?;
+    if !url.is_https {
+        return Ok(Box::new(socket));
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+    let secured = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+    Ok(Box::new(secured.map_err(|error| error.to_string())?))
+}
+
+/// Sends the request, and returns the status and the beginning of the answer.
+async fn exchange(socket: Box<dyn WebhookSocket>, request: WebhookRequest) -> hyper::Result<(StatusCode, Vec<u8>)> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+    let answer = async {
+        let mut response = sender.send_request(request).await?;
+        let mut body = Vec::new();
+        // The status says whether the webhook has arrived, so a body that breaks off is no error.
+        while body.len() < MAX_BODY
+            && let Some(Ok(frame)) = response.frame().await
+        {
+            body.extend(frame.into_data().unwrap_or_default());
+        }
+        body.truncate(MAX_BODY);
+        Ok((response.status(), body))
+    };
+    let connection = async {
+        // An error of the connection reaches the answer too.
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        done = answer => done,
+        never = connection => never,
+    }
+}
