@@ -1,7 +1,7 @@
 //! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
 //! plugin would also end all other calls of that plugin.
 
-mod many;
+mod multi_cluster;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
@@ -13,8 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::args::{BadArgument, Kind};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{Capability, OperationEffect};
-use crate::card::{OperationCard, OperationTarget};
 use crate::catalogue::CATALOGUE;
 use crate::change::replay::Replay;
 use crate::change::report::interrupted_after_end;
@@ -29,6 +27,8 @@ use crate::operation::CatalogueEntry;
 use crate::profile::{Profile, discover_endpoints};
 use crate::report::OperationOutput;
 use crate::rpc::Cluster;
+use crate::spec::{Capability, OperationEffect};
+use crate::spec::{OperationSpec, OperationTarget};
 use crate::stream::panic_error;
 use crate::units::UtcTimestamp;
 use crate::value::Record;
@@ -75,10 +75,10 @@ fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
 }
 
 /// Returns the error for an operation that does not run on many clusters.
-pub fn refuse_many(card: &OperationCard) -> Error {
+pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
     let names: Vec<_> =
-        CATALOGUE.iter().filter(|entry| entry.card.many.is_some()).map(|entry| entry.card.name).collect();
-    let problem = format!("selects many clusters, but `{}` works on one at a time", card.name);
+        CATALOGUE.iter().filter(|entry| entry.spec.many.is_some()).map(|entry| entry.spec.name).collect();
+    let problem = format!("selects many clusters, but `{}` works on one at a time", spec.name);
     let help = format!("name one with `--profile`; only these commands work on many: {}", names.join(", "));
     BadArgument::invalid("profiles", problem, help).into()
 }
@@ -115,11 +115,11 @@ pub struct OperationCall<'a> {
     /// Arguments by name.
     pub args: Record,
     /// Cluster or file to work on, if the operation needs one.
-    pub subject: Option<DataSource>,
+    pub source: Option<DataSource>,
     /// Folders of the caller.
-    pub places: &'a CallerDirs,
+    pub dirs: &'a CallerDirs,
     /// Closures that `Value::Closure` in the arguments refers to.
-    pub hooks: &'a [ClosureFn<'a>],
+    pub closures: &'a [ClosureFn<'a>],
     /// Receives events while the operation runs.
     pub events: &'a dyn Fn(&OperationEvent),
     /// Reads standard input. Only a plain command has one.
@@ -134,13 +134,13 @@ pub struct OperationCall<'a> {
 
 impl<'a> OperationCall<'a> {
     /// Creates a call without a data source, closures, standard streams or a user to ask. Its events are dropped.
-    pub fn new(entry: &'a CatalogueEntry, args: Record, places: &'a CallerDirs) -> Self {
+    pub fn new(entry: &'a CatalogueEntry, args: Record, dirs: &'a CallerDirs) -> Self {
         OperationCall {
             entry,
             args,
-            subject: None,
-            places,
-            hooks: &[],
+            source: None,
+            dirs,
+            closures: &[],
             events: &|_| {},
             input: None,
             output: None,
@@ -169,20 +169,20 @@ impl OperationRunner {
     }
 
     /// Returns the recording of a call, if it has one.
-    fn find_replay(&self, card: &OperationCard, subject: Option<&DataSource>) -> Result<Option<Replay>> {
-        let replay = match (&self.replay, subject) {
+    fn find_replay(&self, spec: &OperationSpec, source: Option<&DataSource>) -> Result<Option<Replay>> {
+        let replay = match (&self.replay, source) {
             (Some(replay), _) => replay.clone(),
             (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
             (None, _) => return Ok(None),
         };
         // An operation on a cluster asks for that first. The others would write files or start processes.
-        let asks_first = card.target == OperationTarget::Cluster && card.capability != Capability::Restore;
-        if !asks_first && card.capability != Capability::Read {
+        let asks_first = spec.target == OperationTarget::Cluster && spec.capability != Capability::Restore;
+        if !asks_first && spec.capability != Capability::Read {
             return Err(
-                NotRecorded(format!("`{}` would change this machine, which a replay never does", card.name)).into()
+                NotRecorded(format!("`{}` would change this machine, which a replay never does", spec.name)).into()
             );
         }
-        Ok(Some(replay).filter(|_| !matches!(subject, Some(DataSource::File(_)))))
+        Ok(Some(replay).filter(|_| !matches!(source, Some(DataSource::File(_)))))
     }
 
     /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
@@ -191,27 +191,29 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
-        match (&call.subject, call.entry.card.many) {
+        match (&call.source, call.entry.spec.many) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
                 Err(NotRecorded("a recording has one cluster only".to_owned()).into())
             }
-            (Some(DataSource::Clusters(selected)), Some(many)) => many::run_on_many(self, &call, many, selected),
-            (Some(DataSource::Clusters(_)), None) => Err(refuse_many(&call.entry.card)),
+            (Some(DataSource::Clusters(selected)), Some(many)) => {
+                multi_cluster::run_on_multiple_clusters(self, &call, many, selected)
+            }
+            (Some(DataSource::Clusters(_)), None) => Err(refuse_multiple_clusters(&call.entry.spec)),
             _ => self.run_on_one(call, ConnectionUse::Shared),
         }
     }
 
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
-        let OperationCall { entry, mut args, subject, places, hooks, events, input, output, secrets, cancel } = call;
-        let replay = self.find_replay(&entry.card, subject.as_ref())?;
+        let OperationCall { entry, mut args, source, dirs, closures, events, input, output, secrets, cancel } = call;
+        let replay = self.find_replay(&entry.spec, source.as_ref())?;
         // Below this path nothing can be read or written, so a replay neither leaves nor finds a trace.
-        let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..places.clone() });
-        let places = stateless.as_ref().unwrap_or(places);
+        let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
+        let dirs = stateless.as_ref().unwrap_or(dirs);
         replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
-        let subject = subject.filter(|_| replay.is_none() && entry.card.target.needs_source(&args));
-        subject.iter().try_for_each(|subject| subject.check_supported(&entry.card))?;
-        let (cluster, settings, file) = match subject {
-            Some(DataSource::Cluster(profile)) if !entry.card.target.connects() => {
+        let source = source.filter(|_| replay.is_none() && entry.spec.target.needs_source(&args));
+        source.iter().try_for_each(|source| source.check_supported(&entry.spec))?;
+        let (cluster, settings, file) = match source {
+            Some(DataSource::Cluster(profile)) if !entry.spec.target.connects() => {
                 (None, Some(Arc::new(profile)), None)
             }
             Some(DataSource::Cluster(profile)) => {
@@ -233,9 +235,9 @@ impl OperationRunner {
                 settings,
                 file,
                 replay: replay.as_ref(),
-                places,
+                dirs,
                 cancel: cancel.clone(),
-                hooks,
+                closures,
                 events,
                 input,
                 output,
@@ -246,7 +248,7 @@ impl OperationRunner {
                 identity: OnceLock::new(),
             };
             let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
-            let done = if entry.card.effect == OperationEffect::Reads {
+            let done = if entry.spec.effect == OperationEffect::Reads {
                 tokio::select! {
                     biased;
                     () = ctx.cancel.cancelled() => return Err(CallInterrupted.into()),
@@ -260,11 +262,11 @@ impl OperationRunner {
         });
         let answer = match answer {
             Ok(OperationOutput::Value(report))
-                if entry.card.effect != OperationEffect::Reads
-                    && !entry.card.runs_until_stopped
+                if entry.spec.effect != OperationEffect::Reads
+                    && !entry.spec.runs_until_stopped
                     && cancel.is_cancelled() =>
             {
-                Err(interrupted_after_end(entry.card.name, report))
+                Err(interrupted_after_end(entry.spec.name, report))
             }
             other => other,
         };
@@ -274,7 +276,7 @@ impl OperationRunner {
                 None => error,
             };
             // Operations that save backups change files only, so none of their requests can have changed the cluster.
-            let changes = entry.card.effect != OperationEffect::Reads && entry.card.capability != Capability::Snapshot;
+            let changes = entry.spec.effect != OperationEffect::Reads && entry.spec.capability != Capability::Snapshot;
             if changes { error.mark_as_change() } else { error }
         })
     }

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
-use crate::card::{Capability, OperationCard, OperationEffect};
 use crate::change::ChangeOperation;
 use crate::change::hosts::{HostTask, RestartTask};
 use crate::error::find_similar_name;
 use crate::operation::{CatalogueEntry, OperationList, make_entry};
 use crate::ops;
 use crate::report::{Column, Row};
+use crate::spec::{Capability, OperationEffect, OperationSpec};
 
 /// All operations, in the order of the reference pages.
 pub static CATALOGUE: &[CatalogueEntry] = &[
@@ -169,7 +169,7 @@ pub const CLOSURE_RECORDS: &[(&str, &[Column])] = &[("host", HostTask::COLUMNS),
 
 /// Finds an operation by its name.
 pub fn find_entry(name: &str) -> Option<&'static CatalogueEntry> {
-    CATALOGUE.iter().find(|entry| entry.card.name == name)
+    CATALOGUE.iter().find(|entry| entry.spec.name == name)
 }
 
 /// Words that users type, and the operation to suggest, if the search words would give a wrong operation or none.
@@ -198,38 +198,38 @@ const SYNONYMS: &[(&str, Option<&str>)] = &[
 
 /// Suggests an operation for an unknown name, such as `endpoint status` or `member lst`. All words must fit the operation: a wrong
 /// suggestion is worse than none.
-pub fn suggest_operation(words: &str) -> Option<&'static OperationCard> {
+pub fn suggest_operation(words: &str) -> Option<&'static OperationSpec> {
     let words: Vec<&str> = words.split([' ', '_', '-']).collect();
     let spaced = words.join(" ");
     if let Some((_, name)) = SYNONYMS.iter().find(|(known, _)| *known == spaced) {
-        return find_entry((*name)?).map(|entry| &entry.card);
+        return find_entry((*name)?).map(|entry| &entry.spec);
     }
     find_by_words(&words).or_else(|| find_misspelled(&spaced))
 }
 
 /// Finds the one operation that best matches all of the words by its name and search words.
-fn find_by_words(words: &[&str]) -> Option<&'static OperationCard> {
-    let rank = |card: &OperationCard| {
-        let own: Vec<&str> = card.name.split([' ', '-']).collect();
-        let fits = |word: &&str| own.contains(word) || card.search.contains(word);
+fn find_by_words(words: &[&str]) -> Option<&'static OperationSpec> {
+    let rank = |spec: &OperationSpec| {
+        let own: Vec<&str> = spec.name.split([' ', '-']).collect();
+        let fits = |word: &&str| own.contains(word) || spec.search.contains(word);
         let in_name = words.iter().filter(|word| own.contains(word)).count();
-        words.iter().all(fits).then(|| (card.capability != Capability::Sandbox, in_name, Reverse(own.len())))
+        words.iter().all(fits).then(|| (spec.capability != Capability::Sandbox, in_name, Reverse(own.len())))
     };
-    let ranked = || CATALOGUE.iter().filter_map(|entry| Some((rank(&entry.card)?, &entry.card)));
-    let (best, card) = ranked().max_by_key(|(rank, _)| *rank)?;
+    let ranked = || CATALOGUE.iter().filter_map(|entry| Some((rank(&entry.spec)?, &entry.spec)));
+    let (best, spec) = ranked().max_by_key(|(rank, _)| *rank)?;
     let is_alone = ranked().filter(|(rank, _)| *rank == best).count() == 1;
     // One word is not enough to suggest a change: `update` and `delete` may refer to keys, not to members.
-    (is_alone && (words.len() > 1 || card.effect == OperationEffect::Reads)).then_some(card)
+    (is_alone && (words.len() > 1 || spec.effect == OperationEffect::Reads)).then_some(spec)
 }
 
 /// Finds the operation whose name is almost the same.
-fn find_misspelled(words: &str) -> Option<&'static OperationCard> {
-    let names: Vec<String> = CATALOGUE.iter().map(|entry| entry.card.name.replace('-', " ")).collect();
+fn find_misspelled(words: &str) -> Option<&'static OperationSpec> {
+    let names: Vec<String> = CATALOGUE.iter().map(|entry| entry.spec.name.replace('-', " ")).collect();
     let near = find_similar_name(words, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
-    let card = CATALOGUE.iter().map(|entry| &entry.card).find(|card| card.name.replace('-', " ") == near)?;
+    let spec = CATALOGUE.iter().map(|entry| &entry.spec).find(|spec| spec.name.replace('-', " ") == near)?;
     // The beginning of a name is not a misspelling of the whole name.
     let is_misspelled = near.len().abs_diff(words.len()) < 3;
-    (is_misspelled || card.effect == OperationEffect::Reads).then_some(card)
+    (is_misspelled || spec.effect == OperationEffect::Reads).then_some(spec)
 }
 
 #[cfg(test)]
@@ -271,7 +271,7 @@ mod tests {
         // A command that exists needs no suggestion: delete its case.
         assert!(find_entry(words).is_none(), "{words} exists");
         for typed in [words.to_owned(), words.replace([' ', '-'], "_")] {
-            assert_eq!(suggest_operation(&typed).map(|card| card.name), expected, "{typed}");
+            assert_eq!(suggest_operation(&typed).map(|spec| spec.name), expected, "{typed}");
         }
     }
 
@@ -305,6 +305,6 @@ mod tests {
     #[case("update", None)]
     #[case("wipe", None)]
     fn similar_words_suggest_an_operation(#[case] words: &str, #[case] expected: Option<&str>) {
-        assert_eq!(suggest_operation(words).map(|card| card.name), expected);
+        assert_eq!(suggest_operation(words).map(|spec| spec.name), expected);
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum ReadSource<'c> {
 
 /// A past second of a followed cluster, as a temporary snapshot.
 #[derive(Debug, Clone)]
-pub(crate) struct PastMoment {
+pub(crate) struct PointInTime {
     /// The snapshot. Its path is the name of the second.
     pub(crate) file: DatabaseFile,
     /// A name with the base, which gives the same bytes again.
@@ -52,7 +52,7 @@ pub(crate) struct PastMoment {
 /// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more. It keeps
 /// all past seconds.
 #[derive(Debug, Default)]
-pub(crate) struct UnpackedFiles(Mutex<Vec<DatabaseFile>>, Arc<Mutex<Vec<PastMoment>>>);
+pub(crate) struct UnpackedFiles(Mutex<Vec<DatabaseFile>>, Arc<Mutex<Vec<PointInTime>>>);
 
 impl UnpackedFiles {
     fn lock_files(&self) -> MutexGuard<'_, Vec<DatabaseFile>> {
@@ -60,16 +60,16 @@ impl UnpackedFiles {
     }
 
     pub(crate) fn find_file(&self, path: &Path) -> Option<DatabaseFile> {
-        let moment = self.find_moment(path).map(|moment| moment.file);
+        let moment = self.find_point_in_time(path).map(|moment| moment.file);
         moment.or_else(|| self.lock_files().iter().find(|file| file.path() == path).cloned())
     }
 
-    fn find_moment(&self, name: &Path) -> Option<PastMoment> {
+    fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
         let moments = self.1.lock().unwrap_or_else(PoisonError::into_inner);
         moments.iter().find(|moment| moment.file.path() == name).cloned()
     }
 
-    pub(crate) fn add_moment(&self, moment: PastMoment) {
+    pub(crate) fn add_point_in_time(&self, moment: PointInTime) {
         self.1.lock().unwrap_or_else(PoisonError::into_inner).push(moment);
     }
 
@@ -127,9 +127,9 @@ pub struct CallContext<'a> {
     pub(crate) file: Option<DbFile>,
     /// Recording in place of a cluster.
     pub(crate) replay: Option<&'a ContextReplay>,
-    pub(crate) places: &'a CallerDirs,
+    pub(crate) dirs: &'a CallerDirs,
     pub(crate) cancel: CancellationToken,
-    pub(crate) hooks: &'a [ClosureFn<'a>],
+    pub(crate) closures: &'a [ClosureFn<'a>],
     pub(crate) events: &'a dyn Fn(&OperationEvent),
     /// Standard input, if the caller has one for this call.
     pub(crate) input: Option<InputFn<'a>>,
@@ -147,15 +147,15 @@ pub struct CallContext<'a> {
 
 impl<'a> CallContext<'a> {
     /// Creates a context without a cluster, for code that uses parts of core outside an operation.
-    pub fn without_cluster(places: &'a CallerDirs, events: &'a dyn Fn(&OperationEvent), cancel: &CancelToken) -> Self {
+    pub fn without_cluster(dirs: &'a CallerDirs, events: &'a dyn Fn(&OperationEvent), cancel: &CancelToken) -> Self {
         CallContext {
             cluster: None,
             settings: None,
             file: None,
             replay: None,
-            places,
+            dirs,
             cancel: cancel.clone(),
-            hooks: &[],
+            closures: &[],
             events,
             input: None,
             output: None,
@@ -212,7 +212,7 @@ impl CallContext<'_> {
 
     /// Returns the caller's folders.
     pub fn caller_dirs(&self) -> &CallerDirs {
-        self.places
+        self.dirs
     }
 
     /// Returns a folder or a prefix in a store, with the settings and credentials for it.
@@ -220,10 +220,10 @@ impl CallContext<'_> {
     /// # Errors
     /// The address or its settings are invalid, or the call is a replay.
     pub(crate) fn open_location(&self, address: &Path) -> Result<Location> {
-        if self.replay.is_some() && crate::caller_dirs::is_store_address(address) {
+        if self.replay.is_some() && crate::caller_dirs::is_bucket_url(address) {
             return Err(NotRecorded("a replay connects to no object store".to_owned()).into());
         }
-        Location::open(address, self.require_settings().ok(), self.places)
+        Location::open(address, self.require_settings().ok(), self.dirs)
     }
 
     /// Reads the private keys of the argument, or else of the variable, or else of the settings. There may be none.
@@ -231,20 +231,20 @@ impl CallContext<'_> {
     /// # Errors
     /// A file of keys is unreadable or invalid.
     pub(crate) fn load_identities(&self) -> Result<Identities> {
-        let variable = || Some(self.places.absolute_path(&self.places.variables.read("ETCDSH_IDENTITY")?));
+        let variable = || Some(self.dirs.absolute_path(&self.dirs.variables.read("ETCDSH_IDENTITY")?));
         match self.identity.get().cloned().or_else(variable) {
             Some(path) if path.iter().any(|part| part.to_string_lossy().contains("AGE-SECRET-KEY-")) => {
                 Err(BadArgument::invalid("identity", "is a private key, not a path", "pass the file that has the key")
                     .into())
             }
             Some(path) => Identities::read_files(&[path]),
-            None => Identities::read_files(&find_identity_files(self.require_settings().ok(), self.places)?),
+            None => Identities::read_files(&find_identity_files(self.require_settings().ok(), self.dirs)?),
         }
     }
 
     /// Returns the past second that a name stands for.
-    pub(crate) fn find_moment(&self, name: &Path) -> Option<PastMoment> {
-        self.unpacked.find_moment(name)
+    pub(crate) fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
+        self.unpacked.find_point_in_time(name)
     }
 
     /// Returns a context that reads a file. The settings of a cluster stay, for its store and its keys.
@@ -254,8 +254,8 @@ impl CallContext<'_> {
     }
 
     /// Returns a context with other folders.
-    pub(crate) fn with_dirs<'d>(&'d self, places: &'d CallerDirs) -> CallContext<'d> {
-        CallContext { places, ..self.derive() }
+    pub(crate) fn with_dirs<'d>(&'d self, dirs: &'d CallerDirs) -> CallContext<'d> {
+        CallContext { dirs, ..self.derive() }
     }
 
     /// Returns the reader of standard input, if the caller has one.
@@ -301,9 +301,9 @@ impl CallContext<'_> {
             settings: None,
             file: None,
             replay: self.replay,
-            places: self.places,
+            dirs: self.dirs,
             cancel: self.cancel.clone(),
-            hooks: self.hooks,
+            closures: self.closures,
             events: self.events,
             input: self.input,
             output: self.output,
@@ -357,7 +357,7 @@ impl CallContext<'_> {
     /// The closure failed; the error keeps the front end's own error.
     pub fn call_closure(&self, hook: ClosureId, record: &impl serde::Serialize) -> Result<Value> {
         let value = to_value(record).map_err(Error::internal)?;
-        let hook = usize::try_from(hook.0).ok().and_then(|number| self.hooks.get(number));
+        let hook = usize::try_from(hook.0).ok().and_then(|number| self.closures.get(number));
         let hook = hook.ok_or_else(|| Error::internal("the call has no closure with this number"))?;
         // The closure may call an operation, which blocks; the runtime must know that this thread is busy.
         tokio::task::block_in_place(|| hook(value))

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use crate::args::{Args, BadArgument, Param, complete_args, from_value};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{OperationCard, OperationTarget};
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
 use crate::profile::{
     ConnectionSettings, KnownProfiles, Profile, ProfileName, SettingLayers, normalize_name, resolve_profile,
 };
+use crate::spec::{OperationSpec, OperationTarget};
 use crate::units::{UtcTimestamp, escape_word, format_rfc3339};
 use crate::value::{Record, Value};
 
@@ -49,7 +49,7 @@ const SINGLE_SETTINGS: [&str; 8] =
     ["profile", "endpoints", "discovery_srv", "discovery_srv_name", "cluster_id", "db", "skip_hash_check", "replay"];
 
 /// Returns true if the settings of a call select many clusters.
-pub fn selects_many(flags: &Record) -> bool {
+pub fn selects_multiple_clusters(flags: &Record) -> bool {
     SelectionArgs::PARAMS.iter().any(|param| flags.get(param.name).is_some_and(|value| *value != Value::Null))
 }
 
@@ -99,12 +99,12 @@ pub struct DbFile {
 }
 
 /// Returns the name of a past second: the folder of `backup follow` or a base in it, `@`, and the time.
-pub(crate) fn name_moment(address: &Path, time: UtcTimestamp) -> PathBuf {
+pub(crate) fn name_point_in_time(address: &Path, time: UtcTimestamp) -> PathBuf {
     format!("{}@{}", address.to_string_lossy().trim_end_matches('/'), format_rfc3339(time.0)).into()
 }
 
 /// Splits the name of a past second. An existing file keeps its name.
-pub(crate) fn split_moment(name: &Path) -> Option<(PathBuf, UtcTimestamp)> {
+pub(crate) fn split_point_in_time(name: &Path) -> Option<(PathBuf, UtcTimestamp)> {
     let (address, time) = name.to_str()?.rsplit_once('@').filter(|(_, time)| time.contains(':'))?;
     let time = from_value(Value::from(time)).ok()?;
     (!name.exists()).then(|| (address.into(), time))
@@ -118,7 +118,7 @@ pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
     let Some(at) = settings.remove("at").filter(|at| *at != Value::Null) else { return Ok(()) };
     let time = from_value(at).map_err(|bad| bad.for_argument("at"))?;
     let missing = || BadArgument::invalid("at", "needs a folder in `--db`", "pass the folder of `backup follow`");
-    let name = name_moment(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), time);
+    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), time);
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
 }
@@ -128,9 +128,9 @@ impl DataSource {
     ///
     /// # Errors
     /// A setting is invalid, or the call has both a file and a cluster.
-    pub fn from_layers(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Self> {
-        if selects_many(&layers.flags) {
-            return select_profiles(layers, places).map(DataSource::Clusters);
+    pub fn from_layers(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Self> {
+        if selects_multiple_clusters(&layers.flags) {
+            return select_profiles(layers, dirs).map(DataSource::Clusters);
         }
         SelectionArgs::PARAMS.iter().for_each(|param| drop(layers.flags.remove(param.name)));
         if let Some(path) = layers.flags.remove("replay").filter(|path| *path != Value::Null) {
@@ -141,22 +141,20 @@ impl DataSource {
                 return Err(BadArgument::invalid("replay", problem, "leave out the settings of a cluster").into());
             }
             let given = [("replay", path)].into_iter().collect();
-            let given = complete_args(&[ReplayArgs::PARAMS], given, &|path| places.absolute_path(path))?;
+            let given = complete_args(&[ReplayArgs::PARAMS], given, &|path| dirs.absolute_path(path))?;
             return Ok(DataSource::Recording(ReplayArgs::read(given)?.replay.unwrap_or_default()));
         }
         let of_file =
             FileSourceArgs::PARAMS.iter().filter_map(|param| Some((param.name, layers.flags.remove(param.name)?)));
         let of_file: Record = of_file.collect();
         let FileSourceArgs { db, skip_hash_check } =
-            FileSourceArgs::read(complete_args(&[FileSourceArgs::PARAMS], of_file, &|path| {
-                places.absolute_path(path)
-            })?)?;
+            FileSourceArgs::read(complete_args(&[FileSourceArgs::PARAMS], of_file, &|path| dirs.absolute_path(path))?)?;
         let Some(path) = db else {
             if skip_hash_check {
                 let help = "pass the file as `--db`; data from a cluster has no SHA-256";
                 return Err(BadArgument::invalid("skip_hash_check", "needs a file in `--db`", help).into());
             }
-            return resolve_profile(layers, places).map(DataSource::Cluster);
+            return resolve_profile(layers, dirs).map(DataSource::Cluster);
         };
         if layers.flags.iter().any(|(_, value)| *value != Value::Null) {
             let help = "pass either `--db` or the settings of a cluster";
@@ -169,10 +167,10 @@ impl DataSource {
     ///
     /// # Errors
     /// The source is a file, and the operation needs a cluster.
-    pub(crate) fn check_supported(&self, card: &OperationCard) -> Result<()> {
+    pub(crate) fn check_supported(&self, spec: &OperationSpec) -> Result<()> {
         match self {
-            DataSource::File(DbFile { path, .. }) if card.target != OperationTarget::ClusterOrFile => {
-                Err(ClusterRequired { operation: card.name, path: path.clone() }.into())
+            DataSource::File(DbFile { path, .. }) if spec.target != OperationTarget::ClusterOrFile => {
+                Err(ClusterRequired { operation: spec.name, path: path.clone() }.into())
             }
             _ => Ok(()),
         }
@@ -180,7 +178,7 @@ impl DataSource {
 }
 
 /// Resolves the profiles that `--profiles` and `--label` select. The other flags apply to each.
-fn select_profiles(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Vec<SelectedProfile>> {
+fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Vec<SelectedProfile>> {
     let [patterns, labels] =
         ["profiles", "label"].map(|name| layers.flags.remove(name).filter(|it| *it != Value::Null));
     let argument = if patterns.is_some() { "profiles" } else { "label" };
@@ -192,7 +190,7 @@ fn select_profiles(mut layers: SettingLayers<'_>, places: &CallerDirs) -> Result
     for name in SINGLE_SETTINGS {
         layers.flags.remove(name);
     }
-    let profiles = KnownProfiles::load(layers, places)?;
+    let profiles = KnownProfiles::load(layers, dirs)?;
     let mut names = profiles.names.clone();
     if let Some(patterns) = patterns {
         names = match_names(&read_words("profiles", patterns)?, &names)?;
@@ -272,15 +270,15 @@ fn match_labels(
     Ok(labelled.into_iter().filter(|(labels, _)| labels.as_ref().is_none_or(has_all)).map(|(_, name)| name).collect())
 }
 
-impl OperationCard {
+impl OperationSpec {
     /// Returns the parameters that select the data source: those of its target, and those for many clusters if it runs on them.
     pub fn source_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
         self.target.source_params().chain(if self.many.is_some() { SelectionArgs::PARAMS } else { &[] })
     }
 
     /// Returns true if a call needs a data source. One on many clusters always does, even if it names a folder.
-    pub fn needs_source(&self, args: &Record, is_many: bool) -> bool {
-        self.target.needs_source(args) || (is_many && self.many.is_some())
+    pub fn needs_source(&self, args: &Record, is_multi_cluster: bool) -> bool {
+        self.target.needs_source(args) || (is_multi_cluster && self.many.is_some())
     }
 }
 
@@ -342,8 +340,8 @@ mod tests {
     fn resolved(flags: &[(&'static str, &str)]) -> Result<DataSource> {
         let value = |text: &str| if text == "true" { Value::Bool(true) } else { Value::from(text) };
         let flags = flags.iter().map(|(name, text)| (*name, value(text))).collect();
-        let places = CallerDirs::from_env("/home/me".into(), |_| None);
-        DataSource::from_layers(SettingLayers { flags, env: &|_| None, shell: None }, &places)
+        let dirs = CallerDirs::from_env("/home/me".into(), |_| None);
+        DataSource::from_layers(SettingLayers { flags, env: &|_| None, shell: None }, &dirs)
     }
 
     #[test]
@@ -352,7 +350,7 @@ mod tests {
         assert_eq!(resolved(&[("db", "b.db")]).unwrap(), file(false));
         assert_eq!(resolved(&[("db", "b.db"), ("skip_hash_check", "true")]).unwrap(), file(true));
         assert!(matches!(resolved(&[("endpoints", "a:1")]).unwrap(), DataSource::Cluster(_)));
-        let find = |name: &str| crate::catalogue::find_entry(name).unwrap().card;
+        let find = |name: &str| crate::catalogue::find_entry(name).unwrap().spec;
         let file = file(false);
         assert!(file.check_supported(&find("member list")).is_ok());
         let errors = [

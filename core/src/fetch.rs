@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{Context as Digest, SHA256, digest};
 
-use crate::caller_dirs::split_store_address;
+use crate::caller_dirs::split_bucket_url;
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
@@ -33,13 +33,13 @@ const MAX_TOTAL_SIZE: u64 = 4 << 30;
 /// # Errors
 /// The object does not exist or cannot be fetched, or the disk is full.
 pub(crate) async fn fetch_file(ctx: &CallContext<'_>, address: &Path) -> Result<DatabaseFile> {
-    let Some((_, _, key)) = split_store_address(address) else { return Ok(DatabaseFile::from(&address)) };
+    let Some((_, _, key)) = split_bucket_url(address) else { return Ok(DatabaseFile::from(&address)) };
     let whole = ctx.open_location(address)?;
-    let (Some(folder), Some(name)) = (whole.parent(), key.trim_end_matches('/').rsplit('/').next()) else {
+    let (Some(directory), Some(name)) = (whole.parent(), key.trim_end_matches('/').rsplit('/').next()) else {
         return Err(report_missing(&whole).await?.into());
     };
-    match ctx.run_cancellable(folder.find(name)).await? {
-        Some(object) => fetch_object(ctx, &folder, &object).await,
+    match ctx.run_cancellable(directory.find(name)).await? {
+        Some(object) => fetch_object(ctx, &directory, &object).await,
         None => Err(ctx.run_cancellable(report_missing(&whole)).await?.into()),
     }
 }
@@ -53,12 +53,12 @@ pub(crate) async fn fetch_object(
     location: &Location,
     object: &StoredFile,
 ) -> Result<DatabaseFile> {
-    let (address, folder) = (location.address().join(&object.name), ctx.caller_dirs().state.join("fetched"));
+    let (address, directory) = (location.address().join(&object.name), ctx.caller_dirs().state.join("fetched"));
     if !location.is_remote() {
         return Ok(DatabaseFile::from(&address));
     }
     let identity = format!("{} {} {}", address.display(), object.size, object.version);
-    let path = folder.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
+    let path = directory.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
     // The lock keeps other calls from removing the copy. They may have done so just before.
     if let Ok(file) = File::open(&path)
         && (file.lock_shared().is_err() || path.exists())
@@ -66,17 +66,17 @@ pub(crate) async fn fetch_object(
         let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
         return Ok(DatabaseFile::from_copy(&address, path, file));
     }
-    let failed = |source| FileWriteError::from_io("write to", &folder, source);
-    DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(failed)?;
-    remove_old_copies(&folder, MAX_TOTAL_SIZE.saturating_sub(object.size));
-    let part = PartFile(folder.join(format!("{}.part", random_suffix())));
+    let failed = |source| FileWriteError::from_io("write to", &directory, source);
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed)?;
+    remove_old_copies(&directory, MAX_TOTAL_SIZE.saturating_sub(object.size));
+    let part = PartFile(directory.join(format!("{}.part", random_suffix())));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part.0).map_err(failed)?;
     let _ = file.lock_shared();
     let needed = object.size.saturating_add(MIN_FREE_SPACE.min(object.size));
-    if check_free_space(&file, &folder, needed).is_err() {
-        remove_old_copies(&folder, 0);
+    if check_free_space(&file, &directory, needed).is_err() {
+        remove_old_copies(&directory, 0);
         let help = "an object is fetched to that folder; it may be a link to a folder on another disk";
-        check_free_space(&file, &folder, needed).map_err(|error| error.with_help(help))?;
+        check_free_space(&file, &directory, needed).map_err(|error| error.with_help(help))?;
     }
     ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
     // Damage on the way here would stay in the copy, and make a sound backup look damaged.
@@ -139,8 +139,8 @@ impl Drop for PartFile {
 }
 
 /// Removes copies that are not in use: old ones, unfinished ones, and those beyond a total size.
-fn remove_old_copies(folder: &Path, max_total: u64) {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn remove_old_copies(directory: &Path, max_total: u64) {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut copies: Vec<_> = entries.filter_map(|entry| Some((entry.metadata().ok()?, entry.path()))).collect();
     copies.sort_by_key(|(meta, _)| std::cmp::Reverse(meta.accessed().ok()));
     let mut total = 0_u64;
@@ -186,10 +186,10 @@ mod tests {
 
     #[test]
     fn copies_are_removed_by_age_and_size_unless_they_are_in_use() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let create = |name: &str, hours: u64| {
-            std::fs::write(folder.path().join(name), [0; 10]).unwrap();
-            let file = File::open(folder.path().join(name)).unwrap();
+            std::fs::write(directory.path().join(name), [0; 10]).unwrap();
+            let file = File::open(directory.path().join(name)).unwrap();
             file.set_times(FileTimes::new().set_accessed(SystemTime::now() - Duration::from_secs(hours * 3600)))
                 .unwrap();
             file
@@ -198,8 +198,8 @@ mod tests {
         let files = names.map(|(name, hours)| create(name, hours));
         files[5].lock_shared().unwrap();
         let left = |max_total| {
-            remove_old_copies(folder.path(), max_total);
-            names.iter().map(|(name, _)| *name).filter(|name| folder.path().join(name).exists()).collect::<Vec<_>>()
+            remove_old_copies(directory.path(), max_total);
+            names.iter().map(|(name, _)| *name).filter(|name| directory.path().join(name).exists()).collect::<Vec<_>>()
         };
         assert_eq!(left(1000), ["new", "recent", "beyond", "used"]);
         assert_eq!(left(20), ["new", "recent", "used"]);

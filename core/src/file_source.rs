@@ -61,9 +61,9 @@ pub(crate) fn find_database(path: &Path) -> Result<PathBuf> {
 /// Finds a database that a leader sent, if the member was killed before it replaced its own. etcd replaces it at the next
 /// start. The WAL must have the snapshot, if the WAL is in its usual place.
 fn find_received_database(database: &Path) -> Option<PathBuf> {
-    let folder = database.parent().filter(|_| database.ends_with("db"))?;
+    let directory = database.parent().filter(|_| database.ends_with("db"))?;
     let index = |name: &str| u64::from_str_radix(name.strip_suffix(RECEIVED_SUFFIX)?, 16).ok();
-    let files = folder.read_dir().ok()?.flatten().map(|file| file.path());
+    let files = directory.read_dir().ok()?.flatten().map(|file| file.path());
     let received = files.filter_map(|file| Some((index(file.file_name()?.to_str()?)?, file)));
     let (newest, file) = received.max()?;
     let own = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?.consistent_index.unwrap_or(0);
@@ -207,9 +207,9 @@ pub(crate) async fn locate_database(
     let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
     if file.is_wrapped() {
         let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
-        let (folder, stopping) = (ctx.caller_dirs().state.join("unpacked"), StopOnDrop::default());
+        let (directory, stopping) = (ctx.caller_dirs().state.join("unpacked"), StopOnDrop::default());
         let (wrapped, control) = (file.clone(), stopping.read_control());
-        let unpacking = tokio::task::spawn_blocking(move || wrapped.unwrap_content(&identities, &folder, &control));
+        let unpacking = tokio::task::spawn_blocking(move || wrapped.unwrap_content(&identities, &directory, &control));
         let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await.map_err(Error::internal)?;
         file = unpacked.map_err(name_argument)?;
     }
@@ -231,11 +231,11 @@ pub(crate) fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile)
     let user = rustix::process::geteuid().as_raw();
     let prepare = |parent: PathBuf| {
         let disk = rustix::fs::statfs(&parent).ok().filter(|disk| i128::from(disk.f_type) == TMPFS_MAGIC)?;
-        let folder = parent.join(format!("etcdsh-{user}"));
-        let _ = std::fs::DirBuilder::new().mode(0o700).create(&folder);
+        let directory = parent.join(format!("etcdsh-{user}"));
+        let _ = std::fs::DirBuilder::new().mode(0o700).create(&directory);
         // Any user can create that name first.
-        let meta = folder.symlink_metadata().ok()?;
-        (meta.is_dir() && meta.uid() == user && meta.mode() & 0o077 == 0).then_some((disk.f_bavail, folder))
+        let meta = directory.symlink_metadata().ok()?;
+        (meta.is_dir() && meta.uid() == user && meta.mode() & 0o077 == 0).then_some((disk.f_bavail, directory))
     };
     let runtime = dirs.variables.read("XDG_RUNTIME_DIR").map(PathBuf::from);
     let largest = runtime.into_iter().chain(["/dev/shm".into()]).filter_map(prepare).max();
@@ -268,7 +268,7 @@ async fn report_progress<T>(
         tokio::select! {
             biased;
             done = &mut work => {
-                if control.has_skipped_damage() {
+                if control.has_skipped_corruption() {
                     ctx.send_event(&OperationEvent::Warning { message: describe_skipped(path) });
                 }
                 return done;
@@ -343,9 +343,9 @@ struct DatabaseNotFound {
 }
 
 /// Finds the snapshots in a folder and its direct subfolders, the newest first. Each file is opened only when it is needed.
-pub(crate) fn find_snapshots(folder: &Path) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn find_snapshots(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let mut files = Vec::new();
-    for path in list_files(folder) {
+    for path in list_files(directory) {
         if path.is_dir() { files.extend(list_files(&path)) } else { files.push(path) }
     }
     files.sort_by_cached_key(|path| std::cmp::Reverse((modified_time(path), path.clone())));
@@ -353,8 +353,8 @@ pub(crate) fn find_snapshots(folder: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Lists the files in a folder without symbolic links, such as one to the latest snapshot.
-fn list_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn list_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| !path.is_symlink())
 }
 
@@ -374,12 +374,12 @@ fn is_snapshot(path: &Path) -> bool {
 }
 
 /// Suggests the newest snapshot in a folder whose own database is unusable.
-pub(super) fn suggest_snapshot(folder: &Path, source: Error) -> Error {
-    if !folder.is_dir() || source.code() == codes::FILE_IN_USE {
+pub(super) fn suggest_snapshot(directory: &Path, source: Error) -> Error {
+    if !directory.is_dir() || source.code() == codes::FILE_IN_USE {
         return source;
     }
-    match find_snapshots(folder).next() {
-        Some(snapshot) => UnusableFolder { path: folder.to_owned(), snapshot, source }.into(),
+    match find_snapshots(directory).next() {
+        Some(snapshot) => UnusableFolder { path: directory.to_owned(), snapshot, source }.into(),
         None => source,
     }
 }

@@ -2,9 +2,9 @@
 //! is accepted; for the rest the user gets the whole command, which never changes more than the typed one would.
 
 use crate::args::{Kind, Param};
-use crate::card::OperationEffect;
 use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
 use crate::operation::CatalogueEntry;
+use crate::spec::OperationEffect;
 use OptionMeaning::{Lacking, Same, Similar};
 
 /// The meaning of another program's option here.
@@ -121,29 +121,29 @@ pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
         return Some(WordTranslation::Advice(advice));
     }
     let (entry, length) = find_operation(&operands)?;
-    let is_renamed = !begins_with(&operands, entry.card.name);
+    let is_renamed = !begins_with(&operands, entry.spec.name);
     let (options, operands) = split_words(words, Some(entry), is_renamed);
     let mut line = TypedLine { entry, options, operands: operands.get(length..)?.to_vec(), is_same: !is_renamed };
     line.choose_neighbour();
     Some(match line.translate_options().and_then(|()| line.place_operands(is_renamed)) {
         Err(advice) => WordTranslation::Advice(advice),
         Ok(()) if line.is_same => WordTranslation::Accepted(line.into_words()),
-        Ok(()) => WordTranslation::Suggested(line.entry.card.name, line.into_words()),
+        Ok(()) => WordTranslation::Suggested(line.entry.spec.name, line.into_words()),
     })
 }
 
 /// Finds the operation, and the number of words that name it.
 fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> {
-    let named = CATALOGUE.iter().filter(|entry| begins_with(words, entry.card.name));
-    if let Some(entry) = named.max_by_key(|entry| entry.card.name.len()) {
-        return Some((entry, entry.card.name.split(' ').count()));
+    let named = CATALOGUE.iter().filter(|entry| begins_with(words, entry.spec.name));
+    if let Some(entry) = named.max_by_key(|entry| entry.spec.name.len()) {
+        return Some((entry, entry.spec.name.split(' ').count()));
     }
     let suggest = |length: usize| Some((find_entry(suggest_operation(&words.get(..length)?.join(" "))?.name)?, length));
     let group = format!("{} ", words.first()?);
-    let is_group = CATALOGUE.iter().any(|entry| entry.card.name.starts_with(&group));
+    let is_group = CATALOGUE.iter().any(|entry| entry.spec.name.starts_with(&group));
     match suggest(1) {
         // The next word is its target, which the suggestion must keep.
-        Some(change) if change.0.card.effect != OperationEffect::Reads => Some(change),
+        Some(change) if change.0.spec.effect != OperationEffect::Reads => Some(change),
         single => suggest(2).or(single.filter(|_| !is_group)),
     }
 }
@@ -211,12 +211,12 @@ impl TypedLine {
 
     /// Chooses among the operations that other programs all call `get`.
     fn choose_neighbour(&mut self) {
-        if self.entry.card.name == "get" && self.has_option(&["--prefix", "--from-key"]) {
+        if self.entry.spec.name == "get" && self.has_option(&["--prefix", "--from-key"]) {
             self.switch_to("keys");
-        } else if self.entry.card.name == "get" && self.has_option(&["-n", "-A", "--all-namespaces", "--namespace"]) {
+        } else if self.entry.spec.name == "get" && self.has_option(&["-n", "-A", "--all-namespaces", "--namespace"]) {
             self.switch_to("kube get");
         }
-        if let ("kube get", [only]) = (self.entry.card.name, self.operands.as_slice()) {
+        if let ("kube get", [only]) = (self.entry.spec.name, self.operands.as_slice()) {
             match only.split_once('/') {
                 Some((kind, name)) => self.operands = vec![kind.to_owned(), name.to_owned()],
                 None => self.switch_to("kube list"),
@@ -228,7 +228,7 @@ impl TypedLine {
         for typed in std::mem::take(&mut self.options) {
             let fits = |known: &str| known == typed || (known.ends_with('=') && typed.starts_with(known));
             let found = OPTIONS.iter().find(|(operations, options, _)| {
-                (operations.is_empty() || operations.split(',').any(|name| name == self.entry.card.name))
+                (operations.is_empty() || operations.split(',').any(|name| name == self.entry.spec.name))
                     && options.split(' ').any(fits)
             });
             let ours = match found.map(|(_, _, meaning)| *meaning) {
@@ -252,7 +252,7 @@ impl TypedLine {
 
     /// Turns operands into the options that take them here.
     fn place_operands(&mut self, is_renamed: bool) -> Result<(), &'static str> {
-        let (name, is_read) = (self.entry.card.name, self.entry.card.effect == OperationEffect::Reads);
+        let (name, is_read) = (self.entry.spec.name, self.entry.spec.effect == OperationEffect::Reads);
         let is_access = |word: &String| ["read", "write", "readwrite"].contains(&word.as_str());
         if name == "role grant" && self.operands.get(1).is_some_and(is_access) {
             self.options.push(format!("--access={}", self.operands.remove(1)));
@@ -311,7 +311,7 @@ impl TypedLine {
                 None => options.push(option.clone()),
             }
         }
-        let name = self.entry.card.name.split(' ').map(str::to_owned);
+        let name = self.entry.spec.name.split(' ').map(str::to_owned);
         if self.operands.iter().any(|word| is_option(word)) {
             name.chain(options).chain(["--".to_owned()]).chain(self.operands).collect()
         } else {

@@ -2,7 +2,7 @@
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 //!
-//! A front end takes an entry of the [`catalogue`], which has a [`card`], parameters and columns, and runs it in [`blocking`]. The
+//! A front end takes an entry of the [`catalogue`], which has a [`spec`], parameters and columns, and runs it in [`blocking`]. The
 //! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
 //! steps send requests or act on a [`host`].
 //!
@@ -33,7 +33,6 @@
 )]
 
 pub mod blocking;
-pub mod card;
 pub mod catalogue;
 pub mod change;
 pub mod context;
@@ -42,16 +41,17 @@ mod fetch;
 pub mod file_source;
 pub mod foreign_words;
 pub mod host;
-pub mod judgement;
 mod line_file;
 pub mod logging;
-pub mod many_clusters;
 pub mod monitoring;
+pub mod multi_cluster;
 pub mod operation;
 pub mod ops;
 pub mod releases;
+pub mod result_level;
 pub mod rule;
 pub mod sandbox;
+pub mod spec;
 pub mod standard_streams;
 #[cfg(test)]
 mod tests;

@@ -45,7 +45,7 @@ impl LineFile {
 }
 
 fn write_lines(path: &Path, options: &mut OpenOptions, lines: &[&str]) -> io::Result<File> {
-    path.parent().map_or(Ok(()), |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder))?;
+    path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
     let mut file = options.create(true).mode(0o600).open(path)?;
     // One write keeps the lines of two programs apart.
     file.write_all(lines.iter().flat_map(|line| [*line, "\n"]).collect::<String>().as_bytes())?;

@@ -7,10 +7,10 @@ use std::fmt::Write;
 
 use crate::args::{Column, ColumnRole};
 use crate::change::unreachable_cluster::NO_ANSWER_CODES;
-use crate::judgement::Judgement;
-use crate::many_clusters::{ClusterResult, ClusterState, split_clusters};
+use crate::multi_cluster::{ClusterResult, ClusterState, split_clusters};
 use crate::operation::CatalogueEntry;
 use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
+use crate::result_level::ResultLevel;
 use crate::units::{UtcTimestamp, escape_word};
 use crate::value::{Record, Value};
 
@@ -71,7 +71,7 @@ impl MonitorReport {
         let sent = self.readings.iter().position(|reading| reading.cluster == cluster);
         let reading = sent.map(|at| self.readings.swap_remove(at)).unwrap_or_else(|| {
             let rows = result.as_list().unwrap_or(std::slice::from_ref(result)).iter().filter_map(Value::as_record);
-            let findings = rows.filter_map(|row| judge_row(self.entry.shape.columns(), row)).collect();
+            let findings = rows.filter_map(|row| assess_row(self.entry.shape.columns(), row)).collect();
             ClusterReading { cluster: cluster.to_owned(), findings, ..ClusterReading::default() }
         });
         self.outcomes.push(ClusterOutcome { reading, failure: None });
@@ -98,7 +98,7 @@ impl MonitorReport {
         let mut families: BTreeMap<(&str, &str), BTreeMap<String, i64>> = BTreeMap::new();
         for outcome in &self.outcomes {
             for gauge in outcome.list_gauges(self.now) {
-                let shared = [("cluster", outcome.reading.cluster.as_str()), ("operation", self.entry.card.name)];
+                let shared = [("cluster", outcome.reading.cluster.as_str()), ("operation", self.entry.spec.name)];
                 let labels = shared.into_iter().chain(gauge.labels.iter().map(|(name, value)| (*name, value.as_str())));
                 let labels: Vec<_> =
                     labels.map(|(name, value)| format!("{name}=\"{}\"", escape_label(value))).collect();
@@ -115,11 +115,11 @@ impl MonitorReport {
     }
 
     /// Returns the state and the line for Nagios. Findings below `lowest` leave the state as it is; without it, all do.
-    pub fn format_nagios(&self, lowest: Option<Judgement>) -> (NagiosState, String) {
+    pub fn format_nagios(&self, lowest: Option<ResultLevel>) -> (NagiosState, String) {
         let mut problems: Vec<_> = self.outcomes.iter().flat_map(ClusterOutcome::list_problems).collect();
         problems.sort_by_key(|(state, ..)| std::cmp::Reverse(*state));
-        let counts = |(_, judgement, _): &&(NagiosState, Option<Judgement>, String)| {
-            judgement.is_none_or(|judgement| lowest.is_some_and(|lowest| judgement >= lowest))
+        let counts = |(_, result_level, _): &&(NagiosState, Option<ResultLevel>, String)| {
+            result_level.is_none_or(|result_level| lowest.is_some_and(|lowest| result_level >= lowest))
         };
         let state = problems.iter().filter(counts).map(|(state, ..)| *state).max().unwrap_or(NagiosState::Ok);
         let mut parts: Vec<String> = problems
@@ -175,7 +175,7 @@ impl ClusterOutcome {
     }
 
     /// Lists what is wrong. A failure has no judgement, because no level hides it.
-    fn list_problems(&self) -> Vec<(NagiosState, Option<Judgement>, String)> {
+    fn list_problems(&self) -> Vec<(NagiosState, Option<ResultLevel>, String)> {
         let cluster = &self.reading.cluster;
         if let Some((code, message)) = &self.failure {
             let state =
@@ -186,8 +186,8 @@ impl ClusterOutcome {
             let member = member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
             let text = format!("{cluster}{member}: {code}: {message}").trim_end_matches([':', ' ']).to_owned();
             match is_error {
-                true => (NagiosState::Critical, Some(Judgement::Error), text),
-                false => (NagiosState::Warning, Some(Judgement::Warning), text),
+                true => (NagiosState::Critical, Some(ResultLevel::Error), text),
+                false => (NagiosState::Warning, Some(ResultLevel::Warning), text),
             }
         };
         self.reading.findings.iter().filter(|_| self.reading.skip.is_none()).map(describe).collect()
@@ -195,12 +195,12 @@ impl ClusterOutcome {
 }
 
 /// Turns a row with a bad verdict into a finding.
-fn judge_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
+fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
     let verdicts = columns.iter().filter(|column| column.role == ColumnRole::Verdict);
-    let worst = verdicts.filter_map(|column| Judgement::of_cell(column, row.get(column.name)?)).max();
+    let worst = verdicts.filter_map(|column| ResultLevel::of_cell(column, row.get(column.name)?)).max();
     let find_text = |names: &[&str]| names.iter().find_map(|name| Some(row.get(name)?.as_text()?.to_owned()));
     Some(ReadingFinding {
-        is_error: worst.filter(|worst| *worst != Judgement::Good)? == Judgement::Error,
+        is_error: worst.filter(|worst| *worst != ResultLevel::Good)? == ResultLevel::Error,
         code: find_text(&["code", "verdict"]).unwrap_or_else(|| "not_ok".to_owned()),
         member: find_text(&["member", "name"]),
         message: find_text(&["message", "error", "reason", "summary"]).unwrap_or_default(),
@@ -272,7 +272,7 @@ mod tests {
         let series: Vec<_> = text.lines().filter(|line| line.starts_with("etcdsh_finding{")).collect();
         assert_eq!(series.len(), 1, "{text}");
         assert!(series[0].contains(r#"member="a\"} 1\\n\\",code="disk_slow""#), "{text}");
-        let (_, line) = report.format_nagios(Some(Judgement::Warning));
+        let (_, line) = report.format_nagios(Some(ResultLevel::Warning));
         assert_eq!((line.lines().count(), line.matches('|').count()), (1, 1), "{line}");
     }
 
@@ -283,10 +283,10 @@ mod tests {
             failure.iter().for_each(|code| report.add_failure("c", code, "it failed"));
             report.format_nagios(lowest).0.exit_code()
         };
-        let all = Some(Judgement::Warning);
+        let all = Some(ResultLevel::Warning);
         assert_eq!([judge(&[], None, all), judge(&[false], None, all), judge(&[false, true], None, all)], [0, 1, 2]);
         assert_eq!([judge(&[false], Some("invalid_config"), all), judge(&[true], Some("invalid_config"), all)], [3, 2]);
-        assert_eq!([judge(&[false], None, Some(Judgement::Error)), judge(&[true], None, None)], [0, 0]);
+        assert_eq!([judge(&[false], None, Some(ResultLevel::Error)), judge(&[true], None, None)], [0, 0]);
         assert_eq!(judge(&[], Some("unreachable"), None), 2);
     }
 
@@ -295,7 +295,7 @@ mod tests {
         let find_time = |last_run| {
             let skip = Some(SkippedRun { reason: "busy".to_owned(), last_run });
             let report = build_report(vec![ClusterReading { skip, ..build_reading("a", &[true]) }]);
-            assert_eq!(report.format_nagios(Some(Judgement::Warning)).0, NagiosState::Ok);
+            assert_eq!(report.format_nagios(Some(ResultLevel::Warning)).0, NagiosState::Ok);
             let text = report.format_prometheus();
             let line = text.lines().find(|line| line.starts_with("etcdsh_last_run_timestamp_seconds"));
             line.map(|line| line.rsplit(' ').next().unwrap().to_owned())

@@ -5,17 +5,17 @@ use std::pin::Pin;
 
 use crate::args::{Args, BadArgument, DRY_RUN, Kind, Param, ParamList, complete_args};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{Capability, OperationCard, OperationEffect, OperationTarget};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file_source;
 use crate::report::{OperationOutput, OperationReport, ReportShape};
+use crate::spec::{Capability, OperationEffect, OperationSpec, OperationTarget};
 use crate::value::{Record, Value};
 
 /// An operation of etcdsh.
 pub trait Operation: 'static {
     /// Description of the operation.
-    const CARD: OperationCard;
+    const SPEC: OperationSpec;
     /// Shortens the result for a table that people read.
     const CONDENSE: fn(Value) -> Value = std::convert::identity;
     /// Arguments.
@@ -69,7 +69,7 @@ type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Outpu
 /// An operation without its Rust types, as the catalogue holds it.
 pub struct CatalogueEntry {
     /// Description of the operation.
-    pub card: OperationCard,
+    pub spec: OperationSpec,
     /// Parameters, including those that it shares with other operations.
     pub param_list: ParamList,
     /// Columns of its result.
@@ -82,15 +82,15 @@ pub struct CatalogueEntry {
 
 /// Creates the catalogue entry of an operation. A catalogue with a card that is incomplete or unsafe does not compile.
 pub const fn make_entry<O: Operation>() -> CatalogueEntry {
-    assert!(!O::CARD.name.is_empty() && !O::CARD.summary.is_empty(), "a card needs a name and a summary");
+    assert!(!O::SPEC.name.is_empty() && !O::SPEC.summary.is_empty(), "a card needs a name and a summary");
     assert!(
-        matches!(O::CARD.effect, OperationEffect::Reads) || !matches!(O::CARD.capability, Capability::Read),
+        matches!(O::SPEC.effect, OperationEffect::Reads) || !matches!(O::SPEC.capability, Capability::Read),
         "every script has the capability `read`, so a change needs another one"
     );
     CatalogueEntry {
-        card: O::CARD,
-        param_list: match O::CARD.reads_backup || matches!(O::CARD.target, OperationTarget::ClusterOrFile) {
-            true if O::CARD.read_at.is_empty() || has_at_param(O::Args::PARAMS) => {
+        spec: O::SPEC,
+        param_list: match O::SPEC.reads_backup || matches!(O::SPEC.target, OperationTarget::ClusterOrFile) {
+            true if O::SPEC.read_at.is_empty() || has_at_param(O::Args::PARAMS) => {
                 ParamList::for_both::<O::Args, IdentityOption>()
             }
             true => ParamList::for_both::<O::Args, BackupOptions>(),
@@ -145,7 +145,7 @@ impl CatalogueEntry {
     /// it only needs `read`.
     pub fn required_capability(&self, dirs: &CallerDirs, args: &Record) -> Capability {
         let is_dry = self.has_dry_run() && args.get(DRY_RUN) == Some(&Value::Bool(true));
-        if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.card.capability) }
+        if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.spec.capability) }
     }
 
     /// Returns the positional parameters in order.
@@ -158,7 +158,7 @@ impl CatalogueEntry {
     /// # Errors
     /// There are more values than positional parameters, or a parameter is given twice.
     pub fn merge_args(&self, positional: Vec<Value>, named: Record) -> Result<Record> {
-        Ok(self.param_list.merge_args(self.card.name, positional, named)?)
+        Ok(self.param_list.merge_args(self.spec.name, positional, named)?)
     }
 
     /// Completes the arguments and runs the operation.

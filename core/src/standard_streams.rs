@@ -36,14 +36,14 @@ impl StandardStreams {
         let mut streams = StandardStreams::default();
         let mut is_taken = args.get("stdin").is_some();
         let own: Vec<_> = entry.all_params().collect();
-        for (params, given) in [(own, args), (entry.card.target.source_params().collect(), settings)] {
+        for (params, given) in [(own, args), (entry.spec.target.source_params().collect(), settings)] {
             for param in params.into_iter().filter(|param| matches!(param.kind, Kind::Path | Kind::SecretFile)) {
                 let name = param.name;
                 if given.get(name).and_then(Value::as_text) != Some("-") {
                     continue;
                 }
                 let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "give a path").into());
-                match (entry.card.name, name) {
+                match (entry.spec.name, name) {
                     // A single path is the file.
                     ("backup extract", "folder" | "file") if name == "file" || given.get("file").is_none() => {
                         streams.writes_output = true;
@@ -95,7 +95,7 @@ impl StandardStreams {
     /// Returns a text with `-` in place of the copy, which is gone when the user reads it.
     pub fn hide_copy(&self, text: &str) -> String {
         match &self.copy {
-            Some(folder) => text.replace(&*folder.path().join(INPUT_COPY).to_string_lossy(), "-"),
+            Some(directory) => text.replace(&*directory.path().join(INPUT_COPY).to_string_lossy(), "-"),
             None => text.to_owned(),
         }
     }

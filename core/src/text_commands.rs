@@ -2,10 +2,10 @@
 //! alone. A front end writes them in its own language, with the code that also writes the examples of the cards.
 
 use crate::args::{Kind, Param};
-use crate::card::{ExampleValue, OperationExample};
 use crate::catalogue::CATALOGUE;
 use crate::data_source::list_source_params;
 use crate::operation::CatalogueEntry;
+use crate::spec::{ExampleValue, OperationExample};
 use crate::value::Value;
 
 /// A command in a text or an example.
@@ -46,11 +46,11 @@ impl TextCommand<'static> {
     /// Parses a plain command line. Returns none for any other text.
     pub fn parse(line: &str) -> Option<Self> {
         let words = shell_words::split(line).ok()?;
-        let matching = CATALOGUE.iter().filter(|entry| begins_with_name(&words, entry.card.name));
+        let matching = CATALOGUE.iter().filter(|entry| begins_with_name(&words, entry.spec.name));
         // `snapshot restore plan` also begins with `snapshot restore`.
-        let entry = matching.max_by_key(|entry| entry.card.name.len());
+        let entry = matching.max_by_key(|entry| entry.spec.name.len());
         let (params, name_length) = match entry {
-            Some(entry) => (list_params(entry), entry.card.name.split(' ').count()),
+            Some(entry) => (list_params(entry), entry.spec.name.split(' ').count()),
             None => (list_options(), 0),
         };
         let arguments = parse_arguments(words.get(name_length..)?, &params)?;
@@ -85,7 +85,7 @@ fn begins_with_name(words: &[String], name: &str) -> bool {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 fn list_params(entry: &CatalogueEntry) -> Vec<KnownParam> {
-    let source = entry.card.source_params().map(|param| (param, true));
+    let source = entry.spec.source_params().map(|param| (param, true));
     entry.all_params().map(|param| (param, false)).chain(source).collect()
 }
 
@@ -163,7 +163,7 @@ mod tests {
 
     /// Writes the parsed parts of a command, each in brackets.
     fn mark_parts(command: &TextCommand<'_>) -> Option<String> {
-        let mut parts = vec![format!("[{}]", command.entry.map_or("", |entry| entry.card.name))];
+        let mut parts = vec![format!("[{}]", command.entry.map_or("", |entry| entry.spec.name))];
         for CommandArgument { param, selects_source, value } in &command.arguments {
             let source = if *selects_source { "source " } else { "" };
             parts.push(format!("[{source}{}={}]", param.name, serde_json::to_string(value).unwrap()));

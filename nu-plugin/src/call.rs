@@ -13,25 +13,25 @@ use crate::value::NuValueReader;
 #[derive(Debug, Clone)]
 pub struct ArgumentSpans {
     head: Span,
-    places: Vec<(String, Span)>,
+    dirs: Vec<(String, Span)>,
     named: Vec<(String, Span)>,
 }
 
 impl ArgumentSpans {
     /// Creates spans for a call without arguments.
     pub fn new(head: Span) -> Self {
-        ArgumentSpans { head, places: Vec::new(), named: Vec::new() }
+        ArgumentSpans { head, dirs: Vec::new(), named: Vec::new() }
     }
 
     /// Removes the positional arguments before a connection error is labelled. `get KEY` and the connection both have
     /// an argument `key`.
     pub fn remove_positional(&mut self) {
-        self.places.clear();
+        self.dirs.clear();
     }
 
     /// Adds the span of a positional argument.
     pub fn add_positional(&mut self, name: impl Into<String>, span: Span) {
-        self.places.push((name.into(), span));
+        self.dirs.push((name.into(), span));
     }
 
     pub fn add_flag(&mut self, name: impl Into<String>, span: Span) {
@@ -46,7 +46,7 @@ impl ArgumentSpans {
     /// Returns the span of an argument, or `None` if it was not passed.
     pub fn find_span(&self, argument: &str) -> Option<Span> {
         let name = argument.replace('-', "_");
-        self.places.iter().chain(&self.named).find(|(known, _)| *known == name).map(|(_, span)| *span)
+        self.dirs.iter().chain(&self.named).find(|(known, _)| *known == name).map(|(_, span)| *span)
     }
 }
 
@@ -58,7 +58,7 @@ pub struct ParsedCall {
     /// Connection settings.
     pub flags: Record,
     /// Closures, indexed by `Value::Closure`.
-    pub hooks: Vec<Spanned<Closure>>,
+    pub closures: Vec<Spanned<Closure>>,
 }
 
 /// Parses a call. `spans` is filled while parsing, so that parse errors are labelled too.
@@ -88,7 +88,7 @@ pub fn parse_call(
         let is_own = entry.all_params().any(|param| !param.positional && param.name == name);
         if is_own { &mut own } else { &mut flags }.insert(name, value);
     }
-    Ok(ParsedCall { args: entry.merge_args(positional, own)?, flags, hooks: reader.hooks })
+    Ok(ParsedCall { args: entry.merge_args(positional, own)?, flags, closures: reader.closures })
 }
 
 fn with_argument_name(name: &str, error: Error) -> Error {

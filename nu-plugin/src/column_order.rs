@@ -5,7 +5,7 @@
 //! change places where that saves lines or shows what is wrong. No name, type or value changes.
 
 use etcdsh_core::args::{Column, ColumnRole, Kind};
-use etcdsh_core::judgement::Judgement;
+use etcdsh_core::result_level::ResultLevel;
 use nu_protocol::{Config, Record, Value};
 
 /// Width from which a text is long.
@@ -194,7 +194,8 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             ColumnRole::Detail => ColumnGroup::Detail,
             _ => ColumnGroup::Short,
         };
-        let is_bad = |cell: &Value| cell.as_str().is_ok_and(|word| Judgement::of_word(word) > Some(Judgement::Good));
+        let is_bad =
+            |cell: &Value| cell.as_str().is_ok_and(|word| ResultLevel::of_word(word) > Some(ResultLevel::Good));
         let is_problem =
             column.kind == Kind::Message && group != ColumnGroup::Empty && !std::mem::replace(&mut has_problem, true);
         let hidden_cost = match (column.name, column.kind) {

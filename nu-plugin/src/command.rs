@@ -3,7 +3,7 @@
 use etcdsh_core::args::Kind;
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::context::{CancelToken, ClosureFn};
-use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{Error, Result, SendState};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::text_commands::TextCommand;
@@ -34,8 +34,8 @@ pub struct OperationCommand {
 impl OperationCommand {
     pub fn new(entry: &'static CatalogueEntry) -> Self {
         let format_example = |example| syntax::format_command(&TextCommand::from_example(entry, example));
-        let examples = entry.card.examples.iter().map(|example| (format_example(example), example.about));
-        let to_csv = entry.card.examples.first().zip(signature::build_csv_pipeline(entry.shape));
+        let examples = entry.spec.examples.iter().map(|example| (format_example(example), example.about));
+        let to_csv = entry.spec.examples.first().zip(signature::build_csv_pipeline(entry.shape));
         let to_csv = to_csv.map(|(example, pipeline)| {
             (
                 format!("{} | {pipeline}", format_example(example)),
@@ -44,8 +44,8 @@ impl OperationCommand {
         });
         OperationCommand {
             entry,
-            name: format!("etcd {}", entry.card.name),
-            summary: syntax::translate_text(entry.card.summary),
+            name: format!("etcd {}", entry.spec.name),
+            summary: syntax::translate_text(entry.spec.summary),
             extra: signature::extra_description(entry),
             examples: examples.chain(to_csv).collect(),
         }
@@ -64,37 +64,37 @@ impl OperationCommand {
         let input = input.into_value(call.head).map_err(wrap_shell_error)?;
         let cancel = plugin.orphaned.child_token();
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
-        let ParsedCall { args, flags, hooks } = parse_call(self.entry, call, spans)?;
+        let ParsedCall { args, flags, closures } = parse_call(self.entry, call, spans)?;
         let shell = CallerShell::new(engine)?;
-        let is_many = selects_many(&flags);
-        let subject = self.entry.card.needs_source(&args, is_many).then(|| {
-            let usable = shell.resolve_subject(flags).and_then(|subject| {
-                if let (DataSource::Cluster(profile), true) = (&subject, self.entry.card.target.connects()) {
+        let is_multi_cluster = selects_multiple_clusters(&flags);
+        let source = self.entry.spec.needs_source(&args, is_multi_cluster).then(|| {
+            let usable = shell.resolve_source(flags).and_then(|source| {
+                if let (DataSource::Cluster(profile), true) = (&source, self.entry.spec.target.connects()) {
                     plugin.driver()?.get_or_connect(profile.clone())?;
                 }
-                Ok(subject)
+                Ok(source)
             });
             usable.inspect_err(|_| spans.remove_positional())
         });
-        let assumed = matches!(&subject, Some(Ok(DataSource::Cluster(profile))) if profile.assumed);
+        let assumed = matches!(&source, Some(Ok(DataSource::Cluster(profile))) if profile.assumed);
         let notices = ProgressOutput::new();
-        let hooks: Vec<ClosureFn<'_>> =
-            hooks.iter().map(|closure| closure_callback(engine, closure, &notices)).collect();
+        let closures: Vec<ClosureFn<'_>> =
+            closures.iter().map(|closure| closure_callback(engine, closure, &notices)).collect();
         let answer = plugin.driver()?.run_call(OperationCall {
-            subject: subject.transpose()?,
-            hooks: &hooks,
+            source: source.transpose()?,
+            closures: &closures,
             events: &|event| notices.show_event(event),
             secrets: &|what| {
                 notices.clear_line();
                 read_secret(engine, &input, what, call.head)
             },
             cancel,
-            ..OperationCall::new(self.entry, args, &shell.places)
+            ..OperationCall::new(self.entry, args, &shell.dirs)
         });
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        answer::to_pipeline(answer, self.entry.choose_shape(is_many), engine, spans, interrupts)
+        answer::to_pipeline(answer, self.entry.choose_shape(is_multi_cluster), engine, spans, interrupts)
     }
 }
 
@@ -189,7 +189,7 @@ impl PluginCommand for OperationCommand {
     }
 
     fn search_terms(&self) -> Vec<&str> {
-        self.entry.card.search.to_vec()
+        self.entry.spec.search.to_vec()
     }
 
     fn examples(&self) -> Vec<Example<'_>> {

@@ -84,16 +84,15 @@ pub fn suggest_values(
     match kind {
         Kind::Profile | Kind::List(Kind::Profile) => {
             let shell = CallerShell::new(engine).ok()?;
-            Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.places).ok()?))
+            Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.dirs).ok()?))
         }
-        Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&CallerShell::new(engine).ok()?.places))),
+        Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&CallerShell::new(engine).ok()?.dirs))),
         Kind::Run { open } => {
             let run = |run: RunRecord| new_suggestion(&run.id, Some(run.state.word().to_owned()));
-            Some(list_selectable(&CallerShell::new(engine).ok()?.places.state, open).map(run).collect())
+            Some(list_selectable(&CallerShell::new(engine).ok()?.dirs.state, open).map(run).collect())
         }
         Kind::SandboxMember => {
-            let sandbox =
-                Sandbox::with_name(&CallerShell::new(engine).ok()?.places, &sandbox_name(entry, call)?).ok()?;
+            let sandbox = Sandbox::with_name(&CallerShell::new(engine).ok()?.dirs, &sandbox_name(entry, call)?).ok()?;
             let row = |row: MemberRow| new_suggestion(&row.name, Some(row.state.word().to_owned()));
             Some(sandbox.member_rows().ok()?.into_iter().map(row).collect())
         }
@@ -212,9 +211,9 @@ mod tests {
         let driver = etcdsh_core::blocking::OperationRunner::new().unwrap();
         let at = |endpoint: &str| {
             let flags = [("endpoints", Value::from(endpoint))].into_iter().collect();
-            let places = etcdsh_core::caller_dirs::CallerDirs::from_env(std::path::PathBuf::from("/"), |_| None);
+            let dirs = etcdsh_core::caller_dirs::CallerDirs::from_env(std::path::PathBuf::from("/"), |_| None);
             let layers = profile::SettingLayers { flags, env: &|_| None, shell: None };
-            driver.get_or_connect(profile::resolve_profile(layers, &places).unwrap()).unwrap()
+            driver.get_or_connect(profile::resolve_profile(layers, &dirs).unwrap()).unwrap()
         };
         let names = |list: Arc<Vec<Member>>| list.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
         let cache = MemberCache::default();

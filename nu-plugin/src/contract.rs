@@ -28,7 +28,7 @@ fn every_operation_has_one_command() {
     let distinct: HashSet<_> = names.iter().collect();
     assert_eq!(distinct.len(), names.len(), "{names:?}");
     for entry in CATALOGUE {
-        assert!(names.contains(&format!("etcd {}", entry.card.name)), "{}", entry.card.name);
+        assert!(names.contains(&format!("etcd {}", entry.spec.name)), "{}", entry.spec.name);
     }
 }
 
@@ -110,15 +110,15 @@ fn connection_flags_are_the_same_everywhere() {
 #[test]
 fn examples_have_valid_and_required_parameters() {
     let is_in_all_examples = |entry: &CatalogueEntry, param: &Param| {
-        entry.card.examples.iter().all(|example| example.args.iter().any(|(name, _)| *name == param.name))
+        entry.spec.examples.iter().all(|example| example.args.iter().any(|(name, _)| *name == param.name))
     };
     for entry in CATALOGUE {
-        assert!(!entry.card.examples.is_empty(), "{} has no example", entry.card.name);
-        for (name, _) in entry.card.examples.iter().flat_map(|example| example.args) {
-            assert!(command_params(entry).any(|param| param.name == *name), "{}: {name}", entry.card.name);
+        assert!(!entry.spec.examples.is_empty(), "{} has no example", entry.spec.name);
+        for (name, _) in entry.spec.examples.iter().flat_map(|example| example.args) {
+            assert!(command_params(entry).any(|param| param.name == *name), "{}: {name}", entry.spec.name);
         }
         for param in command_params(entry).filter(|param| param.required) {
-            assert!(is_in_all_examples(entry, param), "{}: an example lacks {}", entry.card.name, param.name);
+            assert!(is_in_all_examples(entry, param), "{}: an example lacks {}", entry.spec.name, param.name);
         }
     }
 }

@@ -47,9 +47,9 @@ impl GroupCommand {
         let words = name.split(' ').skip(1).chain([word.as_ref()]).collect::<Vec<_>>().join(" ");
         // The next word is part of the command, as in `endpoint status`, or its first argument.
         let longer = more.first().and_then(|next| next.as_str().ok()).map(|next| format!("{words} {next}"));
-        let card = longer.and_then(|longer| suggest_operation(&longer)).or_else(|| suggest_operation(&words));
-        let help = match (card, find_similar_name(&word, &next)) {
-            (Some(card), _) => format!("did you mean `etcd {}`?", card.name),
+        let spec = longer.and_then(|longer| suggest_operation(&longer)).or_else(|| suggest_operation(&words));
+        let help = match (spec, find_similar_name(&word, &next)) {
+            (Some(spec), _) => format!("did you mean `etcd {}`?", spec.name),
             (None, Some(near)) => format!("did you mean `{name} {near}`?"),
             (None, None) => format!("`{name} --help` shows the commands"),
         };

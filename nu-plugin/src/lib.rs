@@ -100,8 +100,8 @@ impl Plugin for EtcdPlugin {
     }
 
     fn commands(&self) -> Vec<Box<dyn PluginCommand<Plugin = Self>>> {
-        let parents = signature::group_names(self.catalogue.iter().map(|entry| entry.card.name));
-        let names: Vec<String> = self.catalogue.iter().map(|entry| format!("etcd {}", entry.card.name)).collect();
+        let parents = signature::group_names(self.catalogue.iter().map(|entry| entry.spec.name));
+        let names: Vec<String> = self.catalogue.iter().map(|entry| format!("etcd {}", entry.spec.name)).collect();
         let parent = |name| Box::new(GroupCommand::new(name, names.iter().map(String::as_str))) as Box<_>;
         let parents = parents.into_iter().map(parent);
         let operations = self.catalogue.iter().map(|entry| Box::new(OperationCommand::new(entry)) as Box<_>);

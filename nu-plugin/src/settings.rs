@@ -20,7 +20,7 @@ const CONFIG_NOT_SET: &str = "`$env.config.plugins.etcd` is not set; for scripts
 pub struct CallerShell<'a> {
     engine: &'a EngineInterface,
     /// Folders of the caller.
-    pub places: CallerDirs,
+    pub dirs: CallerDirs,
 }
 
 impl<'a> CallerShell<'a> {
@@ -30,9 +30,9 @@ impl<'a> CallerShell<'a> {
     /// The shell has no current folder.
     pub fn new(engine: &'a EngineInterface) -> Result<Self> {
         let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
-        let (places, later) =
+        let (dirs, later) =
             (CallerDirs::from_env(PathBuf::from(cwd), |name| read_env_var(engine, name)), engine.clone());
-        Ok(CallerShell { engine, places: places.with_variables(move |name| read_env_var(&later, name)) })
+        Ok(CallerShell { engine, dirs: dirs.with_variables(move |name| read_env_var(&later, name)) })
     }
 
     /// Resolves the connection profile.
@@ -41,18 +41,18 @@ impl<'a> CallerShell<'a> {
     /// A setting is invalid. The error names its source.
     pub fn resolve_profile(&self, flags: Record) -> Result<Profile> {
         let env = |name: &str| read_env_var(self.engine, name);
-        profile::resolve_profile(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.places)
+        profile::resolve_profile(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.dirs)
     }
 
     /// Resolves the cluster or file to use.
     ///
     /// # Errors
     /// A setting is invalid. The error names its source.
-    pub fn resolve_subject(&self, flags: Record) -> Result<DataSource> {
+    pub fn resolve_source(&self, flags: Record) -> Result<DataSource> {
         let env = |name: &str| read_env_var(self.engine, name);
-        let subject =
-            DataSource::from_layers(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.places);
-        subject.map_err(
+        let source =
+            DataSource::from_layers(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.dirs);
+        source.map_err(
             |error| if error.argument_name() == Some("profile") { self.with_config_help(error) } else { error },
         )
     }

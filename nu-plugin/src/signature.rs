@@ -30,12 +30,12 @@ pub fn command_category() -> Category {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 pub fn command_params(entry: &CatalogueEntry) -> impl Iterator<Item = &'static Param> {
-    entry.all_params().chain(entry.card.source_params())
+    entry.all_params().chain(entry.spec.source_params())
 }
 
 /// Builds the signature of an operation.
 pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
-    let output = match entry.card.many {
+    let output = match entry.spec.many {
         Some(_) => Type::one_of([output_type(entry.shape), output_type(entry.choose_shape(true))]),
         None => output_type(entry.shape),
     };
@@ -149,8 +149,8 @@ fn column_type(kind: Kind) -> Type {
 /// Builds the help below the flags: details, notes about streams and nested tables, and columns.
 pub fn extra_description(entry: &CatalogueEntry) -> String {
     let mut parts = Vec::new();
-    if !entry.card.details.is_empty() {
-        parts.push(translate_text(entry.card.details.trim()));
+    if !entry.spec.details.is_empty() {
+        parts.push(translate_text(entry.spec.details.trim()));
     }
     if let ReportShape::Stream(_) = entry.shape {
         parts.push(STREAM_HELP.to_owned());

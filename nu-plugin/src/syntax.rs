@@ -40,7 +40,7 @@ pub fn translate_text(text: &str) -> String {
 /// Formats a command as a Nushell command line.
 pub fn format_command(command: &TextCommand<'_>) -> String {
     let mut words = Vec::new();
-    words.extend(command.entry.map(|entry| format!("etcd {}", entry.card.name)));
+    words.extend(command.entry.map(|entry| format!("etcd {}", entry.spec.name)));
     for CommandArgument { param, value, .. } in &command.arguments {
         if !param.positional {
             words.push(format!("--{}", to_flag_name(param.name)));
@@ -117,7 +117,7 @@ mod tests {
     fn an_example_has_each_argument_once() {
         // The connection settings have a `key` too.
         let get = etcdsh_core::catalogue::find_entry("get").unwrap();
-        let command = TextCommand::from_example(get, &get.card.examples[0]);
+        let command = TextCommand::from_example(get, &get.spec.examples[0]);
         assert_eq!(format_command(&command), "etcd get /config/limit");
     }
 

@@ -36,7 +36,7 @@ pub fn to_nu(value: Value, span: Span) -> NuValue {
 #[derive(Default)]
 pub struct NuValueReader {
     /// Collected closures, indexed by `Value::Closure`.
-    pub hooks: Vec<Spanned<Closure>>,
+    pub closures: Vec<Spanned<Closure>>,
     /// Name of the value in error messages, if it is not an argument.
     value_name: Option<&'static str>,
 }
@@ -65,8 +65,8 @@ impl NuValueReader {
             }
             NuValue::Record { val, .. } => Value::Record(self.read_record(val.into_owned())?),
             NuValue::Closure { val, .. } => {
-                self.hooks.push((*val).into_spanned(span));
-                Value::Closure(self.hooks.len() - 1)
+                self.closures.push((*val).into_spanned(span));
+                Value::Closure(self.closures.len() - 1)
             }
             NuValue::Error { error, .. } => return Err(Error::from_closure(error.to_string(), *error)),
             other => return Err(unsupported_type(self.value_name, &other.get_type().to_string())),
@@ -135,7 +135,7 @@ mod tests {
         let mut reader = NuValueReader::default();
         assert_eq!(reader.read_value(closure()).unwrap(), Value::Closure(0));
         assert_eq!(reader.read_value(closure()).unwrap(), Value::Closure(1));
-        assert_eq!(reader.hooks.len(), 2);
+        assert_eq!(reader.closures.len(), 2);
     }
 
     #[test]

@@ -80,10 +80,10 @@ impl TestCaller {
         closures: &[ClosureFn<'h>],
         cancel: CancelToken,
     ) -> Result<Value> {
-        let subject = Some(DataSource::Cluster(profile.clone()));
+        let source = Some(DataSource::Cluster(profile.clone()));
         self.run_entry(name, |entry| OperationCall {
-            subject,
-            hooks: closures,
+            source,
+            closures,
             events,
             cancel,
             ..OperationCall::new(entry, args, &self.dirs)
@@ -96,9 +96,9 @@ impl TestCaller {
     /// The operation failed.
     pub fn call_on_file(&self, file: &Path, name: &str, args: serde_json::Value) -> Result<serde_json::Value> {
         let file = DbFile { path: file.to_owned(), skip_hash_check: false };
-        let (args, subject) = (json_to_record(args), Some(DataSource::File(file)));
+        let (args, source) = (json_to_record(args), Some(DataSource::File(file)));
         let answer =
-            self.run_entry(name, |entry| OperationCall { subject, ..OperationCall::new(entry, args, &self.dirs) });
+            self.run_entry(name, |entry| OperationCall { source, ..OperationCall::new(entry, args, &self.dirs) });
         answer.map(|value| value_to_json(&value))
     }
 

@@ -39,26 +39,26 @@ pub struct CertFiles {
 
 /// A certificate authority that writes its files to a folder.
 pub struct CertAuthority {
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl CertAuthority {
     /// Creates an authority. Its file names begin with `name`.
-    pub fn new(folder: &Path, name: &str, validity: CertValidity) -> Self {
+    pub fn new(directory: &Path, name: &str, validity: CertValidity) -> Self {
         let mut params = with_common_name(name);
         validity.set_dates(&mut params);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().expect("a key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("an authority");
-        CertAuthority { folder: folder.to_owned(), name: name.to_owned(), issuer }
+        CertAuthority { directory: directory.to_owned(), name: name.to_owned(), issuer }
     }
 
     /// Writes the authority's certificate, and returns its path.
     pub fn write_cacert(&self) -> PathBuf {
-        write_file(&self.folder, &format!("{}-ca.crt", self.name), &self.issuer.pem())
+        write_file(&self.directory, &format!("{}-ca.crt", self.name), &self.issuer.pem())
     }
 
     /// Issues a client certificate.
@@ -94,8 +94,8 @@ impl CertAuthority {
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let stem = format!("{}-{name}", self.name);
         CertFiles {
-            cert: write_file(&self.folder, &format!("{stem}.crt"), &certificate.pem()),
-            key: write_file(&self.folder, &format!("{stem}.key"), &key.serialize_pem()),
+            cert: write_file(&self.directory, &format!("{stem}.crt"), &certificate.pem()),
+            key: write_file(&self.directory, &format!("{stem}.key"), &key.serialize_pem()),
         }
     }
 }
@@ -107,8 +107,8 @@ fn with_common_name(name: &str) -> CertificateParams {
 }
 
 /// Writes a file, and returns its path.
-pub fn write_file(folder: &Path, name: &str, content: &str) -> PathBuf {
-    let path = folder.join(name);
+pub fn write_file(directory: &Path, name: &str, content: &str) -> PathBuf {
+    let path = directory.join(name);
     std::fs::write(&path, content).expect("a file in the test's own folder");
     path
 }

@@ -43,12 +43,12 @@ impl TestCluster {
     pub fn start(minor: &str, options: SandboxOptions) -> Option<Self> {
         let tools = find_etcd(minor)?;
         let caller = TestCaller::new();
-        let places = caller.dirs.clone();
+        let dirs = caller.dirs.clone();
         let etcd = Some(tools.program("etcd").to_string_lossy().into_owned());
         let options = SandboxOptions { etcd, detached: false, ..options };
-        let started = shared_runner().block_on(Sandbox::start(&places, "sandbox", options));
+        let started = shared_runner().block_on(Sandbox::start(&dirs, "sandbox", options));
         let sandbox = started.unwrap_or_else(|error| panic!("the sandbox did not start: {error:?}")).into_guard();
-        Some(TestCluster { sandbox, dirs: places, tools, caller })
+        Some(TestCluster { sandbox, dirs, tools, caller })
     }
 
     /// Returns the profile `sandbox`.

@@ -76,17 +76,17 @@ pub fn expect_snapshot_error_text(caller: &TestCaller, profile: &Profile, bound:
 
 /// Runs `snapshot save`, which has to fail within a bound and to leave no file, and returns its error.
 pub fn expect_snapshot_error(caller: &TestCaller, profile: &Profile, bound: Duration) -> Error {
-    let folder = tempfile::tempdir_in(caller.home()).expect("a fixture");
-    let path = folder.path().join("backup.db");
+    let directory = tempfile::tempdir_in(caller.home()).expect("a fixture");
+    let path = directory.path().join("backup.db");
     let args = serde_json::json!({"path": path.to_str().expect("a fixture"), "idle": "1s"});
     let error = expect_error(caller, profile, "snapshot save", args, bound);
-    assert_eq!(file_names(folder.path()), [""; 0], "{error:?}");
+    assert_eq!(file_names(directory.path()), [""; 0], "{error:?}");
     error
 }
 
 /// Returns the names of the files in a folder.
-pub fn file_names(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).expect("a fixture");
+pub fn file_names(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).expect("a fixture");
     entries.map(|entry| entry.expect("a fixture").file_name().into_string().expect("a fixture")).collect()
 }
 

@@ -25,9 +25,9 @@ impl Default for TestHome {
 impl TestHome {
     /// Creates an empty home.
     pub fn new() -> Self {
-        let folder = tempfile::Builder::new().prefix("etcdsh-").tempdir().expect("a temporary folder");
-        clean_up_at_exit(folder.path());
-        TestHome(folder)
+        let directory = tempfile::Builder::new().prefix("etcdsh-").tempdir().expect("a temporary folder");
+        clean_up_at_exit(directory.path());
+        TestHome(directory)
     }
 
     /// Returns the folder.
@@ -39,15 +39,15 @@ impl TestHome {
     pub fn caller_dirs(&self) -> CallerDirs {
         let home = self.path();
         let text = |path: PathBuf| Some(path.to_string_lossy().into_owned());
-        let mut places = CallerDirs::from_env(home.to_owned(), |name| match name {
+        let mut dirs = CallerDirs::from_env(home.to_owned(), |name| match name {
             "HOME" => text(home.to_owned()),
             "XDG_STATE_HOME" => text(home.join("state")),
             "XDG_CONFIG_HOME" => text(home.join("config")),
             "ETCDSH_SYSTEM_CONFIG" => text(home.join("system.toml")),
             _ => None,
         });
-        places.programs.insert(0, self.bin());
-        places
+        dirs.programs.insert(0, self.bin());
+        dirs
     }
 
     /// Returns the folder for programs that replace those of the system. It comes first in `PATH`.
@@ -72,8 +72,8 @@ impl TestHome {
         }
         let home = self.path();
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::iter::once(self.bin()).chain(std::env::split_paths(&path));
-        command.env("PATH", std::env::join_paths(folders).expect("folders of PATH"));
+        let directories = std::iter::once(self.bin()).chain(std::env::split_paths(&path));
+        command.env("PATH", std::env::join_paths(directories).expect("folders of PATH"));
         command.env("HOME", home).env("XDG_STATE_HOME", home.join("state")).env("XDG_CONFIG_HOME", home.join("config"));
         command.env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
         command.current_dir(home).stdin(Stdio::null());
@@ -187,19 +187,19 @@ impl ProgramOutput {
 }
 
 /// A server that accepts connections and never answers, like a suspended member.
-pub struct SilentServer {
+pub struct UnresponsiveServer {
     /// Its URL.
     pub endpoint: String,
     connected: mpsc::Receiver<()>,
 }
 
-impl Default for SilentServer {
+impl Default for UnresponsiveServer {
     fn default() -> Self {
-        SilentServer::new()
+        UnresponsiveServer::new()
     }
 }
 
-impl SilentServer {
+impl UnresponsiveServer {
     /// Listens on a free port.
     pub fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -214,7 +214,7 @@ impl SilentServer {
                 }
             }
         });
-        SilentServer { endpoint, connected }
+        UnresponsiveServer { endpoint, connected }
     }
 
     /// Waits until a client connects.

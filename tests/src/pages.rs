@@ -8,14 +8,14 @@ pub fn work_tree_root() -> PathBuf {
 }
 
 /// Returns every Rust file below a folder, with its text.
-pub fn read_sources(folder: &str) -> Vec<(PathBuf, String)> {
+pub fn read_sources(directory: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
-    let mut folders = vec![work_tree_root().join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("the work tree can be read and written").flatten() {
+    let mut directories = vec![work_tree_root().join(directory)];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory).expect("the work tree can be read and written").flatten() {
             let path = entry.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.push((
                     path.strip_prefix(work_tree_root()).expect("the work tree can be read and written").to_owned(),
@@ -24,7 +24,7 @@ pub fn read_sources(folder: &str) -> Vec<(PathBuf, String)> {
             }
         }
     }
-    assert!(!found.is_empty(), "no sources below {folder}");
+    assert!(!found.is_empty(), "no sources below {directory}");
     found
 }
 

@@ -19,7 +19,7 @@ pub struct StubServer {
 
 impl StubServer {
     /// Starts a server that never answers, like a suspended process.
-    pub fn start_silent() -> Self {
+    pub fn start_unresponsive() -> Self {
         StubServer::start(|mut stream| async move {
             let mut bytes = [0; 1024];
             while stream.read(&mut bytes).await.is_ok_and(|read| read > 0) {}

@@ -10,7 +10,7 @@ pub const ETCD_VERSIONS: &[&str] = &["3.4", "3.5", "3.6", "3.7"];
 /// The programs of one etcd version.
 #[derive(Debug, Clone)]
 pub struct EtcdPrograms {
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Their version, for example 3.6.16.
     pub version: String,
 }
@@ -18,11 +18,11 @@ pub struct EtcdPrograms {
 impl EtcdPrograms {
     /// Returns the path of a program.
     pub fn program(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 }
 
-fn cache_folder() -> PathBuf {
+fn cache_dir() -> PathBuf {
     let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty()).map(PathBuf::from);
     let base = || var("XDG_CACHE_HOME").or_else(|| var("HOME").map(|home| home.join(".cache")));
     let cache = var("ETCDSH_CACHE").or_else(|| base().map(|base| base.join("etcdsh")));
@@ -34,21 +34,21 @@ fn cache_folder() -> PathBuf {
 /// 3.4 comes from Debian and is not available on every machine. If setup has noted that, the result is none, and a message on stderr says
 /// that the version was not tested. With `CI` set, it is an error.
 pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
-    let folder = cache_folder().join("etcd");
-    let names = std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let directory = cache_dir().join("etcd");
+    let names = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let mut found: Vec<(Vec<u32>, String)> = names
         .filter_map(|name| name.into_string().ok())
-        .filter(|name| name.starts_with(&format!("{minor}.")) && folder.join(name).join("etcd").exists())
+        .filter(|name| name.starts_with(&format!("{minor}.")) && directory.join(name).join("etcd").exists())
         .map(|name| (name.split('.').filter_map(|part| part.parse().ok()).collect(), name))
         .collect();
     found.sort();
     if let Some((_, version)) = found.pop() {
-        return Some(EtcdPrograms { folder: folder.join(&version), version });
+        return Some(EtcdPrograms { directory: directory.join(&version), version });
     }
     let is_note = |entry: std::fs::DirEntry| {
         entry.file_name().into_string().is_ok_and(|name| name.starts_with(minor) && name.ends_with(".missing"))
     };
-    let is_unavailable = std::fs::read_dir(&folder).into_iter().flatten().flatten().any(is_note);
+    let is_unavailable = std::fs::read_dir(&directory).into_iter().flatten().flatten().any(is_note);
     assert!(is_unavailable && std::env::var("CI").is_err(), "etcd {minor} is missing: run `cargo xtask setup`");
     eprintln!("NOT TESTED: etcd {minor} is not available on this machine");
     None
@@ -56,26 +56,26 @@ pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
 
 /// Returns the system that test machines boot. If setup has noted that they cannot run here, a message on stderr says so.
 pub(crate) fn find_debian() -> Option<PathBuf> {
-    if let Ok(reason) = std::fs::read_to_string(cache_folder().join("debian-12.missing")) {
+    if let Ok(reason) = std::fs::read_to_string(cache_dir().join("debian-12.missing")) {
         // The test runner hides what `eprintln!` prints in a test that passes.
         let _ = writeln!(std::io::stderr(), "NOT TESTED: {reason}");
         return None;
     }
-    let folder = cache_folder().join("debian-12");
-    assert!(folder.exists(), "the system of the test machines is missing: run `cargo xtask setup`");
-    Some(folder)
+    let directory = cache_dir().join("debian-12");
+    assert!(directory.exists(), "the system of the test machines is missing: run `cargo xtask setup`");
+    Some(directory)
 }
 
 /// Returns the path of the real Nushell.
 pub fn find_nu() -> PathBuf {
-    let folder = cache_folder().join("nu");
-    let nu = std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path().join("nu"));
+    let directory = cache_dir().join("nu");
+    let nu = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path().join("nu"));
     nu.filter(|path| path.exists()).max().unwrap_or_else(|| panic!("nu is missing: run `cargo xtask setup`"))
 }
 
 /// Returns the path of `versitygw`, `age`, `age-keygen` or `promtool`.
 pub fn find_tool(name: &str) -> PathBuf {
-    let path = cache_folder().join("tools").join(name);
+    let path = cache_dir().join("tools").join(name);
     assert!(path.exists(), "{name} is missing: run `cargo xtask setup`");
     path
 }
@@ -83,8 +83,8 @@ pub fn find_tool(name: &str) -> PathBuf {
 /// Returns the path of a program of this workspace. It was built into the folder above that of the test.
 pub fn find_program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
-    let folder = test.parent().and_then(Path::parent).expect("a test lies below the target folder");
-    let path = folder.join(name);
+    let directory = test.parent().and_then(Path::parent).expect("a test lies below the target folder");
+    let path = directory.join(name);
     assert!(path.exists(), "{} is missing: run `cargo build --workspace --bins`", path.display());
     path
 }

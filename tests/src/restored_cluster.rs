@@ -26,14 +26,14 @@ pub struct MemberConfig {
 impl MemberConfig {
     /// Returns configurations with free ports for a number of members, with their data dirs in a folder. With `wal_dirs`, each has a separate
     /// WAL dir.
-    pub fn for_members(members: usize, folder: &Path, wal_dirs: bool) -> Vec<Self> {
+    pub fn for_members(members: usize, directory: &Path, wal_dirs: bool) -> Vec<Self> {
         let url = || format!("http://127.0.0.1:{}", find_free_port());
         let config = |number: usize| MemberConfig {
             name: format!("m{number}"),
             peer_url: url(),
             client_url: url(),
-            data_dir: folder.join(format!("m{number}.etcd")),
-            wal_dir: wal_dirs.then(|| folder.join(format!("m{number}.wal"))),
+            data_dir: directory.join(format!("m{number}.etcd")),
+            wal_dir: wal_dirs.then(|| directory.join(format!("m{number}.wal"))),
         };
         (1..=members).map(config).collect()
     }

@@ -45,8 +45,8 @@ impl S3Server {
     fn start_with(has_tls: bool) -> Self {
         let (home, port) = (TestHome::new(), find_free_port());
         let [data, versions, attributes] = ["data", "versions", "attributes"].map(|name| home.path().join(name));
-        for folder in [&data.join("bucket"), &versions, &attributes] {
-            std::fs::create_dir_all(folder).expect("a folder");
+        for directory in [&data.join("bucket"), &versions, &attributes] {
+            std::fs::create_dir_all(directory).expect("a folder");
         }
         let mut command = home.command(find_tool("versitygw"));
         command.args(["--access", ACCESS_KEY, "--secret", SECRET_KEY, "--quiet"]);

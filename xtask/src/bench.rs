@@ -112,7 +112,7 @@ impl BenchRun<'_> {
         report.add_time("warm `etcd health` in nu".to_owned(), Duration::from_nanos(median), Duration::from_millis(3));
         self.interrupts.check_not_interrupted()?;
         let theirs = cluster.etcdctl_command(&["endpoint", "health", "--cluster"]);
-        let pair = compare_times(self.size.short, cluster.plain_command(&["health"]), theirs)?;
+        let pair = compare_times(self.size.short, cluster.cli_command(&["health"]), theirs)?;
         report.add_comparison("whole `etcdsh health`".to_owned(), pair, Some(1.0));
         self.interrupts.check_not_interrupted()
     }
@@ -137,13 +137,13 @@ impl BenchRun<'_> {
             ),
         ];
         for (what, ours, nu, theirs, bound) in keys {
-            let pair = compare_times(self.size.long, cluster.plain_command(ours), cluster.etcdctl_command(theirs))?;
+            let pair = compare_times(self.size.long, cluster.cli_command(ours), cluster.etcdctl_command(theirs))?;
             report.add_comparison(format!("{version} {what}"), pair, Some(bound));
             self.interrupts.check_not_interrupted()?;
             let (our_peak, their_peak) =
-                (peak_memory(cluster.plain_command(ours))?, peak_memory(cluster.etcdctl_command(theirs))?);
+                (peak_memory(cluster.cli_command(ours))?, peak_memory(cluster.etcdctl_command(theirs))?);
             report.add_memory(format!("{version} {what}: memory"), our_peak, their_peak, 64 * MEGABYTE);
-            let first = time_to_first_output(self.size.long, cluster.plain_command(ours))?;
+            let first = time_to_first_output(self.size.long, cluster.cli_command(ours))?;
             report.add_time(format!("{version} {what}: first row"), first, Duration::from_millis(300));
             self.interrupts.check_not_interrupted()?;
             report.add_time_without_bound(
@@ -173,13 +173,13 @@ impl BenchRun<'_> {
         version: ProgramVersion,
     ) -> Result<()> {
         let (ours, theirs) = (self.home.join("ours.db"), self.home.join("theirs.db"));
-        let save = || cluster.plain_command(&["snapshot", "save", &ours.display().to_string(), "--force"]);
+        let save = || cluster.cli_command(&["snapshot", "save", &ours.display().to_string(), "--force"]);
         let other = || cluster.etcdctl_command(&["snapshot", "save", &theirs.display().to_string()]);
         let pair = compare_times(self.size.long, save(), other())?;
         report.add_comparison(format!("{version} snapshot save, {} MB", file_megabytes(&ours)?), pair, Some(1.05));
         self.interrupts.check_not_interrupted()?;
         // The memory of an idle process does not count as growth.
-        let idle = peak_memory(cluster.plain_command(&["health"]))?;
+        let idle = peak_memory(cluster.cli_command(&["health"]))?;
         let growth = peak_memory(save())?.zip(idle).map(|(save, idle)| save.saturating_sub(idle));
         report.add_memory(
             format!("{version} snapshot save: growth of memory"),

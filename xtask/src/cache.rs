@@ -64,10 +64,10 @@ impl LockedCache {
 
     /// Creates an empty temporary folder for a new entry.
     pub(crate) fn create_staging_dir(&self, name: &str) -> Result<PathBuf> {
-        let folder = self.root.join("tmp").join(name);
-        remove_if_exists(&folder)?;
-        fs::create_dir_all(&folder).map_err(Error::io_error("create", &folder))?;
-        Ok(folder)
+        let directory = self.root.join("tmp").join(name);
+        remove_if_exists(&directory)?;
+        fs::create_dir_all(&directory).map_err(Error::io_error("create", &directory))?;
+        Ok(directory)
     }
 
     /// Moves a complete entry to its path, and replaces the old one.
@@ -100,9 +100,9 @@ impl LockedCache {
 }
 
 /// Returns whether the folder and these files in it exist and are not links.
-pub(crate) fn has_own_files(folder: &Path, files: &[&str]) -> bool {
-    let own = |file: &&str| folder.join(file).symlink_metadata().is_ok_and(|found| found.is_file());
-    !folder.is_symlink() && files.iter().all(own)
+pub(crate) fn has_own_files(directory: &Path, files: &[&str]) -> bool {
+    let own = |file: &&str| directory.join(file).symlink_metadata().is_ok_and(|found| found.is_file());
+    !directory.is_symlink() && files.iter().all(own)
 }
 
 /// Deletes a file, a link or a folder, if it exists.

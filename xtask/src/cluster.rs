@@ -18,7 +18,7 @@ const NAME: &str = "bench";
 pub(crate) struct TaskCluster<'a> {
     runner: &'a ProgramRunner,
     etcdctl: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     pub(crate) urls: Vec<String>,
 }
 
@@ -35,7 +35,7 @@ impl<'a> TaskCluster<'a> {
         let mut cluster = Self {
             runner,
             etcdctl: cache::etcd_dir(&settings.cache, version).join("etcdctl"),
-            folder: state.join("etcdsh/sandbox").join(NAME),
+            directory: state.join("etcdsh/sandbox").join(NAME),
             urls: Vec::new(),
         };
         let options = format!("#{{name: {NAME:?}, members: {members}, etcd: \"{version}\"}}");
@@ -46,7 +46,7 @@ impl<'a> TaskCluster<'a> {
     }
 
     /// Returns a plain command of `etcdsh`, with one JSON line per row.
-    pub(crate) fn plain_command(&self, words: &[&str]) -> Command {
+    pub(crate) fn cli_command(&self, words: &[&str]) -> Command {
         self.runner.etcdsh_command(["--profile", NAME].iter().chain(words).chain(&["--output", "jsonl"]))
     }
 
@@ -72,7 +72,7 @@ impl<'a> TaskCluster<'a> {
     /// Returns the files that a client needs, each with its variable.
     pub(crate) fn list_tls_files(&self) -> [(&'static str, PathBuf); 3] {
         [("ETCDCTL_CACERT", "ca/ca.crt"), ("ETCDCTL_CERT", "certs/client.crt"), ("ETCDCTL_KEY", "certs/client.key")]
-            .map(|(variable, file)| (variable, self.folder.join(file)))
+            .map(|(variable, file)| (variable, self.directory.join(file)))
     }
 
     pub(crate) fn write_keys(&self, loader: &Path, keys: usize, size: usize, is_binary: bool) -> Result<()> {
@@ -80,11 +80,11 @@ impl<'a> TaskCluster<'a> {
         let mut load = Command::new(loader);
         load.args(["-endpoint", url, "-keys", &keys.to_string(), "-size", &size.to_string()])
             .arg("-cacert")
-            .arg(self.folder.join("ca/ca.crt"))
+            .arg(self.directory.join("ca/ca.crt"))
             .arg("-cert")
-            .arg(self.folder.join("certs/client.crt"))
+            .arg(self.directory.join("certs/client.crt"))
             .arg("-key")
-            .arg(self.folder.join("certs/client.key"))
+            .arg(self.directory.join("certs/client.key"))
             .args(is_binary.then_some("-binary"));
         process::run(&mut load)
     }

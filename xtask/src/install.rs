@@ -60,8 +60,8 @@ mod tests {
     fn cargo_lists_and_removes_an_installed_program() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("bin")).unwrap();
-        let install = |name: &str, folder: &str| {
-            let package = format!("path+file:///{folder}#{name}@0.1.0");
+        let install = |name: &str, directory: &str| {
+            let package = format!("path+file:///{directory}#{name}@0.1.0");
             install_program(root.path(), name, Path::new("/bin/sh"), &package).unwrap();
         };
         install("etcdsh", "old");

@@ -44,8 +44,9 @@ fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<St
     let go =
         settings.find_on_path("go").ok_or_else(|| Error::new("Go is not on PATH; it reads the types of Kubernetes"))?;
     let cache = LockedCache::open(&settings.cache)?;
-    let folder = cache.create_staging_dir("kube-schema")?;
-    let (source, copy, module) = (settings.root.join(GENERATOR_PATH), folder.join("main.go"), folder.join("go.mod"));
+    let directory = cache.create_staging_dir("kube-schema")?;
+    let (source, copy, module) =
+        (settings.root.join(GENERATOR_PATH), directory.join("main.go"), directory.join("go.mod"));
     fs::copy(&source, &copy).map_err(Error::io_error("copy", &source))?;
     // client-go 0.37.3 belongs to Kubernetes 1.37.3.
     let requirement = format!("k8s.io/client-go v0.{}.{}", version.minor, version.patch);
@@ -54,7 +55,7 @@ fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<St
     print_progress("kube-schema", &format!("reading the types of {requirement}"));
     let run_go = |words: &[&str]| {
         let mut command = Command::new(&go);
-        command.args(words).current_dir(&folder).env("GOWORK", "off").env("GOFLAGS", "-mod=mod");
+        command.args(words).current_dir(&directory).env("GOWORK", "off").env("GOFLAGS", "-mod=mod");
         command
     };
     process::read_output(&mut run_go(&["mod", "tidy"]))?;

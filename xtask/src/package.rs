@@ -64,14 +64,14 @@ struct PackageJob<'a> {
 
 /// Builds the programs, packs them, and checks the packages.
 pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
-    let (mut is_test, mut is_quick, mut folder) = (false, false, None);
+    let (mut is_test, mut is_quick, mut directory) = (false, false, None);
     let mut options = options.iter();
     while let Some(option) = options.next() {
         match *option {
             "--test" => is_test = true,
             "--quick" => is_quick = true,
             "--programs" => {
-                folder = Some(options.next().ok_or_else(|| Error::usage_error("--programs needs a folder"))?)
+                directory = Some(options.next().ok_or_else(|| Error::usage_error("--programs needs a folder"))?)
             }
             _ => return Err(Error::usage_error(&format!("unknown option `{option}`; see `cargo xtask help`"))),
         }
@@ -80,8 +80,8 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     let cpu = find_cpu()?;
     let tools = packagers::prepare(settings)?;
     let old_system = is_test.then(|| trial::prepare(settings)).transpose()?;
-    let programs = match folder {
-        Some(folder) => BuiltPrograms::find_in(Path::new(folder))?,
+    let programs = match directory {
+        Some(directory) => BuiltPrograms::find_in(Path::new(directory))?,
         None => programs::build_portable(settings, cpu)?,
     };
     let job = make_packages(settings, tools, &programs, is_quick, workspace::find_target_dir()?.join("package"))?;
@@ -138,10 +138,10 @@ impl PackageJob<'_> {
 
     /// Returns an empty folder for intermediate files.
     fn create_scratch_dir(&self, name: &str) -> Result<PathBuf> {
-        let folder = self.scratch.join(name);
-        remove_if_exists(&folder)?;
-        create_dir(&folder)?;
-        Ok(folder)
+        let directory = self.scratch.join(name);
+        remove_if_exists(&directory)?;
+        create_dir(&directory)?;
+        Ok(directory)
     }
 
     /// Reads a file of `packaging/`, and fills in its `@NAMES@`.
@@ -164,8 +164,8 @@ fn read_commit_time(settings: &TaskSettings) -> u64 {
     log.ok().and_then(|time| time.trim().parse().ok()).unwrap_or(FALLBACK_TIME)
 }
 
-fn create_dir(folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder).map_err(Error::io_error("create", folder))
+fn create_dir(directory: &Path) -> Result<()> {
+    fs::create_dir_all(directory).map_err(Error::io_error("create", directory))
 }
 
 /// Writes a file, and creates the folders above it.

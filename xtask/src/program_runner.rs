@@ -23,8 +23,9 @@ pub(crate) struct ProgramRunner {
 impl ProgramRunner {
     /// Creates a runner. Configuration, nu plugins and nu history are in `home`, not in the user's folders.
     pub(crate) fn new(settings: &TaskSettings, programs: BuiltPrograms, home: &Path) -> Result<Self> {
-        let join = |folders: Vec<PathBuf>| env::join_paths(folders).map_err(|error| Error::new(error.to_string()));
-        let path = std::iter::once(programs.folder.clone()).chain(settings.path.iter().cloned());
+        let join =
+            |directories: Vec<PathBuf>| env::join_paths(directories).map_err(|error| Error::new(error.to_string()));
+        let path = std::iter::once(programs.directory.clone()).chain(settings.path.iter().cloned());
         let set: [(&str, OsString); 5] = [
             ("PATH", join(path.collect())?),
             ("ETCDSH_CACHE", settings.cache.clone().into()),

@@ -35,7 +35,7 @@ impl TaskSettings {
     pub(crate) fn from_env() -> Result<Self> {
         let set = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
         let root = set("CARGO_MANIFEST_DIR")
-            .and_then(|folder| Some(Path::new(&folder).parent()?.to_owned()))
+            .and_then(|directory| Some(Path::new(&directory).parent()?.to_owned()))
             .ok_or_else(|| Error::new("run `cargo xtask` in the work tree"))?;
         let cache = find_cache_path(set("ETCDSH_CACHE"), set("XDG_CACHE_HOME"), set("HOME"))
             .ok_or_else(|| Error::new("HOME is not set; set ETCDSH_CACHE to a folder"))?;
@@ -45,10 +45,10 @@ impl TaskSettings {
             cache: absolute_path(&cache)?,
             install_root: (set("CARGO_INSTALL_ROOT").or_else(|| set("CARGO_HOME")).map(PathBuf::from))
                 .or_else(|| set("HOME").map(|home| Path::new(&home).join(".cargo"))),
-            path: split_folder_list(set("PATH")),
-            etcd_dirs: split_folder_list(set("ETCDSH_ETCD_DIR"))
+            path: split_dir_list(set("PATH")),
+            etcd_dirs: split_dir_list(set("ETCDSH_ETCD_DIR"))
                 .iter()
-                .map(|folder| absolute_path(folder))
+                .map(|directory| absolute_path(directory))
                 .collect::<Result<_>>()?,
             cluster_variables: env::vars_os().map(|(name, _)| name).filter(|name| selects_cluster(name)).collect(),
             test_threads: set("RUST_TEST_THREADS").unwrap_or_else(|| {
@@ -74,10 +74,10 @@ fn absolute_path(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(Error::io_error("resolve", path))
 }
 
-fn split_folder_list(value: Option<OsString>) -> Vec<PathBuf> {
+fn split_dir_list(value: Option<OsString>) -> Vec<PathBuf> {
     value
         .as_deref()
-        .map_or_else(Vec::new, |value| env::split_paths(value).filter(|folder| folder != Path::new("")).collect())
+        .map_or_else(Vec::new, |value| env::split_paths(value).filter(|directory| directory != Path::new("")).collect())
 }
 
 fn find_cache_path(
@@ -95,8 +95,12 @@ fn find_cache_path(
     })
 }
 
-fn find_program(folders: &[PathBuf], name: &str) -> Option<PathBuf> {
-    folders.iter().filter(|folder| folder.is_absolute()).map(|folder| folder.join(name)).find(|file| is_program(file))
+fn find_program(directories: &[PathBuf], name: &str) -> Option<PathBuf> {
+    directories
+        .iter()
+        .filter(|directory| directory.is_absolute())
+        .map(|directory| directory.join(name))
+        .find(|file| is_program(file))
 }
 
 /// Returns whether this is an executable file.
@@ -133,25 +137,25 @@ mod tests {
     }
 
     #[test]
-    fn folder_lists_skip_empty_entries() {
-        assert_eq!(split_folder_list(Some("/a::b:".into())), [PathBuf::from("/a"), PathBuf::from("b")]);
-        assert!(split_folder_list(None).is_empty());
+    fn directory_lists_skip_empty_entries() {
+        assert_eq!(split_dir_list(Some("/a::b:".into())), [PathBuf::from("/a"), PathBuf::from("b")]);
+        assert!(split_dir_list(None).is_empty());
     }
 
     #[test]
     fn search_returns_first_executable_file() {
         let base = env::temp_dir().join(format!("xtask-search-{}", std::process::id()));
-        let folders: Vec<_> = ["folder", "plain", "good", "later"].map(|name| base.join(name)).into();
-        for folder in &folders {
-            fs::create_dir_all(folder).unwrap();
+        let directories: Vec<_> = ["folder", "plain", "good", "later"].map(|name| base.join(name)).into();
+        for directory in &directories {
+            fs::create_dir_all(directory).unwrap();
         }
-        fs::create_dir(folders[0].join("tool")).unwrap();
-        for (folder, mode) in folders.iter().zip([0, 0o644, 0o755, 0o755]).skip(1) {
-            fs::write(folder.join("tool"), "").unwrap();
-            fs::set_permissions(folder.join("tool"), fs::Permissions::from_mode(mode)).unwrap();
+        fs::create_dir(directories[0].join("tool")).unwrap();
+        for (directory, mode) in directories.iter().zip([0, 0o644, 0o755, 0o755]).skip(1) {
+            fs::write(directory.join("tool"), "").unwrap();
+            fs::set_permissions(directory.join("tool"), fs::Permissions::from_mode(mode)).unwrap();
         }
-        assert_eq!(find_program(&folders, "tool"), Some(folders[2].join("tool")));
-        assert_eq!(find_program(&folders, "other"), None);
+        assert_eq!(find_program(&directories, "tool"), Some(directories[2].join("tool")));
+        assert_eq!(find_program(&directories, "other"), None);
         fs::remove_dir_all(&base).unwrap();
     }
 }

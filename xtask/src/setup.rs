@@ -33,8 +33,8 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     };
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
-    let folder = settings.cache.display();
-    print_progress("setup", &format!("done in {}: {folder}", format_elapsed(started)));
+    let directory = settings.cache.display();
+    print_progress("setup", &format!("done in {}: {directory}", format_elapsed(started)));
     Ok(())
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum BuildProfile {
 /// The built programs of the workspace.
 #[derive(Debug)]
 pub(crate) struct BuiltPrograms {
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The Rhai shell.
     pub(crate) etcdsh: PathBuf,
     /// The Nushell plugin.
@@ -32,14 +32,14 @@ pub(crate) struct BuiltPrograms {
 
 impl BuiltPrograms {
     /// Fails unless both programs are in the folder.
-    pub(crate) fn find_in(folder: &Path) -> Result<Self> {
-        let folder = std::path::absolute(folder).map_err(Error::io_error("resolve", folder))?;
+    pub(crate) fn find_in(directory: &Path) -> Result<Self> {
+        let directory = std::path::absolute(directory).map_err(Error::io_error("resolve", directory))?;
         let find = |name| {
-            let program = folder.join(name);
+            let program = directory.join(name);
             let missing = || Error::new(format!("there is no program {}", program.display()));
             if program.is_file() { Ok(program) } else { Err(missing()) }
         };
-        Ok(Self { etcdsh: find("etcdsh")?, plugin: find("nu_plugin_etcd")?, folder })
+        Ok(Self { etcdsh: find("etcdsh")?, plugin: find("nu_plugin_etcd")?, directory })
     }
 }
 

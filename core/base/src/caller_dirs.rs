@@ -87,7 +87,7 @@ impl CallerDirs {
     /// Returns the absolute path: `~` is the caller's home folder, and a relative path starts in the current folder. The
     /// address of an object store stays one.
     pub fn absolute_path(&self, path: &str) -> PathBuf {
-        if let Some((scheme, bucket, key)) = split_store_address(path.as_ref()) {
+        if let Some((scheme, bucket, key)) = split_bucket_url(path.as_ref()) {
             let slash = if key.is_empty() { "" } else { "/" };
             return format!("{}://{bucket}{slash}{key}", scheme.to_ascii_lowercase()).into();
         }
@@ -111,7 +111,7 @@ impl CallerDirs {
 
 /// Splits an address such as `s3://bucket/key` into its three parts. Nushell passes it with one slash, as it does any path. Other schemes
 /// count too, so that they are refused rather than taken for a folder.
-pub fn split_store_address(address: &Path) -> Option<(&str, &str, &str)> {
+pub fn split_bucket_url(address: &Path) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = address.to_str()?.split_once(":/")?;
     let schemes = ["s3", "s3a", "gs", "gcs", "az", "azure", "swift", "oss", "sftp", "http", "https"];
     let rest = rest.strip_prefix('/').unwrap_or(rest);
@@ -120,8 +120,8 @@ pub fn split_store_address(address: &Path) -> Option<(&str, &str, &str)> {
 }
 
 /// Returns true if a path is the address of an object store.
-pub fn is_store_address(path: &Path) -> bool {
-    split_store_address(path).is_some()
+pub fn is_bucket_url(path: &Path) -> bool {
+    split_bucket_url(path).is_some()
 }
 
 /// Returns the value of a variable that is missing in the environment. A cron job or a systemd unit may run without `HOME`. Its journals
@@ -136,15 +136,15 @@ fn default_program_dirs() -> Vec<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin"].map(PathBuf::from).to_vec()
 }
 
-fn join_path(folder: &Path, path: &str) -> PathBuf {
-    folder.join(path)
+fn join_path(directory: &Path, path: &str) -> PathBuf {
+    directory.join(path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn places(vars: &[(&str, &str)]) -> CallerDirs {
+    fn dirs(vars: &[(&str, &str)]) -> CallerDirs {
         let vars: Vec<(String, String)> = vars.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
         CallerDirs::from_env(PathBuf::from("/here"), move |name| {
             vars.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
@@ -159,29 +159,29 @@ mod tests {
     }
 
     #[test]
-    fn folders_follow_the_environment() {
-        let plain = places(&[("HOME", "/home/ann"), ("PATH", "/usr/bin:/bin")]);
+    fn dirs_follow_the_environment() {
+        let plain = dirs(&[("HOME", "/home/ann"), ("PATH", "/usr/bin:/bin")]);
         assert_eq!(plain.config, Path::new("/home/ann/.config/etcdsh"));
         assert_eq!(plain.state, Path::new("/home/ann/.local/state/etcdsh"));
         assert_eq!(plain.programs, ["/usr/bin", "/bin"].map(PathBuf::from));
         assert_eq!(plain.etcd, ["/usr/bin", "/bin", "/home/ann/.cache/etcdsh/etcd"].map(PathBuf::from));
         let moved =
-            places(&[("HOME", "/h"), ("XDG_STATE_HOME", "/s"), ("ETCDSH_CACHE", "/c"), ("ETCDSH_ETCD_DIR", "/e")]);
+            dirs(&[("HOME", "/h"), ("XDG_STATE_HOME", "/s"), ("ETCDSH_CACHE", "/c"), ("ETCDSH_ETCD_DIR", "/e")]);
         assert_eq!(moved.state, Path::new("/s/etcdsh"));
         assert_eq!(moved.programs, default_program_dirs());
         assert_eq!(moved.etcd, ["/e", "/c/etcd"].map(PathBuf::from));
     }
 
     #[test]
-    fn relative_paths_start_in_the_current_folder() {
-        let places = places(&[("HOME", "/home/ann")]);
-        assert_eq!(places.absolute_path("a.db"), Path::new("/here/a.db"));
-        assert_eq!(places.absolute_path("/a.db"), Path::new("/a.db"));
-        assert_eq!(places.absolute_path("~/a.db"), Path::new("/home/ann/a.db"));
-        assert_eq!(places.absolute_path("~a.db"), Path::new("/here/~a.db"));
+    fn relative_paths_start_in_the_current_directory() {
+        let dirs = dirs(&[("HOME", "/home/ann")]);
+        assert_eq!(dirs.absolute_path("a.db"), Path::new("/here/a.db"));
+        assert_eq!(dirs.absolute_path("/a.db"), Path::new("/a.db"));
+        assert_eq!(dirs.absolute_path("~/a.db"), Path::new("/home/ann/a.db"));
+        assert_eq!(dirs.absolute_path("~a.db"), Path::new("/here/~a.db"));
         for address in ["s3://bucket/a.db", "s3:/bucket/a.db", "S3://bucket/a.db"] {
-            assert_eq!(places.absolute_path(address).to_str(), Some("s3://bucket/a.db"));
+            assert_eq!(dirs.absolute_path(address).to_str(), Some("s3://bucket/a.db"));
         }
-        assert_eq!(places.absolute_path("./s3:/a.db"), Path::new("/here/s3:/a.db"));
+        assert_eq!(dirs.absolute_path("./s3:/a.db"), Path::new("/here/s3:/a.db"));
     }
 }

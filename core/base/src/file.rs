@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::error::{Error, ErrorInfo, Result};
 
 /// Length of the SHA-256 that etcd sends after the data.
@@ -57,7 +57,7 @@ impl NewFile {
     /// The file exists, or the folder is missing or not writable.
     pub fn create(path: &Path, force: bool) -> Result<Self> {
         refuse_store_address(path)?;
-        let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+        let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
         };
         // The rename would replace a device or pipe, or the link to it. /dev/stdout is such a link, even if it leads to a file.
@@ -70,14 +70,14 @@ impl NewFile {
         }
         let mut part_name = name.to_owned();
         part_name.push(format!(".{}.part", random_suffix()));
-        let part = folder.join(part_name);
+        let part = directory.join(part_name);
         let mut options = OpenOptions::new();
         // O_EXCL also refuses to follow a link that another user may have created.
         let opened = options.write(true).create_new(true).mode(0o600).open(&part);
         let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
         // The new file shows the time of its file system, whose clock may differ from this machine's.
         if let Ok(now) = file.metadata().and_then(|meta| meta.modified()) {
-            delete_abandoned_part_files(parent_folder(path), now);
+            delete_abandoned_part_files(parent_directory(path), now);
         }
         Ok(NewFile::from_open(file, path, part, force))
     }
@@ -91,9 +91,9 @@ impl NewFile {
     }
 
     /// Writes to an open file without a name in `folder`. It ends with the process, so it is not synced.
-    pub fn for_unnamed(file: &File, folder: &Path) -> Result<Self> {
-        let file = file.try_clone().map_err(|source| FileWriteError::from_io("write to", folder, source))?;
-        Ok(NewFile::from_open(file, folder, PathBuf::new(), false))
+    pub fn for_unnamed(file: &File, directory: &Path) -> Result<Self> {
+        let file = file.try_clone().map_err(|source| FileWriteError::from_io("write to", directory, source))?;
+        Ok(NewFile::from_open(file, directory, PathBuf::new(), false))
     }
 
     /// Returns the path under which the file gets its name.
@@ -225,8 +225,8 @@ impl NewFile {
             _ => FileWriteError::from_io("rename", &self.path, source),
         })?;
         self.done = true;
-        sync_folder(parent_folder(&self.path))
-            .map_err(|source| FileWriteError::FolderNotSynced { path: self.path.clone(), source }.into())
+        sync_dir(parent_directory(&self.path))
+            .map_err(|source| FileWriteError::DirNotSynced { path: self.path.clone(), source }.into())
     }
 }
 
@@ -278,24 +278,24 @@ impl Drop for LockedFile {
 ///
 /// # Errors
 /// The disk failed.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    match File::open(folder)?.sync_all() {
+pub fn sync_dir(directory: &Path) -> io::Result<()> {
+    match File::open(directory)?.sync_all() {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
         flushed => flushed,
     }
 }
 
 fn refuse_store_address(path: &Path) -> Result<(), FileWriteError> {
-    if is_store_address(path) { Err(FileWriteError::NotLocal { path: path.to_owned() }) } else { Ok(()) }
+    if is_bucket_url(path) { Err(FileWriteError::NotLocal { path: path.to_owned() }) } else { Ok(()) }
 }
 
-fn parent_folder(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn parent_directory(path: &Path) -> &Path {
+    path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Deletes abandoned part files in a folder. Locks cannot show which ones are in use: on many network shares they are local to a machine.
-fn delete_abandoned_part_files(folder: &Path, now: SystemTime) {
-    for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+fn delete_abandoned_part_files(directory: &Path, now: SystemTime) {
+    for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = file.file_name();
         let nonce = name.to_str().and_then(|name| name.strip_suffix(".part")?.rsplit_once('.'));
         if nonce.is_some_and(|(_, nonce)| is_random_suffix(nonce)) && is_abandoned_at(&file.path(), now) {
@@ -390,7 +390,7 @@ impl StagingDir {
             let name = entry.file_name();
             name.to_str().and_then(|name| name.strip_prefix(begin)).is_some_and(is_random_suffix)
                 && entry.path() != self.path
-                && File::open(entry.path()).is_ok_and(|folder| folder.try_lock().is_ok())
+                && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok())
         };
         beside.filter(is_left).map(|entry| entry.path()).collect()
     }
@@ -431,7 +431,7 @@ pub enum FileWriteError {
     #[error("{} is complete, but its folder cannot be synced to disk", path.display())]
     #[info(code = "file_failed")]
     #[help("the file exists, but a power failure may delete it; copy it to another disk")]
-    FolderNotSynced { path: PathBuf, source: io::Error },
+    DirNotSynced { path: PathBuf, source: io::Error },
     #[error("the snapshot ended after {got} of {announced} bytes")]
     #[info(code = "snapshot_cut", argument = None, retryable)]
     #[help("no file was saved; try again, with another member if it fails again")]
@@ -506,9 +506,9 @@ mod tests {
 
     #[test]
     fn complete_snapshot_is_saved_for_any_chunk_size() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for chunk in [1, 31, 32, 33, 500, 5000] {
-            let path = folder.path().join(format!("{chunk}.db"));
+            let path = directory.path().join(format!("{chunk}.db"));
             let finished = save(&path, false, chunk, &snapshot()).unwrap();
             assert_eq!(std::fs::read(&path).unwrap(), snapshot());
             assert_eq!(finished.sha256, to_hex(aws_lc_rs::digest::digest(&SHA256, &snapshot()).as_ref()));
@@ -524,17 +524,17 @@ mod tests {
     }
 
     #[test]
-    fn missing_folder_is_reported() {
-        let folder = tempfile::tempdir().unwrap();
-        let error = save(&folder.path().join("none/a.db"), false, 700, &snapshot()).unwrap_err();
+    fn missing_dir_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let error = save(&directory.path().join("none/a.db"), false, 700, &snapshot()).unwrap_err();
         assert_eq!((error.code(), error.argument_name()), ("file_failed", Some("path")));
         assert!(error.help().unwrap().contains("folder"));
     }
 
     #[test]
     fn damaged_or_truncated_snapshot_is_refused_and_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.db");
         let good = snapshot();
         for at in 0..good.len() {
             let mut bad = good.clone();
@@ -544,46 +544,46 @@ mod tests {
         for cut in 0..good.len() {
             assert!(save(&path, false, 700, &good[..cut]).is_err(), "cut at {cut}");
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
     #[test]
     fn next_write_deletes_abandoned_part_files() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let names = ["a.db.0123456789abcdef.part", "b.db.0123456789abcdef.part", "a.db.part", "a.0123456789abcdef"];
         for name in names {
-            let file = File::create(folder.path().join(name)).unwrap();
+            let file = File::create(directory.path().join(name)).unwrap();
             let age = if name.starts_with('a') { 2 * ABANDONED_AFTER } else { ABANDONED_AFTER / 2 };
             file.set_modified(std::time::SystemTime::now() - age).unwrap();
         }
-        save(&folder.path().join("c.db"), false, 700, &snapshot()).unwrap();
-        let left = names.map(|name| folder.path().join(name).exists());
+        save(&directory.path().join("c.db"), false, 700, &snapshot()).unwrap();
+        let left = names.map(|name| directory.path().join(name).exists());
         assert_eq!(left, [false, true, true, true]);
     }
 
     #[test]
     fn existing_file_is_replaced_only_with_force() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.db");
         std::fs::write(&path, "mine").unwrap();
         assert_eq!(save(&path, false, 100, &snapshot()).unwrap_err().code(), "file_exists");
         assert_eq!(std::fs::read(&path).unwrap(), b"mine");
         save(&path, true, 100, &snapshot()).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), snapshot());
         // Devices, sockets and folders are not replaced, even with force.
-        let socket = folder.path().join("socket");
+        let socket = directory.path().join("socket");
         let _listening = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let errors = [false, true].map(|force| save(&socket, force, 100, &snapshot()).unwrap_err().code());
         assert_eq!((errors, socket.metadata().unwrap().is_file()), (["invalid_argument"; 2], false));
-        let link = folder.path().join("link");
-        for target in [Path::new("/dev/null"), folder.path(), Path::new("/proc/self/exe")] {
+        let link = directory.path().join("link");
+        for target in [Path::new("/dev/null"), directory.path(), Path::new("/proc/self/exe")] {
             std::os::unix::fs::symlink(target, &link).unwrap();
             let errors = [false, true].map(|force| save(&link, force, 100, &snapshot()).unwrap_err().code());
             assert_eq!((errors, link.read_link().unwrap().as_path()), (["invalid_argument"; 2], target));
             std::fs::remove_file(&link).unwrap();
         }
         // A link to a file is replaced, and the file stays.
-        std::os::unix::fs::symlink(&socket, folder.path().join("other")).unwrap();
+        std::os::unix::fs::symlink(&socket, directory.path().join("other")).unwrap();
         std::os::unix::fs::symlink("a.db", &link).unwrap();
         std::fs::write(&path, "mine").unwrap();
         save(&link, true, 100, &snapshot()).unwrap();
@@ -592,14 +592,14 @@ mod tests {
 
     #[test]
     fn file_created_during_the_write_is_not_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.db");
         let mut file = NewFile::create(&path, false).unwrap();
         file.write(&snapshot()).unwrap();
         std::fs::write(&path, "mine").unwrap();
         let size = snapshot().len() as u64;
         assert_eq!(file.finish_snapshot(size).unwrap_err().code(), "file_exists");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     // Temporary directories, in which other directories are created.

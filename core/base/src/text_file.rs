@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn secret_keeps_its_spaces_and_is_hidden_in_errors() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("password");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("password");
         let read = |bytes: &[u8]| {
             std::fs::write(&file, bytes).unwrap();
             read_secret(&file)

@@ -309,8 +309,8 @@ impl AccessView {
 
     /// Returns whether a user has each access that API servers need: to their objects, and to the key for compactions.
     fn rate_api_server_access(&self, user: &str, prefix: &[u8]) -> [bool; 2] {
-        let (folder, permissions) = ([prefix, b"/"].concat(), self.list_permissions(user));
-        [(&folder[..], &prefix_end(&folder)[..]), (COMPACTION_KEY, &[])]
+        let (directory, permissions) = ([prefix, b"/"].concat(), self.list_permissions(user));
+        [(&directory[..], &prefix_end(&directory)[..]), (COMPACTION_KEY, &[])]
             .map(|(key, end)| self.has_role(user, ROOT) || covers_range(&permissions, KeyAccess::ReadWrite, key, end))
     }
 
@@ -408,8 +408,8 @@ pub(crate) async fn lacks_password(ctx: &CallContext<'_>, view: &ClusterView, na
 }
 
 async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> Result<LoginCheck> {
-    let folder = StagingDir::create_beside(&ctx.caller_dirs().state.join("login-check"))?;
-    let file = folder.path().join("snapshot.db");
+    let directory = StagingDir::create_beside(&ctx.caller_dirs().state.join("login-check"))?;
+    let file = directory.path().join("snapshot.db");
     save_snapshot(ctx, view, &file, None).await?;
     let user = user.clone();
     let compare = move || -> Result<LoginCheck> {
@@ -419,6 +419,6 @@ async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCred
         Ok(if is_right { LoginCheck::Accepted } else { LoginCheck::WrongPassword })
     };
     let checked = tokio::task::spawn_blocking(compare).await.map_err(Error::internal)?;
-    drop(folder);
+    drop(directory);
     checked
 }

@@ -3,8 +3,8 @@
 
 use crate::change::actions::add_member::{depends_on_settings, suggest_fewer_learners};
 use crate::change::actions::{ActionTraits, ChangeAction, MemberDowntime};
-use crate::change::judge::checks::REACH_ALL;
-use crate::change::judge::finding::add_conditions;
+use crate::change::diagnosis::checks::REACH_ALL;
+use crate::change::diagnosis::finding::add_conditions;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::change::{ChangePlan, PlanStep};
 use crate::error::{ErrorInfo, Result};
@@ -404,7 +404,7 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
     // A process that runs would be stopped, which needs the user's consent.
     let runs = |m: &&&MemberView| {
         view.process_state(&m.member.name)
-            .map_or(view.judge_member(m) != MemberVerdict::Down, |process| process == HostProcessState::Running)
+            .map_or(view.assess_member(m) != MemberVerdict::Down, |process| process == HostProcessState::Running)
     };
     let (running, stopped): (Vec<&&MemberView>, Vec<&&MemberView>) =
         down.iter().filter(|m| view.host_data(&m.member.name) != Some(&DataOwner::None)).partition(runs);
@@ -443,7 +443,7 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
 fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
     let sick: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
     // A restart does not help against a certificate or a network.
-    let stopped = sick.iter().filter(|m| view.judge_member(m) == MemberVerdict::Down);
+    let stopped = sick.iter().filter(|m| view.assess_member(m) == MemberVerdict::Down);
     let (empty, stopped): (Vec<&MemberView>, Vec<_>) =
         stopped.partition(|m| view.host_data(&m.member.name) == Some(&DataOwner::None));
     let names = stopped.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");

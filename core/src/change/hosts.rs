@@ -121,7 +121,7 @@ pub(crate) async fn observe_member_hosts(
             .iter()
             .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
     };
-    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_machine_silent(m) && !is_named(m));
+    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
     let silent: Vec<&str> = silent.map(|m| m.member.name.as_str()).collect();
     ctx.run_cancellable(observe_hosts_except(ctx, &all, &silent)).await
 }
@@ -149,8 +149,13 @@ async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], silent: &
     Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
 }
 
-async fn observe_host(ctx: &CallContext<'_>, name: String, host: MemberDriver, is_silent: bool) -> HostObservation {
-    let view = match is_silent {
+async fn observe_host(
+    ctx: &CallContext<'_>,
+    name: String,
+    host: MemberDriver,
+    is_unresponsive: bool,
+) -> HostObservation {
+    let view = match is_unresponsive {
         true => Err("its machine does not answer".to_owned()),
         false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
     };

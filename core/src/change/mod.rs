@@ -3,13 +3,13 @@
 
 pub(crate) mod access;
 pub mod actions;
+pub mod diagnosis;
 pub mod engine;
 #[cfg(test)]
 pub(crate) mod exhaustive;
 pub mod guard;
 pub(crate) mod hash;
 pub mod hosts;
-pub mod judge;
 pub(crate) mod keys;
 pub mod observe;
 pub(crate) mod observe_keys;
@@ -32,18 +32,17 @@ use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
 use self::actions::{ActionTraits, MemberDowntime};
+use self::diagnosis::checks::REACH_ALL;
 use self::engine::ClusterChanged;
 use self::engine::journal::{JournalEntry, RunJournal};
 use self::guard::{PlanRefused, RefusalCode, StepRefusal, refusal};
 use self::hosts::{observe_member_hosts, require_driver};
-use self::judge::checks::REACH_ALL;
 use self::keys::{KeySelection, NewValue, label_key};
 use self::observe::compare_statuses;
 use self::report::QuorumReport;
 use self::view::{MemberFailure, MemberVerdict, MemberView, PeerEvidence};
 use crate::args::{Args, BadArgument, Param};
 use crate::caller_dirs::CallerDirs;
-use crate::card::{Capability, OperationCard};
 use crate::context::{CallContext, ResumeState};
 use crate::endpoint::Endpoint;
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
@@ -55,6 +54,7 @@ use crate::member::{Member, MemberRef};
 use crate::operation::Operation;
 use crate::record;
 use crate::rpc::{AlarmKind, Cluster, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, prefix_end};
+use crate::spec::{Capability, OperationSpec};
 use crate::units::{ElapsedTime, KeyBytes, escape_word, quote_argument};
 use crate::value::{Record, Value, to_value};
 use crate::version::Version;
@@ -82,7 +82,7 @@ crate::args! {
 /// A change of a cluster: a card, arguments, and a pure plan.
 pub trait ClusterChange: 'static {
     /// The card: name, help and examples.
-    const CARD: OperationCard;
+    const SPEC: OperationSpec;
     /// The arguments, without the shared options.
     type Args: Args;
 
@@ -256,12 +256,12 @@ impl<A: Args> Args for ChangeArgs<A> {
 }
 
 impl<C: ClusterChange> Operation for ChangeOperation<C> {
-    const CARD: OperationCard = C::CARD.for_change();
+    const SPEC: OperationSpec = C::SPEC.for_change();
     type Args = ChangeArgs<C::Args>;
     type Report = ChangeReport;
 
     async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
-        let for_keys = matches!(C::CARD.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
+        let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
         run_change::<C>(ctx, args).await.map(ChangeReport::with_summary)
     }
@@ -299,7 +299,7 @@ async fn run_change<C: ClusterChange>(
         }
         plan => plan?,
     };
-    let judged = judge::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+    let judged = diagnosis::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
@@ -395,7 +395,7 @@ pub(crate) fn plan_change<C: ClusterChange>(
     resumed: Option<&ResumeState>,
     dirs: &CallerDirs,
 ) -> Result<ChangePlan> {
-    let completed = resumed.and_then(|state| state.find_completed_plan(C::CARD.name, view));
+    let completed = resumed.and_then(|state| state.find_completed_plan(C::SPEC.name, view));
     let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
     if let Some(resumed) = resumed {
         plan.skip_needless_transfers(resumed);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 
-use crate::change::judge::evidence::add_peer_evidence;
+use crate::change::diagnosis::evidence::add_peer_evidence;
 use crate::change::view::{ClusterView, DataComparison, MemberAnswer, MemberFailure, MemberView, PeerEvidence};
 use crate::codes;
 use crate::context::CallContext;

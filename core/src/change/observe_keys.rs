@@ -159,14 +159,14 @@ pub(crate) async fn find_storage_prefixes(cluster: &Arc<Cluster>) -> Result<BTre
     let mut found = search.find_prefixes_below(b"/", &page).await?;
     for prefix in KNOWN_PREFIXES {
         // An etcd for single resources has no namespaces, and other programs have a registry too.
-        let folder = format!("{prefix}/").into_bytes();
+        let directory = format!("{prefix}/").into_bytes();
         let is_object = |item: &KeyValue| {
             ObjectKey::parse_below(prefix, &item.key).is_some_and(|key| is_built_in_resource(key.resource))
         };
-        if search.read_first_keys(&folder).await?.is_some_and(|page| page.items.iter().any(is_object)) {
+        if search.read_first_keys(&directory).await?.is_some_and(|page| page.items.iter().any(is_object)) {
             found.insert(prefix.into());
         }
-        found.extend(search.find_prefixes_of([&folder[..]], 1).await?);
+        found.extend(search.find_prefixes_of([&directory[..]], 1).await?);
     }
     Ok(found)
 }
@@ -209,17 +209,17 @@ impl KubernetesSearch<'_> {
     /// Finds the storage prefixes in the first folders below a prefix, whose first keys are known.
     async fn find_prefixes_below(&self, prefix: &[u8], first: &RangePage) -> Result<BTreeSet<Vec<u8>>> {
         let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
-        let (mut items, mut folders) = (first.items.clone(), BTreeSet::new());
+        let (mut items, mut directories) = (first.items.clone(), BTreeSet::new());
         while let Some(last) = items.last().map(|item| item.key.clone()).filter(|_| first.more) {
-            folders.extend(items.iter().map(|item| find_folder(prefix, &item.key).to_vec()));
-            if folders.len() >= MAX_FOLDERS {
+            directories.extend(items.iter().map(|item| find_directory(prefix, &item.key).to_vec()));
+            if directories.len() >= MAX_FOLDERS {
                 break;
             }
-            let (folder, known) = (find_folder(prefix, &last), items.len());
-            query.key = if folder.len() < last.len() { prefix_end(folder) } else { [folder, &[0]].concat() };
+            let (directory, known) = (find_directory(prefix, &last), items.len());
+            query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
             // Before 3.7 a server counts the whole range of each read. So the next folder is looked for nearby first: where the last
             // byte of its name is one higher, then the first one.
-            let near = [folder.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| folder.get(..length));
+            let near = [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
             let near = near.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
             for end in near.chain([prefix_end(prefix)]) {
                 if items.len() == known && end > query.key {
@@ -259,7 +259,7 @@ impl KubernetesSearch<'_> {
 }
 
 /// Returns a key up to its first slash after a prefix, or all of it.
-fn find_folder<'k>(prefix: &[u8], key: &'k [u8]) -> &'k [u8] {
+fn find_directory<'k>(prefix: &[u8], key: &'k [u8]) -> &'k [u8] {
     let length = key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
     length.and_then(|length| key.get(..=prefix.len() + length)).unwrap_or(key)
 }

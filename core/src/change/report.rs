@@ -70,7 +70,7 @@ impl QuorumReport {
     /// Calculates the quorum of an observed cluster.
     pub(crate) fn from_view(view: &ClusterView) -> Self {
         let has_failed = |m: &&MemberView| {
-            !matches!(view.judge_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
+            !matches!(view.assess_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
                 || view.has_different_data(m.member.id)
                 || !view.list_member_alarms(m).is_empty()
         };

@@ -364,8 +364,8 @@ mod tests {
 
     /// Returns the newest revision that is older than this many minutes.
     fn found(lines: &[String], view: &ClusterView, minutes: u64) -> Option<i64> {
-        let folder = tempfile::tempdir().unwrap();
-        let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
+        let directory = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(directory.path().to_owned(), |_| None);
         let file = samples_file(&dirs, view.cluster_id).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, lines.concat()).unwrap();
@@ -414,8 +414,8 @@ mod tests {
 
     #[test]
     fn revision_at_a_time_is_the_last_one_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
+        let directory = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(directory.path().to_owned(), |_| None);
         let now = view(30, 2);
         let file = samples_file(&dirs, now.cluster_id).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -462,8 +462,8 @@ mod tests {
 
     #[test]
     fn sampling_continues_after_a_clock_that_was_ahead() {
-        let folder = tempfile::tempdir().unwrap();
-        let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
+        let directory = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(directory.path().to_owned(), |_| None);
         let file = samples_file(&dirs, ClusterId(0xabc)).path;
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, line(40_000, 5, None)).unwrap();

@@ -80,7 +80,7 @@ impl MemberView {
         self.known_status().is_some_and(|status| status.leader.is_some()) && reads
     }
 
-    fn judge_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
+    fn assess_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
         match self.status.as_ref() {
             None => MemberVerdict::Unstarted,
             Some(Err(failure)) => match failure.code {
@@ -300,7 +300,7 @@ impl ClusterView {
 
     /// Returns whether too few voters run for a quorum. A member that is started then does not serve until others run too.
     pub(crate) fn has_too_few_running(&self) -> bool {
-        let runs = |m: &&MemberView| !matches!(self.judge_member(m), MemberVerdict::Down | MemberVerdict::Unstarted);
+        let runs = |m: &&MemberView| !matches!(self.assess_member(m), MemberVerdict::Down | MemberVerdict::Unstarted);
         self.voters().filter(runs).count() < self.quorum_size()
     }
 
@@ -311,7 +311,7 @@ impl ClusterView {
             self.hosting.find_host(&m.member.name).is_some_and(|h| h.view.process == HostProcessState::Running)
         };
         let is_running = |m: &MemberView| {
-            m.known_status().is_some() || (has_process(m) && self.judge_member(m) != MemberVerdict::Unresponsive)
+            m.known_status().is_some() || (has_process(m) && self.assess_member(m) != MemberVerdict::Unresponsive)
         };
         let is_starting = |m: &&MemberView| !m.is_serving() && is_running(m);
         if self.voters().filter(|m| m.is_serving() || is_starting(m)).count() < self.quorum_size() {
@@ -388,8 +388,8 @@ impl ClusterView {
     }
 
     /// Returns the health of a member.
-    pub fn judge_member(&self, view: &MemberView) -> MemberVerdict {
-        if self.is_not_reached(view) { MemberVerdict::NotReached } else { view.judge_with_alarms(&self.alarms) }
+    pub fn assess_member(&self, view: &MemberView) -> MemberVerdict {
+        if self.is_not_reached(view) { MemberVerdict::NotReached } else { view.assess_with_alarms(&self.alarms) }
     }
 
     /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole cluster.

@@ -231,7 +231,7 @@ impl HostDriver for CommandDriver {
     }
 
     /// `start` and `stop` cannot be tried, so it is checked that their programs can run. `state` is run.
-    async fn rehearse_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+    async fn precheck_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
         let (machine, MemberCommands { start, stop, env_file, config_file, .. }) = (&self.site.machine, &self.commands);
         for (task, command) in [("stop", stop), ("start", start)] {
             let program = self.fill(command, task, &[]).into_iter().next().unwrap_or_default();
@@ -250,7 +250,7 @@ impl HostDriver for CommandDriver {
             _ => None,
         };
         match edited {
-            Some(file) => machine.rehearse_edit(ctx, file).await,
+            Some(file) => machine.precheck_edit(ctx, file).await,
             None => Ok(()),
         }
     }

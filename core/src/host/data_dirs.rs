@@ -146,7 +146,7 @@ impl MemberDirs {
         Ok(moved.next().map(|data| ArchivedData { data, wal: moved.next() }))
     }
 
-    pub(super) async fn rehearse_archive(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+    pub(super) async fn precheck_archive(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
         let archive = async |scratch: &str| {
             let (old, new) = (format!("{scratch}/a"), format!("{scratch}/b"));
             self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
@@ -165,10 +165,10 @@ impl MemberDirs {
             }
             Ok(())
         };
-        for folder in [Some(&*self.data), self.wal.as_ref().map(|wal| split_path(wal).0)].into_iter().flatten() {
+        for directory in [Some(&*self.data), self.wal.as_ref().map(|wal| split_path(wal).0)].into_iter().flatten() {
             // A new machine has nothing to archive.
-            if self.machine.list_dir(ctx, folder).await??.is_some() {
-                self.machine.run_in_scratch(ctx, folder, &archive).await?;
+            if self.machine.list_dir(ctx, directory).await??.is_some() {
+                self.machine.run_in_scratch(ctx, directory, &archive).await?;
             }
         }
         Ok(())
@@ -189,8 +189,8 @@ impl MemberDirs {
         let is_one_disk = devices.lines().next() == devices.lines().last();
         let disks =
             if is_one_disk { vec![(data, size.saturating_add(wal_size))] } else { vec![(data, size), (wal, wal_size)] };
-        for (folder, needed) in disks {
-            let disk = self.machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", folder]).await?;
+        for (directory, needed) in disks {
+            let disk = self.machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", directory]).await?;
             let figures: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
             let free = match *figures {
                 // A file system without a size limit reports 0 blocks.
@@ -199,7 +199,7 @@ impl MemberDirs {
             };
             if let Some(free) = free.filter(|free| *free < needed) {
                 return Err(HostError::DiskFull {
-                    path: folder.to_owned(),
+                    path: directory.to_owned(),
                     place: self.machine.machine_name(),
                     needed,
                     free,
@@ -285,8 +285,8 @@ pub(crate) fn read_wal_owner(wal: &Path) -> DataOwner {
 pub(super) fn read_local_owner(data_dir: &Path, wal_dir: Option<&Path>) -> DataOwner {
     let member = data_dir.join("member");
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf);
-    let names = |folder: &Path| -> std::io::Result<Vec<String>> {
-        let entries = match std::fs::read_dir(folder) {
+    let names = |directory: &Path| -> std::io::Result<Vec<String>> {
+        let entries = match std::fs::read_dir(directory) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
@@ -329,10 +329,10 @@ fn parse_owner(head: &[u8]) -> DataOwner {
 }
 
 /// Returns the owner of a folder, as `UID:GID` for `chown`.
-async fn read_owner_ids(ctx: &CallContext<'_>, machine: &HostMachine, folder: &str) -> Result<String> {
-    let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", folder]).await?;
+async fn read_owner_ids(ctx: &CallContext<'_>, machine: &HostMachine, directory: &str) -> Result<String> {
+    let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", directory]).await?;
     if stat.code != 0 {
-        let missing = HostError::NotFound { what: format!("the data dir {folder}"), place: machine.machine_name() };
+        let missing = HostError::NotFound { what: format!("the data dir {directory}"), place: machine.machine_name() };
         return Err(
             crate::Error::from(missing).with_help("on a new machine, create the data dir first, owned by etcd's user")
         );
@@ -461,8 +461,8 @@ fn choose_staged_path(path: &str) -> String {
 }
 
 /// Tells whether a name is that of an unfinished copy of a folder.
-fn is_copy_of(name: &str, folder: &str) -> bool {
-    name.strip_prefix(&format!(".{folder}.etcdsh-")).is_some_and(|id| id.len() == 16)
+fn is_copy_of(name: &str, directory: &str) -> bool {
+    name.strip_prefix(&format!(".{directory}.etcdsh-")).is_some_and(|id| id.len() == 16)
 }
 
 /// Passes on the first call, and then at most one per interval.

@@ -105,7 +105,7 @@ pub enum HostError {
     #[error("{path} on {place} is not a valid database: {why}")]
     #[info(code = "host_data_dir")]
     #[help("run `snapshot verify` on that machine for details")]
-    DatabaseDamaged { path: String, place: String, why: String },
+    DatabaseCorrupt { path: String, place: String, why: String },
     #[error("{path} already exists on {place}, so the new data was not moved there")]
     #[info(code = "host_data_dir")]
     #[help("find out what created it, and rename it by hand")]

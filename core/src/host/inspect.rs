@@ -81,10 +81,10 @@ impl MemberDriver {
         // The old data of a sandbox go with it.
         let mut old_data = Vec::new();
         for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten().filter(|_| !self.is_sandbox()) {
-            let (folder, name) = split_path(path);
+            let (directory, name) = split_path(path);
             let pattern = format!("{name}.aside-*");
             let words =
-                ["find", "-H", folder, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
+                ["find", "-H", directory, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
             let parse = |line: &str| {
                 let (size, path) = line.split_once('\t')?;
                 Some((path.to_owned(), size.parse::<i64>().ok()?.checked_mul(1024)?))
@@ -135,9 +135,9 @@ impl MemberDriver {
         }
         let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
         let log = segments.iter().map(|name| (format!("{wal}/{name}"), into.join("wal"), name));
-        for (from, folder, name) in snap.chain(log) {
-            std::fs::create_dir_all(&folder).map_err(io_error(&["mkdir"]))?;
-            self.copy_file(ctx, &from, &folder.join(name)).await?;
+        for (from, directory, name) in snap.chain(log) {
+            std::fs::create_dir_all(&directory).map_err(io_error(&["mkdir"]))?;
+            self.copy_file(ctx, &from, &directory.join(name)).await?;
         }
         Ok(())
     }
@@ -167,10 +167,10 @@ impl MemberDriver {
 async fn list_numbered_files(
     ctx: &CallContext<'_>,
     machine: &HostMachine,
-    folder: &str,
+    directory: &str,
     suffix: &str,
 ) -> Result<Vec<((u64, u64), String)>> {
-    let names = machine.list_dir(ctx, folder).await??.unwrap_or_default();
+    let names = machine.list_dir(ctx, directory).await??.unwrap_or_default();
     let mut files: Vec<_> = names.into_iter().filter_map(|name| Some((parse_name(&name, suffix)?, name))).collect();
     files.sort();
     Ok(files)
@@ -180,10 +180,10 @@ async fn list_numbered_files(
 pub(super) async fn list_segments_after(
     ctx: &CallContext<'_>,
     machine: &HostMachine,
-    folder: &str,
+    directory: &str,
     index: u64,
 ) -> Result<Vec<String>> {
-    let segments = list_numbered_files(ctx, machine, folder, ".wal").await?;
+    let segments = list_numbered_files(ctx, machine, directory, ".wal").await?;
     let first = segments.iter().rposition(|((_, first), _)| *first <= index.saturating_add(1)).unwrap_or(0);
     Ok(segments.into_iter().skip(first).map(|(_, name)| name).collect())
 }

@@ -101,12 +101,12 @@ impl CommandOutput {
 }
 
 impl HostMachine {
-    pub(super) fn new(places: &CallerDirs, host: Option<&str>) -> Self {
+    pub(super) fn new(dirs: &CallerDirs, host: Option<&str>) -> Self {
         HostMachine {
             host: host.map(str::to_owned),
             sudo: false,
-            programs: places.programs.clone(),
-            sockets: places.state.join("ssh"),
+            programs: dirs.programs.clone(),
+            sockets: dirs.state.join("ssh"),
             timeout: COMMAND_TIMEOUT,
             is_old_ssh: Arc::default(),
             has_narrow_sudo: Arc::default(),
@@ -319,7 +319,7 @@ impl HostMachine {
     }
 
     fn find_program(&self, name: &str) -> Result<PathBuf, HostError> {
-        let found = self.programs.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
+        let found = self.programs.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
         found.ok_or_else(|| HostError::ProgramNotFound { program: name.to_owned() })
     }
 
@@ -350,7 +350,7 @@ impl HostMachine {
         let name = crate::file::to_hex(digest.as_ref().get(..6)?);
         let path = self.sockets.join(name);
         let text = path.to_str().filter(|text| text.len() <= MAX_SOCKET_PATH && !text.contains(['"', '\\', '\n']))?;
-        make_folder(&self.sockets).ok()?;
+        make_dir(&self.sockets).ok()?;
         // ssh expands tokens that begin with a percent sign.
         Some(text.replace('%', "%%"))
     }
@@ -362,13 +362,13 @@ impl HostMachine {
     pub(super) async fn list_dir(
         &self,
         ctx: &CallContext<'_>,
-        folder: &str,
+        directory: &str,
     ) -> Result<Result<Option<Vec<String>>, HostError>> {
-        let words = ["ls", "-A1", "--", folder];
+        let words = ["ls", "-A1", "--", directory];
         let mut done = self.run_query(ctx, &words).await?;
         if done.code != 0 {
             // A failure does not say why. The name is missing if its parent is, or lacks it.
-            let (parent, name) = split_path(folder.trim_end_matches('/'));
+            let (parent, name) = split_path(directory.trim_end_matches('/'));
             if ["", "."].contains(&name) {
                 return Ok(Err(self.command_error(&words, &done)));
             }
@@ -388,22 +388,22 @@ impl HostMachine {
     }
 
     /// Returns a folder if it exists, or else the nearest one above it.
-    pub(super) async fn find_existing<'p>(&self, ctx: &CallContext<'_>, mut folder: &'p str) -> Result<&'p str> {
-        while self.list_dir(ctx, folder).await??.is_none() {
-            folder = split_path(folder).0;
+    pub(super) async fn find_existing<'p>(&self, ctx: &CallContext<'_>, mut directory: &'p str) -> Result<&'p str> {
+        while self.list_dir(ctx, directory).await??.is_none() {
+            directory = split_path(directory).0;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Writes a file atomically: a reader sees the old content or the new content, never a part. It outlasts a power cut.
     pub(super) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
         let part = format!("{path}.part");
-        let (folder, _) = split_path(path);
-        self.run_action(&["mkdir", "-p", "--", folder]).await?;
+        let (directory, _) = split_path(path);
+        self.run_action(&["mkdir", "-p", "--", directory]).await?;
         self.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
         self.sync_paths(&[&part]).await?;
         self.run_action(&["mv", "-f", "-T", "--", &part, path]).await?;
-        self.sync_paths(&[folder]).await
+        self.sync_paths(&[directory]).await
     }
 
     /// Replaces the content of a file, keeps its owner and mode, and keeps a backup next to it.
@@ -429,7 +429,7 @@ impl HostMachine {
     }
 
     /// Tries to replace a file in the folder of this one, or of its target if it is a link.
-    pub(super) async fn rehearse_edit(&self, ctx: &CallContext<'_>, file: &str) -> Result<()> {
+    pub(super) async fn precheck_edit(&self, ctx: &CallContext<'_>, file: &str) -> Result<()> {
         let real = self.run_query(ctx, &["readlink", "-m", "--", file]).await?.stdout_text();
         let edit = async |scratch: &str| {
             let path = format!("{scratch}/a");
@@ -443,17 +443,17 @@ impl HostMachine {
     pub(super) async fn run_in_scratch(
         &self,
         ctx: &CallContext<'_>,
-        folder: &str,
+        directory: &str,
         commands: impl AsyncFnOnce(&str) -> Result<()>,
     ) -> Result<()> {
-        let folder = self.find_existing(ctx, folder).await?;
-        let scratch = format!("{folder}/.etcdsh-try-{:016x}", crate::random::random_number());
+        let directory = self.find_existing(ctx, directory).await?;
+        let scratch = format!("{directory}/.etcdsh-try-{:016x}", crate::random::random_number());
         self.run_action(&["mkdir", "-p", "--", &scratch]).await?;
         let tried = commands(&scratch).await;
         let removed = self.run_action(&["rm", "-rf", "--", &scratch]).await;
         tried?;
         removed?;
-        Ok(self.sync_paths(&[folder]).await?)
+        Ok(self.sync_paths(&[directory]).await?)
     }
 
     /// Replaces a text file by an edited one, and returns the old text.
@@ -593,7 +593,7 @@ fn is_old_ssh(done: &CommandOutput) -> bool {
     done.code == UNREACHABLE && done.stderr.to_lowercase().contains("bad configuration option: remotecommand")
 }
 
-fn make_folder(path: &Path) -> std::io::Result<()> {
+fn make_dir(path: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -188,7 +188,7 @@ pub trait HostDriver: Debug + Send + Sync {
     }
 
     /// Tries the driver's own commands for some work, with the same user, prefix and options. Commands on files run in a scratch folder.
-    async fn rehearse_commands(&self, _: &CallContext<'_>, _work: HostWork) -> Result<()> {
+    async fn precheck_commands(&self, _: &CallContext<'_>, _work: HostWork) -> Result<()> {
         Ok(())
     }
 
@@ -279,16 +279,16 @@ impl MemberDriver {
     ///
     /// # Errors
     /// The profile names a sandbox that does not exist.
-    pub fn find_in_profile(profile: &Profile, places: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
+    pub fn find_in_profile(profile: &Profile, dirs: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
         let host = match &profile.hosts {
             None => None,
             Some(HostsConfig::Sandbox { name }) => {
-                return Ok(Some(MemberDriver(Arc::new(sandbox::SandboxDriver::new(places, name, member)?))));
+                return Ok(Some(MemberDriver(Arc::new(sandbox::SandboxDriver::new(dirs, name, member)?))));
             }
             Some(HostsConfig::Members(members)) => members.get(member),
         };
         let Some(host) = host.cloned() else { return Ok(None) };
-        let mut machine = HostMachine::new(places, host.host.as_deref());
+        let mut machine = HostMachine::new(dirs, host.host.as_deref());
         machine.sudo = host.sudo;
         let site = |runner: String| MemberSite {
             member: member.to_owned(),
@@ -316,15 +316,15 @@ impl MemberDriver {
     }
 
     /// Returns the drivers of all members in the profile, or in its sandbox.
-    pub(crate) fn list_in_profile(profile: &Profile, places: &CallerDirs) -> Result<Vec<MemberDriver>> {
+    pub(crate) fn list_in_profile(profile: &Profile, dirs: &CallerDirs) -> Result<Vec<MemberDriver>> {
         let names: Vec<String> = match &profile.hosts {
             None => Vec::new(),
             Some(HostsConfig::Sandbox { name }) => {
-                Sandbox::open(places, name)?.members()?.iter().map(|member| member.name().to_owned()).collect()
+                Sandbox::open(dirs, name)?.members()?.iter().map(|member| member.name().to_owned()).collect()
             }
             Some(HostsConfig::Members(members)) => members.keys().cloned().collect(),
         };
-        names.iter().filter_map(|name| MemberDriver::find_in_profile(profile, places, name).transpose()).collect()
+        names.iter().filter_map(|name| MemberDriver::find_in_profile(profile, dirs, name).transpose()).collect()
     }
 
     pub fn member_name(&self) -> &str {
@@ -404,10 +404,10 @@ impl MemberDriver {
     }
 
     /// Tries the commands for some work, before anything is stopped.
-    pub(crate) async fn rehearse_work(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
-        self.rehearse_commands(ctx, work).await?;
+    pub(crate) async fn precheck_work(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+        self.precheck_commands(ctx, work).await?;
         if matches!(work, HostWork::Replace | HostWork::Restore) && !self.is_sandbox() {
-            self.resolve_dirs(ctx).await?.rehearse_archive(ctx, work).await?;
+            self.resolve_dirs(ctx).await?.precheck_archive(ctx, work).await?;
         }
         Ok(())
     }

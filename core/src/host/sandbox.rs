@@ -23,8 +23,8 @@ pub(super) struct SandboxDriver {
 }
 
 impl SandboxDriver {
-    pub(super) fn new(places: &CallerDirs, name: &str, member: &str) -> Result<Self> {
-        let (sandbox, machine) = (Sandbox::open(places, name)?, HostMachine::new(places, None));
+    pub(super) fn new(dirs: &CallerDirs, name: &str, member: &str) -> Result<Self> {
+        let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None));
         let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
         let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None };
         let about = format!("the sandbox {}", sandbox.name());

@@ -84,8 +84,8 @@ impl HostDriver for StaticPodDriver {
         let pod = self.read_pod_state(ctx).await?;
         let parked = self.parked_path();
         if pod.placed {
-            let (folder, _) = split_path(&parked);
-            self.site.machine.run_action(&["mkdir", "-p", "--", folder]).await?;
+            let (directory, _) = split_path(&parked);
+            self.site.machine.run_action(&["mkdir", "-p", "--", directory]).await?;
             if pod.parked {
                 // The manifest was recreated since the last stop. The older one is kept.
                 self.move_manifest(ctx, &parked, &format!("{parked}.older-{}", current_timestamp())).await?;
@@ -239,19 +239,21 @@ impl HostDriver for StaticPodDriver {
         self.check_editable(ctx, &text).await?;
         let (dirs, mounts) = (self.resolve_dirs(ctx).await?, EtcdMounts::parse_manifest(&text).unwrap_or_default());
         let moved = [Some(dirs.member_dir()), dirs.wal.clone()];
-        let Some(folder) = moved.into_iter().flatten().find(|folder| mounts.is_required(folder)) else { return Ok(()) };
-        let why = format!("its manifest has `type: Directory` for {folder}, which is archived before the start");
+        let Some(directory) = moved.into_iter().flatten().find(|directory| mounts.is_required(directory)) else {
+            return Ok(());
+        };
+        let why = format!("its manifest has `type: Directory` for {directory}, which is archived before the start");
         Err(self.site.ignored_error(why, "change it to `type: DirectoryOrCreate`"))
     }
 
     /// Checks that there is no copy of the manifest in its folder. A kubelet reads every file there and would run the copy as soon as the
     /// manifest is moved. With an empty data dir and `--initial-cluster-state=new`, that would start a new cluster.
     async fn check_stays_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let (folder, own) = split_path(&self.manifest);
-        let names = self.site.machine.list_dir(ctx, folder).await??.unwrap_or_default();
+        let (directory, own) = split_path(&self.manifest);
+        let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
         let own_dir = &self.resolve_dirs(ctx).await?.data;
         for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
-            let path = format!("{folder}/{name}");
+            let path = format!("{directory}/{name}");
             // Something unreadable, such as a folder, is not a manifest.
             let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
             if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
@@ -274,7 +276,7 @@ impl HostDriver for StaticPodDriver {
         Ok((!has_place).then(|| format!("its manifest has no line `- --{ANCHOR}=…`, which marks etcd's command")))
     }
 
-    async fn rehearse_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+    async fn precheck_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
         let (machine, parked) = (&self.site.machine, self.parked_path());
         let park = async |from: &str| {
             let rename = async |to: &str| {
@@ -287,7 +289,7 @@ impl HostDriver for StaticPodDriver {
         machine.run_in_scratch(ctx, split_path(&self.manifest).0, park).await?;
         if matches!(work, HostWork::Replace | HostWork::RestartWithSetting) {
             for file in [Some(parked), self.read_settings(ctx).await?.config_file].iter().flatten() {
-                machine.rehearse_edit(ctx, file).await?;
+                machine.precheck_edit(ctx, file).await?;
             }
         }
         // Only a kubelet without an API server needs these two, and nothing shows whether this is one.
@@ -312,11 +314,11 @@ impl StaticPodDriver {
     /// Tells whether the manifest is in the kubelet's folder, and whether one is in the folder for stopped members.
     async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
         let exists = async |path: &str| -> Result<bool> {
-            let (folder, name) = split_path(path);
+            let (directory, name) = split_path(path);
             Ok(self
                 .site
                 .machine
-                .list_dir(ctx, folder)
+                .list_dir(ctx, directory)
                 .await??
                 .is_some_and(|names| names.iter().any(|known| known == name)))
         };
@@ -332,8 +334,8 @@ impl StaticPodDriver {
     }
 
     fn parked_path(&self) -> String {
-        let (folder, name) = split_path(&self.manifest);
-        format!("{}/{PARKED}/{name}", split_path(folder).0)
+        let (directory, name) = split_path(&self.manifest);
+        format!("{}/{PARKED}/{name}", split_path(directory).0)
     }
 
     /// Reads the manifest, in the kubelet's folder or in the one for stopped members.
@@ -762,9 +764,9 @@ impl EtcdMounts {
     }
 
     /// Tells whether the pod cannot start while this host folder is missing.
-    fn is_required(&self, folder: &str) -> bool {
+    fn is_required(&self, directory: &str) -> bool {
         let is_it = |mount: &ContainerMount| {
-            mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(folder).components()))
+            mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(directory).components()))
         };
         self.0.iter().any(|mount| mount.must_exist && is_it(mount))
     }

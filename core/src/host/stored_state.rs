@@ -64,10 +64,10 @@ impl MemberDriver {
     /// The host cannot be queried, or the WAL is missing.
     pub(crate) async fn count_pending_writes(&self, ctx: &CallContext<'_>, applied_index: u64) -> Result<usize> {
         let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
-        let folder = dirs.wal_dir();
+        let directory = dirs.wal_dir();
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
-        for name in list_segments_after(ctx, machine, &folder, applied_index).await? {
-            let from = format!("{folder}/{name}");
+        for name in list_segments_after(ctx, machine, &directory, applied_index).await? {
+            let from = format!("{directory}/{name}");
             PartialCopy::new(ctx, machine, from, staged.path().join(name)).await?.load_until_zeros(ctx).await?;
         }
         Ok(wal::count_unapplied_writes(staged.path(), applied_index)?)
@@ -196,7 +196,7 @@ impl<'m> PartialCopy<'m> {
         } else {
             format!("{within}: {}", problem.error_kind())
         };
-        HostError::DatabaseDamaged { path: self.from.clone(), place: self.machine.machine_name(), why }
+        HostError::DatabaseCorrupt { path: self.from.clone(), place: self.machine.machine_name(), why }
     }
 }
 
@@ -211,9 +211,9 @@ mod tests {
     /// Reads the newest revision, and returns it with the number of copied blocks.
     async fn read(path: &std::path::Path) -> Result<(i64, usize)> {
         let home = tempfile::tempdir().unwrap();
-        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let cancel = CancelToken::new();
-        let (ctx, machine) = (CallContext::without_cluster(&places, &|_| {}, &cancel), HostMachine::new(&places, None));
+        let (ctx, machine) = (CallContext::without_cluster(&dirs, &|_| {}, &cancel), HostMachine::new(&dirs, None));
         let from = path.to_str().unwrap().to_owned();
         let mut copy = PartialCopy::new(&ctx, &machine, from, home.path().join("db")).await?;
         let state = copy.read_database(&ctx, read_state).await?;

@@ -270,7 +270,7 @@ impl HostDriver for SystemdDriver {
     }
 
     /// A stop cannot be tried, so sudo and systemd are asked whether they would allow it.
-    async fn rehearse_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
+    async fn precheck_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
         let state = self.read_unit_state(ctx).await?;
         let is_active = state.get("ActiveState") == "active";
         let verbs: &[&str] = match work {
@@ -304,12 +304,12 @@ impl HostDriver for SystemdDriver {
             },
         };
         if let Some(file) = file {
-            self.site.machine.rehearse_edit(ctx, &file).await?;
+            self.site.machine.precheck_edit(ctx, &file).await?;
         }
-        for folder in &drop_ins {
+        for directory in &drop_ins {
             self.site.machine.check_sudo_rule(ctx, &DAEMON_RELOAD).await?;
             let write = async |scratch: &str| Ok(self.site.machine.write_text(&format!("{scratch}/a"), "a").await?);
-            self.site.machine.run_in_scratch(ctx, folder, write).await?;
+            self.site.machine.run_in_scratch(ctx, directory, write).await?;
         }
         Ok(())
     }
@@ -402,7 +402,7 @@ impl SystemdDriver {
 
     /// Returns the folder for drop-ins that outlast a reboot.
     fn lasting_drop_in_dir(&self) -> String {
-        let own = self.drop_ins.clone().filter(|folder| !folder.trim_start_matches("/var").starts_with("/run/"));
+        let own = self.drop_ins.clone().filter(|directory| !directory.trim_start_matches("/var").starts_with("/run/"));
         own.unwrap_or_else(|| format!("/etc/systemd/system/{}.d", self.unit))
     }
 
@@ -411,7 +411,7 @@ impl SystemdDriver {
         &self,
         ctx: &CallContext<'_>,
         variables: &[(&str, String)],
-        folder: &str,
+        directory: &str,
         [drop_in, env_file]: [&str; 2],
     ) -> Result<()> {
         let (state, settings) = self.read_setup(ctx).await?;
@@ -426,12 +426,12 @@ impl SystemdDriver {
                 .edit_or_create_file(ctx, file, |old| set_in_env_file(old, variables, etcd_command(&line)))
                 .await;
         }
-        let file = format!("{folder}/{env_file}");
+        let file = format!("{directory}/{env_file}");
         self.site.machine.write_text(&file, &set_in_env_file("", variables, &line)).await?;
         // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd would kill it again
         // and again.
         let text = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
-        self.write_drop_in(&format!("{folder}/{drop_in}"), &text).await
+        self.write_drop_in(&format!("{directory}/{drop_in}"), &text).await
     }
 
     async fn write_drop_in(&self, file: &str, text: &str) -> Result<()> {
@@ -442,12 +442,12 @@ impl SystemdDriver {
 
     /// Removes the files of a lasting drop-in. systemd forgets it before its environment file goes, without which the unit would fail.
     async fn remove_drop_in(&self, ctx: &CallContext<'_>, names: &[&str]) -> Result<()> {
-        let folder = self.lasting_drop_in_dir();
-        let found = self.site.machine.list_dir(ctx, &folder).await??.unwrap_or_default();
+        let directory = self.lasting_drop_in_dir();
+        let found = self.site.machine.list_dir(ctx, &directory).await??.unwrap_or_default();
         for name in names.iter().filter(|name| found.iter().any(|known| known == *name)) {
-            self.site.machine.run_action(&["rm", "-f", "--", &format!("{folder}/{name}")]).await?;
+            self.site.machine.run_action(&["rm", "-f", "--", &format!("{directory}/{name}")]).await?;
             self.site.machine.run_action(&DAEMON_RELOAD).await?;
-            self.site.machine.sync_paths(&[&folder]).await?;
+            self.site.machine.sync_paths(&[&directory]).await?;
         }
         Ok(())
     }
@@ -570,12 +570,12 @@ fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
             .filter_map(|part| part.split_once('='))
             .find_map(|(name, to)| names.contains(&name).then_some(to))
     };
-    let folders = values.filter_map(|(flag, value)| match flag {
+    let directories = values.filter_map(|(flag, value)| match flag {
         "-v" | "--volume" => value.split_once(':').map(|(from, to)| (from, to.split(':').next().unwrap_or_default())),
         "--mount" => Some((part(value, &["source", "src"])?, part(value, &["target", "destination", "dst"])?)),
         _ => None,
     });
-    folders.collect()
+    directories.collect()
 }
 
 /// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a configuration, only the

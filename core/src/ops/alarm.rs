@@ -20,7 +20,7 @@ record! {
 pub(crate) struct AlarmList;
 
 impl Operation for AlarmList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "alarm list",
         summary: "List active alarms.",
         details: "An alarm stays active when its member is removed; its name is null then. The alarms are read from \
@@ -80,7 +80,7 @@ args! {
 pub(crate) struct AlarmDisarm;
 
 impl ClusterChange for AlarmDisarm {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "alarm disarm",
         summary: "Disarm an alarm after checking that its cause is gone.",
         details: "A NOSPACE alarm is disarmed only if every database is below nine tenths of its quota. Otherwise \
@@ -103,7 +103,7 @@ impl ClusterChange for AlarmDisarm {
             DisarmKind::NoSpace => AlarmKind::NoSpace,
             DisarmKind::Corrupt => AlarmKind::Corrupt,
         };
-        let mut plan = ChangePlan::new(Self::CARD.name, view);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if let Some(id) = only {
             plan = plan.with_resume_argument("member", id.to_string());
         }

@@ -19,7 +19,7 @@ record! {
 pub(crate) struct AuthStatus;
 
 impl Operation for AuthStatus {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "auth status",
         summary: "Show whether authentication is enabled.",
         details: "`user list` and `role list` show who may do what.",
@@ -42,7 +42,7 @@ impl Operation for AuthStatus {
 pub struct AuthEnable;
 
 impl ClusterChange for AuthEnable {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "auth enable",
         summary: "Enable authentication, after checking that root can log in.",
         details: "Every program then needs a user. The user root must exist and have the role root. The user of this connection \
@@ -78,7 +78,7 @@ impl ClusterChange for AuthEnable {
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
         let reason = format!("every program then needs one of the {} users", access.users.len());
-        let plan = ChangePlan::new(Self::CARD.name, view);
+        let plan = ChangePlan::new(Self::SPEC.name, view);
         let mut plan = plan.with_step(AccessChange::EnableAuth, reason);
         plan.refusals.extend(refuse_lockout(access));
         plan.refusals.extend(refuse_certificate(access));
@@ -90,7 +90,7 @@ impl ClusterChange for AuthEnable {
 pub struct AuthDisable;
 
 impl ClusterChange for AuthDisable {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "auth disable",
         summary: "Disable authentication.",
         details: "Everybody who can connect to a member then reads and writes all keys, and changes members and users. Users \
@@ -114,7 +114,7 @@ impl ClusterChange for AuthDisable {
         };
         let reason = format!("{who} who reaches {} then has full access to all keys and members", urls.join(", "));
         let action = AccessChange::DisableAuth;
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
 }
 

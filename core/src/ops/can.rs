@@ -2,9 +2,9 @@
 
 use crate::change::HostClosures;
 use crate::change::actions::RestartMember;
+use crate::change::diagnosis::refusals::add_refusals;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
-use crate::change::judge::refusals::add_refusals;
 use crate::change::observe::compare_statuses;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::ops::defrag;
@@ -75,7 +75,7 @@ record! {
 pub(crate) struct CanOperation;
 
 impl Operation for CanOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "can",
         summary: "Check whether a change is safe, without making it.",
         details: "The command uses the plan and the safety checks of the change itself, and the rules of etcd. \

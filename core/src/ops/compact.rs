@@ -23,7 +23,7 @@ args! {
 pub(crate) struct CompactOperation;
 
 impl ClusterChange for CompactOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "compact",
         summary: "Compact the key history up to a revision.",
         details: "Pass exactly one of `--revision`, `--keep`, `--age` and `--at`. Compacted revisions cannot be read any \
@@ -89,7 +89,7 @@ impl ClusterChange for CompactOperation {
             let problem = format!("is {revision}, but the newest revision is {newest}");
             return Err(BadArgument::invalid("revision", problem, "use a revision that the cluster has reached").into());
         }
-        let plan = ChangePlan::new(Self::CARD.name, view)
+        let plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", revision)
             .with_resume_argument("keep", Value::Null)
             .with_resume_argument("age", Value::Null)

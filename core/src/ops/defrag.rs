@@ -28,7 +28,7 @@ args! {
 pub(crate) struct DefragOperation;
 
 impl ClusterChange for DefragOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "defrag",
         summary: "Defragment members one at a time, leader last.",
         details: "While clients write, members with less than 1 % free space are skipped, because the copy would \
@@ -42,7 +42,7 @@ impl ClusterChange for DefragOperation {
                   defragmentation that this machine measured. With `--restart`, each member is restarted with a setting \
                   that makes it defragment before it serves, from etcd 3.5 on. A static pod keeps that setting in its \
                   manifest.",
-        many: on_many(ClusterPace::InTurn, &[]),
+        many: on_multiple_clusters(ClusterPace::InTurn, &[]),
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
         examples: &[
             example!("Show the order and the result of the safety checks", dry_run = true),
@@ -69,7 +69,7 @@ impl ClusterChange for DefragOperation {
 
     fn plan(view: &ClusterView, Args { members, rule, quota, restart }: Args) -> Result<ChangePlan> {
         check_quota(quota)?;
-        let mut plan = ChangePlan::new(Self::CARD.name, view);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view);
         let chosen = order_members(view, members.as_deref())?;
         // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
         let chosen = chosen.into_iter().filter(|m| members.is_some() || !m.member.is_learner);

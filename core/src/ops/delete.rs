@@ -35,7 +35,7 @@ args! {
 pub(crate) struct DeleteOperation;
 
 impl ClusterChange for DeleteOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "delete",
         summary: "Delete a key, a list of keys, or all keys with a prefix.",
         details: "All keys are deleted in one transaction, and only if no other client wrote one of them after they \
@@ -71,7 +71,7 @@ impl ClusterChange for DeleteOperation {
             return Err(BadArgument::invalid("expect", "is negative", "use the number of keys").into());
         }
         let keys = args.keys.map_or_else(|| select_keys(args.key, args.prefix), |keys| Ok(KeySelection::List(keys)))?;
-        let mut plan = ChangePlan::new(Self::CARD.name, view);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if let KeySelection::List(_) = keys {
             // A resumed run finds the keys in the step.
             plan = plan.with_resume_argument("keys", Value::List(Vec::new()));

@@ -2,16 +2,16 @@
 
 use tokio::time::timeout;
 
-use crate::change::judge::facts::{BackupFacts, ClusterFacts};
-use crate::change::judge::finding::{ClusterFinding, build_rows};
-use crate::change::judge::{DoctorRow, FindingCode, checks, facts, visit};
+use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts};
+use crate::change::diagnosis::finding::{ClusterFinding, build_rows};
+use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, visit};
 use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_answer;
 use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::ops::backup::attempts::find_last_failure;
-use crate::ops::backup::list_sound_backups;
+use crate::ops::backup::list_valid_backups;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
@@ -44,7 +44,7 @@ const KEY_SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 const SAMPLE_LIMITS: [i64; 2] = [500_000_000, 3_600_000_000_000];
 
 impl Operation for DoctorOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "doctor",
         summary: "Find out whether anything is wrong, or about to go wrong.",
         details: "It checks health, quorum, data, alarms, space, certificates, disks, network, clocks, versions, settings and backups, \
@@ -52,7 +52,7 @@ impl Operation for DoctorOperation {
                   risk that somebody has to decide about. What could not be checked is listed as not_checked. All members are asked \
                   at once, and again after `--sample`. Nothing is written to the cluster. Some counters of each run are kept on \
                   this machine, so that the next run can tell how fast the database grows.",
-        many: on_many(ClusterPace::AtOnce, &["backups"]),
+        many: on_multiple_clusters(ClusterPace::AtOnce, &["backups"]),
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
         target: OperationTarget::Settings(&[]),
         examples: &[
@@ -73,7 +73,7 @@ impl Operation for DoctorOperation {
             |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
         findings.sort_by_key(|found| (found.severity, found.code));
-        if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_restorable()) {
+        if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_recovery_window()) {
             ctx.send_event(&OperationEvent::Summary { message: times.to_string() });
         }
         let (name, members) = (escape_word(&reading.cluster), facts.map_or(0, |facts| facts.members.len()));
@@ -106,9 +106,9 @@ pub(super) async fn examine_cluster(
 ) -> Result<ClusterExam> {
     let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
-        backups.map(|folder| replay.choose_backup_folder(Some(&folder))).transpose()?;
+        backups.map(|directory| replay.choose_backup_dir(Some(&directory))).transpose()?;
         let facts = replay.lock().facts.clone();
-        let (findings, facts) = judge_and_record(ctx, facts).await?;
+        let (findings, facts) = assess_and_record(ctx, facts).await?;
         let reading = build_reading("the recording".to_owned(), list_gauges(ctx, &facts));
         return Ok(ClusterExam { findings, facts: Some(facts), reading });
     }
@@ -132,13 +132,13 @@ pub(super) async fn examine_cluster(
     let mut is_unreachable = false;
     let findings = match facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
-            let (findings, facts) = judge_and_record(ctx, facts).await?;
+            let (findings, facts) = assess_and_record(ctx, facts).await?;
             let reading = build_reading(name, list_gauges(ctx, &facts));
             return Ok(ClusterExam { findings, facts: Some(facts), reading });
         }
         Err(error) if is_no_answer(&error) => {
             is_unreachable = true;
-            vec![checks::judge_silence(&error.to_single_line(), has_asked_all(cluster))]
+            vec![checks::diagnose_no_response(&error.to_single_line(), has_asked_all(cluster))]
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
             refused if refused.is_empty() => return Err(error),
@@ -163,7 +163,7 @@ fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
     })
 }
 
-/// Lists the figures for monitoring systems. `docs/duty.md` has a row for each.
+/// Lists the figures for monitoring systems. `docs/scheduled-maintenance.md` has a row for each.
 fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge> {
     let serving = facts.view.members.iter().filter(|member| facts.is_serving(member)).count();
     let mut gauges = vec![
@@ -215,9 +215,9 @@ pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
 }
 
 fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<ReadingGauge> {
-    let BackupFacts::Listed { folder, sound, restorable } = backups else { return Vec::new() };
+    let BackupFacts::Listed { location: directory, valid: sound, restorable } = backups else { return Vec::new() };
     let (newest, failure) =
-        (sound.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), folder.as_ref()));
+        (sound.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), directory.as_ref()));
     // Another machine may have saved one since.
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
     if let Some(times) = restorable {
@@ -245,15 +245,15 @@ pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument>
 }
 
 /// Returns all findings in a recording that was just made.
-pub(super) async fn judge_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
+pub(super) async fn assess_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
     let (facts, replay) = (recording.facts.clone(), Replay::new(recording));
-    judge_and_record(&ctx.with_replay(&replay), facts)
+    assess_and_record(&ctx.with_replay(&replay), facts)
         .await
         .map(|(findings, facts)| build_rows(findings, facts.members.len()))
 }
 
 /// Completes the facts and notes the visit. Returns the findings, and the facts.
-async fn judge_and_record(
+async fn assess_and_record(
     ctx: &CallContext<'_>,
     mut facts: ClusterFacts,
 ) -> Result<(Vec<ClusterFinding>, ClusterFacts)> {
@@ -269,24 +269,24 @@ async fn judge_and_record(
         record_revision(ctx.caller_dirs(), facts.newest_view());
     }
     if ctx.replay().is_none() {
-        visit::record_visit(ctx.caller_dirs(), &facts);
+        samples::record_doctor_sample(ctx.caller_dirs(), &facts);
     }
     Ok((checks::run_checks(&facts), facts))
 }
 
 pub(super) async fn read_backups(
     ctx: &CallContext<'_>,
-    folder: Option<&std::path::Path>,
+    directory: Option<&std::path::Path>,
     view: &ClusterView,
 ) -> BackupFacts {
-    let Some(folder) = folder else { return BackupFacts::NoFolder };
+    let Some(directory) = directory else { return BackupFacts::NoLocation };
     let (sound, times) = (
-        list_sound_backups(ctx, folder, view.cluster_id),
-        super::backup::read_restorable_times(ctx, folder, view.cluster_id),
+        list_valid_backups(ctx, directory, view.cluster_id),
+        super::backup::read_recovery_window(ctx, directory, view.cluster_id),
     );
     match futures_util::future::try_join(sound, times).await {
         Ok((sound, restorable)) => {
-            BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound, restorable }
+            BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid: sound, restorable }
         }
         Err(error) => BackupFacts::Unreadable(error.to_single_line()),
     }

@@ -4,8 +4,8 @@ use super::prelude::*;
 use super::upgrade_check::{VersionFinding, check_members, check_settings, format_minor_version, inspect_cluster};
 use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
 use crate::change::actions::{CancelDowngrade, EnableDowngrade};
+use crate::change::diagnosis::facts::gather_ports_and_hosts;
 use crate::change::guard::StepRefusal;
-use crate::change::judge::facts::gather_ports_and_hosts;
 use crate::change::observe::compare_statuses;
 use crate::codes;
 use crate::releases::FIRST_WITH_DOWNGRADE;
@@ -14,7 +14,7 @@ use crate::releases::ReleaseSeverity;
 pub(crate) struct DowngradeStatus;
 
 impl Operation for DowngradeStatus {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "downgrade status",
         summary: "Show the state of a downgrade.",
         details: "After `downgrade enable`, the members prepare their data for the older version. When all members \
@@ -63,7 +63,7 @@ record! {
 pub(crate) struct DowngradeValidate;
 
 impl Operation for DowngradeValidate {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "downgrade validate",
         summary: "Check whether the cluster can be downgraded to a version.",
         details: "Nothing is changed. etcd supports downgrades by one minor version, from 3.6 on. `downgrade enable` \
@@ -151,7 +151,7 @@ args! {
 pub(crate) struct DowngradeEnable;
 
 impl ClusterChange for DowngradeEnable {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "downgrade enable",
         summary: "Start a downgrade by one minor version.",
         details: "etcd supports this from 3.6 on. The members first prepare their data for the older version. When \
@@ -200,7 +200,7 @@ impl ClusterChange for DowngradeEnable {
     fn plan(view: &ClusterView, DowngradeEnableArgs { version }: DowngradeEnableArgs) -> Result<ChangePlan> {
         let line = version.cluster_version();
         let version = format!("{}.{}", line.major, line.minor);
-        Ok(ChangePlan::new(Self::CARD.name, view)
+        Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("version", version.clone())
             .with_step(EnableDowngrade { version }, "requested"))
     }
@@ -209,7 +209,7 @@ impl ClusterChange for DowngradeEnable {
 pub(crate) struct DowngradeCancel;
 
 impl ClusterChange for DowngradeCancel {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "downgrade cancel",
         summary: "Cancel a downgrade in progress.",
         details: "Members that run the newer version keep it. If there is no downgrade, nothing is done.",
@@ -220,7 +220,7 @@ impl ClusterChange for DowngradeCancel {
     type Args = NoArgs;
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(CancelDowngrade, "requested"))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(CancelDowngrade, "requested"))
     }
 }
 

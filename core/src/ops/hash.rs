@@ -20,7 +20,7 @@ args! {
 pub(crate) struct HashOperation;
 
 impl Operation for HashOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "hash",
         summary: "Compare the data of all members by hash.",
         details: "Hashes are compared only if they are for the same revision and the same compacted revision. While \
@@ -61,7 +61,7 @@ impl Operation for HashOperation {
 async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision>) -> Result<HashReport> {
     let hash = move |image: &BoltFile| {
         let hash = compute_hashkv(image, revision.map(|revision| revision.0), None)?;
-        Ok((hash, image.read_control().has_skipped_damage()))
+        Ok((hash, image.read_control().has_skipped_corruption()))
     };
     let (hash, is_part) = file_source::read_file(ctx, "db", path, hash).await?;
     let row = HashRow {

@@ -5,9 +5,9 @@ mod segments;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use self::segments::{HistoryOutput, StoredHistory, check_folder_spans};
+use self::segments::{HistoryOutput, StoredHistory, check_dir_spans};
 use super::backup::chain::ChainListing;
-use super::backup::moment::{MomentError, is_folder, list_profile_chains, warn_not_read};
+use super::backup::moment::{MomentError, is_directory, list_profile_chains, warn_not_read};
 use super::backup::suggest_backup_before;
 use super::keys::check_limit;
 use super::prelude::*;
@@ -17,7 +17,7 @@ use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::codes;
-use crate::data_source::split_moment;
+use crate::data_source::split_point_in_time;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
@@ -191,7 +191,7 @@ impl HistoryRow {
 pub(crate) struct HistoryOperation;
 
 impl Operation for HistoryOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "history",
         summary: "Show all stored versions of a key, including deletions.",
         details: "If `backup follow` writes to `backups` of the profile, or to the folder in `--db`, the history goes on beyond the \
@@ -235,9 +235,9 @@ impl Operation for HistoryOperation {
         let mut filter = ChangeFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at };
         if let Some(file) = &ctx.file {
             let (address, until) =
-                split_moment(&file.path).map_or((file.path.clone(), None), |(it, at)| (it, Some(at)));
+                split_point_in_time(&file.path).map_or((file.path.clone(), None), |(it, at)| (it, Some(at)));
             filter.until = filter.until.or(until);
-            if let Some(chains) = list_folder_chains(ctx, &address, &filter).await? {
+            if let Some(chains) = list_dir_chains(ctx, &address, &filter).await? {
                 let stored = StoredHistory::fetch(ctx, (&chains, None), &filter, newest.limit).await?;
                 return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::Plain(pages))).await;
             }
@@ -257,16 +257,12 @@ impl Operation for HistoryOperation {
 }
 
 /// Lists the chains in `--db`. Returns `None` for a snapshot or a data dir.
-async fn list_folder_chains(
-    ctx: &CallContext<'_>,
-    address: &Path,
-    filter: &ChangeFilter,
-) -> Result<Option<ChainListing>> {
-    if !is_folder(address) || address.is_dir() && file_source::find_database(address).is_ok() {
+async fn list_dir_chains(ctx: &CallContext<'_>, address: &Path, filter: &ChangeFilter) -> Result<Option<ChainListing>> {
+    if !is_directory(address) || address.is_dir() && file_source::find_database(address).is_ok() {
         return Ok(None);
     }
     match ChainListing::read_with_unsent(ctx, address).await? {
-        chains if !chains.spans.is_empty() => check_folder_spans(ctx, &chains.spans, filter).map(|()| Some(chains)),
+        chains if !chains.spans.is_empty() => check_dir_spans(ctx, &chains.spans, filter).map(|()| Some(chains)),
         _ if filter.until.is_some() => Err(MomentError::NotFollowed { address: address.to_owned() }.into()),
         _ => Ok(None),
     }

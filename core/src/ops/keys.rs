@@ -23,7 +23,7 @@ args! {
 pub(crate) struct GetOperation;
 
 impl Operation for GetOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "get",
         summary: "Read a key.",
         details: "A missing key is not an error: the result is null. Keys and values that are not printable text are \
@@ -130,7 +130,7 @@ impl KeyRow {
 pub(crate) struct KeysOperation;
 
 impl Operation for KeysOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "keys",
         summary: "List keys at one revision, as a stream.",
         details: "The keys are returned in order while they are read, so the memory use is low for any number of \

@@ -13,7 +13,7 @@ args! {
 pub(crate) struct LeaderMove;
 
 impl ClusterChange for LeaderMove {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "leader move",
         summary: "Transfer leadership to another voter.",
         details: "The current leader is detected. Learners, members that lag behind, and members that do not serve \
@@ -40,7 +40,7 @@ impl ClusterChange for LeaderMove {
             }
         };
         let to = to.member.id;
-        let plan = ChangePlan::new(Self::CARD.name, view).with_resume_argument("member", to.to_string());
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", to.to_string());
         Ok(plan.with_step(MoveLeader { to, from: None }, reason))
     }
 }

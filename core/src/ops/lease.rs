@@ -54,7 +54,7 @@ impl From<LeaseKeyCount> for LeaseRow {
 pub(crate) struct LeaseList;
 
 impl Operation for LeaseList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "lease list",
         summary: "List leases with remaining TTL and key count.",
         details: "A cluster is queried for each lease, and leases that expire meanwhile are left out. A file does \
@@ -110,7 +110,7 @@ args! {
 pub(crate) struct LeaseRevoke;
 
 impl ClusterChange for LeaseRevoke {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "lease revoke",
         summary: "Revoke a lease, and delete the keys that are attached to it.",
         details: "The plan says how many keys are deleted, and names the first ones. The leases of a Kubernetes API server and of \
@@ -134,7 +134,7 @@ impl ClusterChange for LeaseRevoke {
         if lease.keys.is_none() {
             return Err(LeaseNotFound(id).into());
         }
-        let plan = ChangePlan::new(Self::CARD.name, view);
+        let plan = ChangePlan::new(Self::SPEC.name, view);
         let mut plan = plan.with_step(RevokeLease { id }, lease.describe_loss());
         plan.refusals.extend(lease.refuse_if_needed());
         Ok(plan)

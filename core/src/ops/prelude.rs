@@ -9,8 +9,6 @@ pub(crate) use std::sync::Arc;
 pub(crate) use std::time::{Duration, Instant};
 
 pub(crate) use crate::args::{BadArgument, NoArgs};
-pub(crate) use crate::card::{Capability, ClusterPace, OperationCard, OperationTarget};
-use crate::card::{ExampleValue, ManyClusters, OperationEffect};
 pub(crate) use crate::change::actions::SaveSnapshot;
 pub(crate) use crate::change::keys::KeySelection;
 pub(crate) use crate::change::observe_keys::observe_keys;
@@ -28,6 +26,8 @@ pub(crate) use crate::id::{ClusterId, LeaseId, MemberId, Revision};
 pub(crate) use crate::member::{Member, MemberRef};
 pub(crate) use crate::operation::Operation;
 pub(crate) use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
+pub(crate) use crate::spec::{Capability, ClusterPace, OperationSpec, OperationTarget};
+use crate::spec::{ExampleValue, MultiCluster, OperationEffect};
 pub(crate) use crate::stream::RowStream;
 pub(crate) use crate::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
 pub(crate) use crate::value::{Record, Value};
@@ -35,7 +35,7 @@ pub(crate) use crate::version::{Version, VersionSpec};
 pub(crate) use crate::{args, choice, file_source, record};
 
 /// The rest of the card of an operation that only reads a running cluster.
-pub(crate) const READS: OperationCard = OperationCard {
+pub(crate) const READS: OperationSpec = OperationSpec {
     name: "",
     summary: "",
     details: "",
@@ -52,25 +52,28 @@ pub(crate) const READS: OperationCard = OperationCard {
 };
 
 /// The rest of the card of an operation that changes a running cluster.
-pub(crate) const fn changes(capability: Capability) -> OperationCard {
-    OperationCard { effect: OperationEffect::Changes, capability, ..READS }
+pub(crate) const fn changes(capability: Capability) -> OperationSpec {
+    OperationSpec { effect: OperationEffect::Changes, capability, ..READS }
 }
 
 /// The rest of the card of an operation that deletes something for good.
-pub(crate) const fn destroys(capability: Capability) -> OperationCard {
-    OperationCard { effect: OperationEffect::Destroys, capability, ..READS }
+pub(crate) const fn destroys(capability: Capability) -> OperationSpec {
+    OperationSpec { effect: OperationEffect::Destroys, capability, ..READS }
 }
 
 /// The field `many` of a card: the pace, and the arguments with a folder.
-pub(crate) const fn on_many(pace: ClusterPace, folders: &'static [&'static str]) -> Option<ManyClusters> {
-    Some(ManyClusters { pace, folders, single_switch: None })
+pub(crate) const fn on_multiple_clusters(
+    pace: ClusterPace,
+    directories: &'static [&'static str],
+) -> Option<MultiCluster> {
+    Some(MultiCluster { pace, directories, single_switch: None })
 }
 
 /// An example of a card: `example!("Keep the last revisions", keep = 1000, dry_run = true)`. A value is a text, an integer, `true`,
 /// a list of texts as `&["a", "b"]`, or `CLOSURE`.
 macro_rules! example {
     ($about:expr $(, $name:ident = $value:expr)* $(,)?) => {
-        $crate::card::OperationExample {
+        $crate::spec::OperationExample {
             about: $about,
             args: &[$((stringify!($name), $crate::ops::prelude::ExampleLiteral($value).into_value())),*],
         }

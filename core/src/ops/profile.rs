@@ -23,7 +23,7 @@ record! {
 pub(crate) struct ProfileList;
 
 impl Operation for ProfileList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "profile list",
         summary: "List the profiles, including those of sandboxes.",
         details: "Nothing is connected. The names are those that `--profile` accepts, so one line can visit all clusters.",
@@ -64,7 +64,7 @@ record! {
 pub(crate) struct ProfileShow;
 
 impl Operation for ProfileShow {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "profile show",
         summary: "Show the connection settings in force, and where each comes from.",
         details: "It shows what a call with the same flags would use. Nothing is connected, and no password is shown.",
@@ -111,7 +111,7 @@ record! {
 pub(crate) struct ProfileEnv;
 
 impl Operation for ProfileEnv {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "profile env",
         summary: "Show the connection settings as the variables of etcdctl.",
         details: "In a POSIX shell, `eval \"$(etcdsh profile env -o raw)\"` sets them; in Nushell, pipe the column variables to \

@@ -39,7 +39,7 @@ args! {
 pub(crate) struct PutOperation;
 
 impl ClusterChange for PutOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "put",
         summary: "Write a key.",
         details: "The value is written only if no other client changes the key after it was read for the plan. No \
@@ -85,7 +85,7 @@ impl ClusterChange for PutOperation {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
         let keys = KeySelection::Key(args.key.clone());
-        let mut plan = ChangePlan::new(Self::CARD.name, view)
+        let mut plan = ChangePlan::new(Self::SPEC.name, view)
             // The journal has no value. A file is read again.
             .with_resume_argument("value", Value::Null)
             .with_resume_argument("stdin", Value::Null);

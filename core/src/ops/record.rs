@@ -5,16 +5,16 @@ use tokio::time::timeout;
 
 use crate::change::access::{USERS_AND_ROLES, observe_lockout};
 use crate::change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
+use crate::change::diagnosis::DoctorRow;
+use crate::change::diagnosis::facts::{ClusterFacts, gather_facts};
 use crate::change::hash::{DATA_COMPARISON, compare_for_plan};
-use crate::change::judge::DoctorRow;
-use crate::change::judge::facts::{ClusterFacts, gather_facts};
 use crate::change::replay::{RECORDING_FORMAT, Recording, name_host_check};
 use crate::change::{HostAccess, observe_hosts};
 use crate::file::NewFile;
 use crate::host::MemberDriver;
 use crate::ops::backup::recorded::record_backups;
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
-use crate::ops::doctor::{check_sample, judge_recording, read_backups};
+use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;
 use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
 
@@ -60,7 +60,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "user", "discovery"];
 
 impl Operation for RecordOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "record",
         summary: "Save the state of the cluster to a file, for `--replay` and for tests.",
         details: "The file has what `health`, `doctor` and the plans of changes read: members, metrics, settings, public certificates, \
@@ -84,9 +84,9 @@ impl Operation for RecordOperation {
             );
         }
         let mut file = NewFile::create(&path, true)?;
-        let folder = backups.or_else(|| profile.backups.clone());
+        let directory = backups.or_else(|| profile.backups.clone());
         let mut facts =
-            gather_facts(ctx, sample, async |view| read_backups(ctx, folder.as_deref(), view).await).await?;
+            gather_facts(ctx, sample, async |view| read_backups(ctx, directory.as_deref(), view).await).await?;
         remove_secrets(&mut facts);
         let mut recording = Recording {
             form: RECORDING_FORMAT,
@@ -96,7 +96,7 @@ impl Operation for RecordOperation {
             answers: Default::default(),
             former: Vec::new(),
         };
-        record_backups(ctx, &mut recording, folder).await;
+        record_backups(ctx, &mut recording, directory).await;
         record_plan_inputs(ctx, &mut recording).await;
         let text = serde_json::to_string_pretty(&recording).map_err(Error::internal)? + "\n";
         file.write(text.as_bytes())?;
@@ -108,7 +108,7 @@ impl Operation for RecordOperation {
             path,
             time: recording.facts.now,
             size: ByteSize::new(text.len() as u64),
-            findings: judge_recording(ctx, recording).await?,
+            findings: assess_recording(ctx, recording).await?,
         })
     }
 }

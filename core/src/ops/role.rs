@@ -76,7 +76,7 @@ fn to_role_permission(record: schema::PermissionRecord) -> RolePermission {
 pub struct RoleList;
 
 impl Operation for RoleList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "role list",
         summary: "List roles and their permissions.",
         details: "The role root has full access. It is shown so even if etcd stores no permission for it.",
@@ -115,7 +115,7 @@ args! {
 pub struct RoleAdd;
 
 impl ClusterChange for RoleAdd {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "role add",
         summary: "Add a role.",
         details: "It has no permissions at first; `role grant` adds them.",
@@ -133,7 +133,7 @@ impl ClusterChange for RoleAdd {
     fn plan(view: &ClusterView, RoleAddArgs { role }: RoleAddArgs) -> Result<ChangePlan> {
         check_new_name("role", &role)?;
         let action = AccessChange::AddRole { role };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, "requested"))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested"))
     }
 }
 
@@ -147,7 +147,7 @@ args! {
 pub struct RoleDelete;
 
 impl ClusterChange for RoleDelete {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "role delete",
         summary: "Delete a role.",
         details: "All users that have it lose its permissions. The plan names them.",
@@ -179,7 +179,7 @@ impl ClusterChange for RoleDelete {
             false => format!("these users lose it: {}", users.join(", ")),
         };
         let action = AccessChange::DeleteRole { role };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(access))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(access))
     }
 }
 
@@ -206,7 +206,7 @@ args! {
 pub struct RoleGrant;
 
 impl ClusterChange for RoleGrant {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "role grant",
         summary: "Grant a role access to keys.",
         details: "It replaces the access that the role has to exactly the same keys. Users with several roles have the \
@@ -238,7 +238,7 @@ impl ClusterChange for RoleGrant {
             reason.push_str(&format!(", instead of {}", describe_permission(had)));
         }
         let action = AccessChange::GrantPermission { role, access, key, range_end };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(known))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(known))
     }
 }
 
@@ -263,7 +263,7 @@ args! {
 pub(crate) struct RoleRevoke;
 
 impl ClusterChange for RoleRevoke {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "role revoke",
         summary: "Revoke a role's access to keys.",
         details: "It revokes one permission as `role list` shows it. Other permissions of the role may cover the same keys.",
@@ -299,7 +299,7 @@ impl ClusterChange for RoleRevoke {
         // etcd compares the stored bytes.
         let (key, range_end) = (KeyBytes(permission.key.clone()), KeyBytes(permission.range_end.clone()));
         let action = AccessChange::RevokePermission { role, key, range_end };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason).with_access_refusals(access))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(access))
     }
 }
 

@@ -23,7 +23,7 @@ args! {
 pub(crate) struct RollingRestart;
 
 impl ClusterChange for RollingRestart {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "rolling-restart",
         summary: "Restart members one at a time, leader last.",
         details: "Before each restart, all other voters must serve and follow closely, and leadership is transferred \
@@ -63,12 +63,12 @@ impl ClusterChange for RollingRestart {
             Ok(order_members(view, args.members.as_deref())?.into_iter().map(|m| m.member.clone()).collect())
         };
         let is_named = args.args.members.is_some();
-        args.start_stopped(ctx, Self::CARD.name, choose, is_named, unanswered).await
+        args.start_stopped(ctx, Self::SPEC.name, choose, is_named, unanswered).await
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let members = order_members(view, args.members.as_deref())?;
-        let mut plan = ChangePlan::new(Self::CARD.name, view);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view);
         for member in members {
             let (id, name) = (member.member.id, member.member.name.clone());
             if !view.hosting.can_control(&name) {

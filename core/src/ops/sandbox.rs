@@ -5,7 +5,7 @@ use std::pin::pin;
 use crate::ops::prelude::*;
 use crate::sandbox::{Breakage, MemberRow, Sandbox, SandboxMemberName, SandboxName, SandboxOptions};
 
-const ON_SANDBOX: OperationCard = OperationCard { target: OperationTarget::Nothing, ..changes(Capability::Sandbox) };
+const ON_SANDBOX: OperationSpec = OperationSpec { target: OperationTarget::Nothing, ..changes(Capability::Sandbox) };
 
 args! {
     pub struct StartArgs() {
@@ -27,7 +27,7 @@ args! {
 pub(crate) struct SandboxStart;
 
 impl Operation for SandboxStart {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox start",
         summary: "Start a local test cluster.",
         details: "The cluster consists of real etcd processes. The members are named infra1, infra2 and so on, and \
@@ -78,7 +78,7 @@ args! {
 pub(crate) struct SandboxList;
 
 impl Operation for SandboxList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox list",
         summary: "List local test clusters and their members.",
         details: "The list shows the state of the processes only. To check whether the members serve, run `health` \
@@ -119,7 +119,7 @@ args! {
 pub(crate) struct SandboxStop;
 
 impl Operation for SandboxStop {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox stop",
         summary: "Stop a test cluster or one of its members.",
         details: "Without a member, the processes are killed, and the folder with data, certificates and logs is \
@@ -158,7 +158,7 @@ args! {
 pub(crate) struct SandboxKill;
 
 impl Operation for SandboxKill {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox kill",
         summary: "Kill a member with SIGKILL.",
         details: "This simulates a power failure. The data stay. To start the member again, use `sandbox restart`.",
@@ -177,7 +177,7 @@ impl Operation for SandboxKill {
 pub(crate) struct SandboxPause;
 
 impl Operation for SandboxPause {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox pause",
         summary: "Suspend a member's process.",
         details: "A suspended member keeps its connections but answers nothing, like a member with a frozen disk or \
@@ -197,7 +197,7 @@ impl Operation for SandboxPause {
 pub(crate) struct SandboxResume;
 
 impl Operation for SandboxResume {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox resume",
         summary: "Resume a suspended member.",
         search: &["continue", "unfreeze", "SIGCONT"],
@@ -229,7 +229,7 @@ args! {
 pub(crate) struct SandboxRestart;
 
 impl Operation for SandboxRestart {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox restart",
         summary: "Restart members of a test cluster.",
         details: "The members keep their flags. Members that are down are started. A member serves only with a \
@@ -274,7 +274,7 @@ record! {
 pub(crate) struct SandboxWipe;
 
 impl Operation for SandboxWipe {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox wipe",
         summary: "Archive a member's data dir so that it starts empty.",
         details: "The member must be down. Nothing is deleted: the old data dir stays next to the new one, with the \
@@ -315,7 +315,7 @@ args! {
 pub(crate) struct SandboxJoin;
 
 impl Operation for SandboxJoin {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox join",
         summary: "Start a member that was added with `member add`.",
         details: "The member starts with the cluster state existing. It is either new, or was removed and added \
@@ -356,7 +356,7 @@ args! {
 pub(crate) struct SandboxBreak;
 
 impl Operation for SandboxBreak {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "sandbox break",
         summary: "Corrupt or remove a member's data, for practice.",
         details: "The member cannot start afterwards. With stale-data, 100 keys are written below etcdsh-sandbox/, \

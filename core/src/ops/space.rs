@@ -31,7 +31,7 @@ args! {
 pub(crate) struct SpaceRecover;
 
 impl ClusterChange for SpaceRecover {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "space recover",
         summary: "Recover a cluster that exceeded its space quota.",
         details: "The command first shows what uses the space and saves a snapshot. It then compacts the key history \
@@ -91,7 +91,7 @@ impl ClusterChange for SpaceRecover {
         let sizes =
             alarmed.clone().filter_map(|alarm| view.get(alarm.member_id)?.known_status().map(|status| status.db_size));
         let quota = args.quota.map(|quota| quota.0).or_else(|| sizes.min());
-        let mut plan = ChangePlan::new(Self::CARD.name, view)
+        let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", revision)
             .with_resume_argument("at", Value::Null)
             .with_resume_argument("quota", quota.map_or(Value::Null, Value::Size))

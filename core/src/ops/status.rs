@@ -3,10 +3,12 @@
 use futures_util::future::join_all;
 
 use super::prelude::*;
-use crate::change::judge::checks::run_checks;
-use crate::change::judge::facts::{ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports};
-use crate::change::judge::finding::ClusterFinding;
-use crate::change::judge::{describe_failure, describe_problem, judge_with_findings};
+use crate::change::diagnosis::checks::run_checks;
+use crate::change::diagnosis::facts::{
+    ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
+};
+use crate::change::diagnosis::finding::ClusterFinding;
+use crate::change::diagnosis::{assess_with_findings, describe_failure, describe_problem};
 use crate::change::observe::compare_statuses;
 use crate::change::observe_servers;
 use crate::change::report::{QuorumReport, QuorumVerdict};
@@ -64,12 +66,12 @@ record! {
 pub(crate) struct StatusOperation;
 
 impl Operation for StatusOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "status",
         summary: "Show version, database size and raft state of each member.",
         details: "Members that do not answer are listed first, with an error. If the endpoints reach only a learner or \
                   a gRPC proxy, only the member behind them is listed, without a name.",
-        many: on_many(ClusterPace::AtOnce, &[]),
+        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
         examples: &[example!("Show the status of every member")],
         ..READS
@@ -153,7 +155,7 @@ record! {
 pub(crate) struct HealthOperation;
 
 impl Operation for HealthOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "health",
         summary: "Check whether each member responds and serves reads.",
         details: "A voter is healthy if it serves linearizable reads, has a leader and has no alarm. A learner is \
@@ -165,7 +167,7 @@ impl Operation for HealthOperation {
                   hang cost one timeout in total. If the \
                   profile configures `hosts`, the logs of members that are down are read for the reason. `quorum` \
                   shows what the result means for the cluster.",
-        many: on_many(ClusterPace::AtOnce, &[]),
+        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
         examples: &[example!("Check every member"), example!("Check many clusters at once", profiles = "prod-*")],
         ..READS
@@ -183,7 +185,7 @@ impl Operation for HealthOperation {
         ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
         // Causes are only looked for if something is wrong. A member that hangs would cost its time again.
-        let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.judge_member(m) == verdict);
+        let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.assess_member(m) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
             gather_ports(ctx, &view).await?
         } else {
@@ -215,7 +217,7 @@ fn build_health_row(
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
         endpoint: member.endpoint.clone(),
-        verdict: judge_with_findings(view, member, findings),
+        verdict: assess_with_findings(view, member, findings),
         reachable: member.known_status().is_some(),
         serializable: matches!(member.serializable, Some(Ok(()))),
         linearizable: matches!(member.linearizable, Some(Ok(()))),
@@ -231,14 +233,14 @@ fn build_health_row(
 pub(crate) struct QuorumOperation;
 
 impl Operation for QuorumOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "quorum",
         summary: "Show whether the cluster has quorum and how many failures it tolerates.",
         details: "The verdict is healthy if all members are healthy, and degraded if some are not. It is no_quorum \
                   if no voter serves a linearizable read. A voter that serves one proves that there is a quorum, \
                   even if this machine reaches no other. Members with a link to it count as healthy then. A member \
                   that was added but has not started counts as a missing voter, unless it is a learner.",
-        many: on_many(ClusterPace::AtOnce, &[]),
+        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         examples: &[example!("Check the quorum")],
         ..READS

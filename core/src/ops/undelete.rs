@@ -33,7 +33,7 @@ args! {
 pub(crate) struct UndeleteOperation;
 
 impl ClusterChange for UndeleteOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "undelete",
         summary: "Restore deleted keys, or copy keys from a snapshot of another cluster.",
         details: "The values come from etcd's history, or from a snapshot if the history is compacted. Only keys that \
@@ -104,7 +104,7 @@ impl ClusterChange for UndeleteOperation {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not counted"))?;
         let (source, without_lease) = (choose_source(&args)?, args.without_lease);
         let keys = select_keys(args.key, args.prefix)?;
-        let mut plan = ChangePlan::new(Self::CARD.name, view)
+        let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", args.revision.map_or(Value::Null, Value::Int))
             .with_resume_argument("at", Value::Null);
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, Some(source.to_arguments()))?);

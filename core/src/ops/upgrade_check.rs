@@ -7,10 +7,10 @@ use ReleaseSeverity::{Error, Warning};
 use futures_util::future::{join, join_all};
 
 use super::prelude::*;
-use crate::change::judge::FindingCode as Code;
-use crate::change::judge::checks::run_checks;
-use crate::change::judge::facts::{ClusterFacts, gather_ports_and_hosts};
-use crate::change::judge::finding::ClusterFinding;
+use crate::change::diagnosis::FindingCode as Code;
+use crate::change::diagnosis::checks::run_checks;
+use crate::change::diagnosis::facts::{ClusterFacts, gather_ports_and_hosts};
+use crate::change::diagnosis::finding::ClusterFinding;
 use crate::change::observe::compare_statuses;
 use crate::file::StagingDir;
 use crate::format::snap::SnapFile;
@@ -55,7 +55,7 @@ record! {
 pub(crate) struct UpgradeCheck;
 
 impl Operation for UpgradeCheck {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "cluster upgrade-check",
         summary: "Check whether the cluster can be upgraded to a version.",
         details: "Nothing is changed. etcd supports upgrades by one minor version at a time, and some need a minimum \
@@ -63,7 +63,7 @@ impl Operation for UpgradeCheck {
                   and each finding names its source. If the profile configures `hosts`, the settings of the members \
                   and their leftovers of the v2 API are checked too. Otherwise the findings say what was not \
                   checked.",
-        many: on_many(ClusterPace::AtOnce, &[]),
+        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["preflight", "version", "compatible", "minor", "skew", "release"],
         examples: &[
             example!("Check before the next minor version"),
@@ -425,8 +425,8 @@ async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version)
 async fn inspect_wal(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<V2Leftovers> {
     let copy = StagingDir::create_beside(&ctx.caller_dirs().state.join("upgrade-check").join(host.member_name()))?;
     host.copy_wal(ctx, copy.path()).await?;
-    let folder = copy.path().to_owned();
-    let read = tokio::task::spawn_blocking(move || read_leftovers(&folder)).await;
+    let directory = copy.path().to_owned();
+    let read = tokio::task::spawn_blocking(move || read_leftovers(&directory)).await;
     Ok(read.map_err(crate::Error::internal)??)
 }
 
@@ -524,13 +524,13 @@ struct V2Leftovers {
 }
 
 /// Reads the newest `.snap` file in a folder, if there is one, and the WAL entries after it.
-fn read_leftovers(folder: &Path) -> Result<V2Leftovers, StorageError> {
-    let files = std::fs::read_dir(folder.join("snap")).into_iter().flatten().flatten();
+fn read_leftovers(directory: &Path) -> Result<V2Leftovers, StorageError> {
+    let files = std::fs::read_dir(directory.join("snap")).into_iter().flatten().flatten();
     let snap = files.map(|file| file.path()).max().map(|path| SnapFile::read(&path)).transpose()?;
     let store = snap.as_ref().map(|snap| V2Store::parse(&snap.store)).transpose();
     let store = store.map_err(|error| StorageError::new(FileLocation::default(), error))?.unwrap_or_default();
     let has_v2_form = |data: &[u8]| request_name(data).starts_with("v2");
-    let entries = collect_entries(&folder.join("wal"), snap.map_or(0, |snap| snap.index), |entry| {
+    let entries = collect_entries(&directory.join("wal"), snap.map_or(0, |snap| snap.index), |entry| {
         (entry.kind == EntryKind::Normal && has_v2_form(entry.data)).then(|| is_v2_user_request(entry))
     })?;
     let requests = entries.iter().filter(|(_, is_of_user)| *is_of_user).count();

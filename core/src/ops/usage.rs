@@ -57,14 +57,14 @@ record! {
 pub(crate) struct UsageOperation;
 
 impl Operation for UsageOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "usage",
         summary: "Show disk usage by key prefix.",
         details: "The largest prefix comes first. For a cluster, all keys and values are read at one revision. A \
                   cluster does not return older revisions, so their columns are filled only for a file, passed as \
                   `--db`. Sizes are those of the stored rows. They do not include free pages, which `defrag` \
                   releases. For a cluster, the growth since the last look is shown; the sizes of a look are kept on this machine. The command takes about one kilobyte of memory per prefix, for 100000 prefixes at most.",
-        many: on_many(ClusterPace::FewAtOnce, &[]),
+        many: on_multiple_clusters(ClusterPace::FewAtOnce, &[]),
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],

@@ -44,7 +44,7 @@ impl UserRow {
 pub struct UserList;
 
 impl Operation for UserList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user list",
         summary: "List users and their roles.",
         details: "Passwords and their hashes are never shown. Users can exist while authentication is disabled.",
@@ -92,7 +92,7 @@ args! {
 pub struct UserAdd;
 
 impl ClusterChange for UserAdd {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user add",
         summary: "Add a user.",
         details: "The password is never an argument, and is not stored on this machine. To resume an interrupted run, enter it \
@@ -133,7 +133,7 @@ impl ClusterChange for UserAdd {
             false => format!("it may do nothing before `user grant {} ROLE`", quote_argument(&name)),
         };
         let action = AccessChange::AddUser { user: name, no_password };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
 }
 
@@ -150,7 +150,7 @@ args! {
 pub struct UserPassword;
 
 impl ClusterChange for UserPassword {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user password",
         summary: "Set the password of a user.",
         details: "Programs that use the old password cannot log in any more. The password is never an argument, and is not \
@@ -195,7 +195,7 @@ impl ClusterChange for UserPassword {
             _ => "programs that use the old password cannot log in any more",
         };
         let action = AccessChange::SetUserPassword { user: name };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
 }
 
@@ -209,7 +209,7 @@ args! {
 pub struct UserDelete;
 
 impl ClusterChange for UserDelete {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user delete",
         summary: "Delete a user.",
         details: "Programs that use it lose their access at once. The user of this connection is not deleted, and neither is \
@@ -234,7 +234,7 @@ impl ClusterChange for UserDelete {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
         let action = AccessChange::DeleteUser { user: name };
-        let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
         Ok(plan.with_access_refusals(access))
     }
 }
@@ -251,7 +251,7 @@ args! {
 pub(crate) struct UserGrant;
 
 impl ClusterChange for UserGrant {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user grant",
         summary: "Grant a role to a user.",
         search: &["etcdctl", "grant-role", "auth", "permission", "rbac", "add"],
@@ -272,7 +272,7 @@ impl ClusterChange for UserGrant {
         access.check_role(&role)?;
         let reason = if role == ROOT { "it then has full access to the cluster" } else { "requested" };
         let action = AccessChange::GrantUserRole { user: name, role };
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(action, reason))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
 }
 
@@ -288,7 +288,7 @@ args! {
 pub(crate) struct UserRevoke;
 
 impl ClusterChange for UserRevoke {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "user revoke",
         summary: "Revoke a role from a user.",
         details: "The user keeps the permissions of its other roles.",
@@ -313,7 +313,7 @@ impl ClusterChange for UserRevoke {
         access.check_user(&name)?;
         access.check_role(&role)?;
         let action = AccessChange::RevokeUserRole { user: name, role };
-        let plan = ChangePlan::new(Self::CARD.name, view).with_step(action, "requested");
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
         Ok(plan.with_access_refusals(access))
     }
 }

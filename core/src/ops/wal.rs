@@ -101,7 +101,7 @@ record! {
 pub(crate) struct WalList;
 
 impl Operation for WalList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "wal list",
         summary: "Show the entries of a member's WAL.",
         details: "The report contains entries by kind, raft state, snapshots and damage. The WAL is only read, and \
@@ -115,10 +115,10 @@ impl Operation for WalList {
     type Args = Args;
     type Report = WalReport;
 
-    async fn run(_: &CallContext<'_>, Args { folder }: Args) -> Result<WalReport> {
-        let wal = [folder.join("member/wal"), folder.join("wal"), folder.clone()];
-        let Some(wal) = wal.into_iter().find(|folder| folder.is_dir()) else {
-            return Err(NotAFolder { is_there: folder.exists(), path: folder }.into());
+    async fn run(_: &CallContext<'_>, Args { folder: directory }: Args) -> Result<WalReport> {
+        let wal = [directory.join("member/wal"), directory.join("wal"), directory.clone()];
+        let Some(wal) = wal.into_iter().find(|directory| directory.is_dir()) else {
+            return Err(NotADirectory { is_there: directory.exists(), path: directory }.into());
         };
         let read = wal.clone();
         let summary = tokio::task::spawn_blocking(move || summarize_wal(&read)).await.map_err(Error::internal)?;
@@ -131,12 +131,12 @@ impl Operation for WalList {
 #[error("{} {}", path.display(), if *is_there { "is a file, not a folder" } else { "does not exist" })]
 #[info(code = "not_a_folder", argument = "folder")]
 #[help("pass the data dir of a member, or its WAL dir")]
-struct NotAFolder {
+struct NotADirectory {
     path: PathBuf,
     is_there: bool,
 }
 
-fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
+fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
     let WalSummary { metadata, hard_state, last_term, .. } = summary;
     let list_kinds = |of: &std::collections::BTreeMap<&'static str, RecordUsage>| {
         let mut kinds: Vec<_> = of
@@ -168,7 +168,7 @@ fn build_wal_report(folder: &Path, summary: &WalSummary) -> WalReport {
         message: problem.error_kind().to_string(),
     });
     WalReport {
-        path: folder.to_string_lossy().into_owned(),
+        path: directory.to_string_lossy().into_owned(),
         member_id: metadata.map(|metadata| metadata.member),
         cluster_id: metadata.map(|metadata| metadata.cluster),
         first_index: summary.first.map(to_signed),
@@ -196,8 +196,8 @@ mod tests {
     use crate::tests::summarize_errors;
 
     #[test]
-    fn missing_folder_and_file_are_rejected() {
-        let errors = [true, false].map(|is_there| Error::from(NotAFolder { path: "/d/0.wal".into(), is_there }));
+    fn missing_directory_and_file_are_rejected() {
+        let errors = [true, false].map(|is_there| Error::from(NotADirectory { path: "/d/0.wal".into(), is_there }));
         assert_ne!(errors[0].to_string(), errors[1].to_string());
         insta::assert_snapshot!(summarize_errors(errors), @"
         not_a_folder (folder): /d/0.wal

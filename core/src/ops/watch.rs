@@ -74,7 +74,7 @@ impl From<KeyChange> for WatchRow {
 pub(crate) struct WatchOperation;
 
 impl Operation for WatchOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "watch",
         summary: "Watch a key or a prefix, and return each change at once.",
         details: "Each change is returned once and in order, also if members restart or fail meanwhile: the watch then \

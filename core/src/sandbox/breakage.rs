@@ -12,7 +12,7 @@ use super::Sandbox;
 use super::error::{SandboxError, io_error, with_state_left};
 use super::session::LockedSandbox;
 use super::state::data_dir;
-use super::state::{copy_folder, delete_path};
+use super::state::{copy_dir, delete_path};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::rpc::{Cluster, ReadConsistency};
@@ -55,19 +55,19 @@ impl Sandbox {
         let others =
             self.unless_cancelled(session.others_with_quorum(name)).await.map_err(with_state_left(untouched))?;
         let half_way = || format!("{name} may be damaged; check its state with `sandbox list`");
-        session.damage_member(name, breakage, &others).await.map_err(with_state_left(half_way))?;
+        session.corrupt_member(name, breakage, &others).await.map_err(with_state_left(half_way))?;
         self.member(name)?.to_row()
     }
 }
 
 impl LockedSandbox<'_> {
-    async fn damage_member(&mut self, name: &str, breakage: Breakage, others: &[Endpoint]) -> Result<()> {
+    async fn corrupt_member(&mut self, name: &str, breakage: Breakage, others: &[Endpoint]) -> Result<()> {
         if breakage == Breakage::StaleData {
             return self.make_stale(name, others).await;
         }
         self.stop_members(&[name.to_owned()]).await?;
         if breakage == Breakage::BadDisk {
-            damage_database(&data_dir(&self.sandbox.folder, name).join("member/snap/db"))?;
+            corrupt_database(&data_dir(&self.sandbox.directory, name).join("member/snap/db"))?;
         } else {
             self.archive_data_dir(name)?;
         }
@@ -105,8 +105,8 @@ impl LockedSandbox<'_> {
     /// The leader knows which log entries the member has confirmed, and asks it to commit them. The old copy lacks these entries.
     async fn make_stale(&mut self, name: &str, others: &[Endpoint]) -> Result<()> {
         let names = [name.to_owned()];
-        let dir = data_dir(&self.sandbox.folder, name);
-        let old = self.sandbox.folder.join(format!("{name}.data.old"));
+        let dir = data_dir(&self.sandbox.directory, name);
+        let old = self.sandbox.directory.join(format!("{name}.data.old"));
         self.stop_members(&names).await?;
         delete_path(&old)?;
         copy_data_dir(&dir, &old).await?;
@@ -165,11 +165,11 @@ fn survived_error(name: &str, breakage: Breakage) -> SandboxError {
 /// Copies a data dir on a blocking thread: it may be large.
 async fn copy_data_dir(from: &std::path::Path, to: &std::path::Path) -> Result<()> {
     let (from, to): (PathBuf, PathBuf) = (from.to_owned(), to.to_owned());
-    let copied = tokio::task::spawn_blocking(move || copy_folder(&from, &to)).await;
+    let copied = tokio::task::spawn_blocking(move || copy_dir(&from, &to)).await;
     Ok(copied.map_err(Error::internal)??)
 }
 
-fn damage_database(db: &std::path::Path) -> Result<(), SandboxError> {
+fn corrupt_database(db: &std::path::Path) -> Result<(), SandboxError> {
     let write = || OpenOptions::new().write(true).open(db)?.write_all(&vec![0xa5; DAMAGE]);
     write().map_err(io_error(format!("damage {}", db.display())))
 }

@@ -32,7 +32,7 @@ use crate::profile::is_valid_sandbox_name;
 use crate::wait::WaitingCall;
 use error::io_error;
 use session::LockedSandbox;
-use state::{SandboxLock, SandboxState, delete_path, make_folder, rename_path};
+use state::{SandboxLock, SandboxState, delete_path, make_dir, rename_path};
 
 pub use breakage::Breakage;
 pub use error::SandboxError;
@@ -45,8 +45,8 @@ const DEFAULT_NAME: &str = "sandbox";
 #[derive(Debug, Clone)]
 pub struct Sandbox {
     name: String,
-    folder: PathBuf,
-    places: CallerDirs,
+    directory: PathBuf,
+    dirs: CallerDirs,
     cancel: CancellationToken,
     /// Receives progress events, if a call listens.
     events: Option<UnboundedSender<OperationEvent>>,
@@ -54,24 +54,24 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Returns a handle to a sandbox, which need not exist.
-    pub fn with_name(places: &CallerDirs, name: &str) -> Result<Self> {
+    pub fn with_name(dirs: &CallerDirs, name: &str) -> Result<Self> {
         if !is_valid_sandbox_name(name) {
             let problem = format!("is {name:?}, which cannot be the name of a folder");
             return Err(BadArgument::invalid("name", problem, "use letters, digits, '-', '_' and '.'").into());
         }
-        let folder = places.sandbox_dir().join(name);
+        let directory = dirs.sandbox_dir().join(name);
         Ok(Sandbox {
             name: name.to_owned(),
-            folder,
-            places: places.clone(),
+            directory,
+            dirs: dirs.clone(),
             cancel: CancellationToken::new(),
             events: None,
         })
     }
 
     /// Opens an existing sandbox.
-    pub fn open(places: &CallerDirs, name: &str) -> Result<Self> {
-        let sandbox = Sandbox::with_name(places, name)?;
+    pub fn open(dirs: &CallerDirs, name: &str) -> Result<Self> {
+        let sandbox = Sandbox::with_name(dirs, name)?;
         sandbox.load_state()?;
         Ok(sandbox)
     }
@@ -80,8 +80,8 @@ impl Sandbox {
     ///
     /// # Errors
     /// The name is in use, no etcd was found, or a member exited. No process is left running then.
-    pub async fn start(places: &CallerDirs, name: &str, options: SandboxOptions) -> Result<Self> {
-        let sandbox = Sandbox::with_name(places, name)?;
+    pub async fn start(dirs: &CallerDirs, name: &str, options: SandboxOptions) -> Result<Self> {
+        let sandbox = Sandbox::with_name(dirs, name)?;
         sandbox.start_cluster(&options).await?;
         Ok(sandbox)
     }
@@ -101,8 +101,8 @@ impl Sandbox {
     }
 
     /// Returns the names of all sandboxes, sorted.
-    pub fn list_names(places: &CallerDirs) -> Vec<String> {
-        let entries = std::fs::read_dir(places.sandbox_dir()).into_iter().flatten().flatten();
+    pub fn list_names(dirs: &CallerDirs) -> Vec<String> {
+        let entries = std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten();
         let with_state = entries.filter(|entry| entry.path().join(state::STATE_FILE).is_file());
         let mut names: Vec<_> = with_state.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
         names.sort();
@@ -110,8 +110,8 @@ impl Sandbox {
     }
 
     /// Returns the version of the etcd that a sandbox would run with this option.
-    pub(crate) fn version_of(places: &CallerDirs, etcd: Option<&str>) -> Result<String> {
-        Ok(process::find_etcd(etcd, places)?.version)
+    pub(crate) fn version_of(dirs: &CallerDirs, etcd: Option<&str>) -> Result<String> {
+        Ok(process::find_etcd(etcd, dirs)?.version)
     }
 
     /// Returns the sandbox's name, which is also the name of its profile.
@@ -119,13 +119,13 @@ impl Sandbox {
         &self.name
     }
 
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the path of a member's data dir, which need not exist.
     pub(crate) fn data_dir_of(&self, member: &str) -> PathBuf {
-        state::data_dir(&self.folder, member)
+        state::data_dir(&self.directory, member)
     }
 
     pub fn members(&self) -> Result<Vec<MemberHandle>> {
@@ -148,12 +148,12 @@ impl Sandbox {
     /// # Errors
     /// A process could not be stopped, or a file could not be deleted.
     pub async fn stop(&self, keep: bool) -> Result<Vec<MemberRow>> {
-        if !self.folder.exists() {
+        if !self.directory.exists() {
             return Ok(Vec::new());
         }
         let lock = self.acquire_lock().await?;
-        if SandboxState::load(&self.folder)?.is_none() {
-            state::delete_path(&self.folder)?;
+        if SandboxState::load(&self.directory)?.is_none() {
+            state::delete_path(&self.directory)?;
             return Ok(Vec::new());
         }
         let mut session = LockedSandbox::new(self, lock)?;
@@ -165,7 +165,7 @@ impl Sandbox {
         session.stop_members(&names).await?;
         let rows = self.member_rows()?;
         if !keep {
-            state::delete_path(&self.folder)?;
+            state::delete_path(&self.directory)?;
         }
         Ok(rows)
     }
@@ -193,7 +193,7 @@ impl Sandbox {
 
     /// Sets the etcd for the next start of one member, or of all.
     pub(crate) async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
-        let program = process::find_etcd(Some(wanted), &self.places)?;
+        let program = process::find_etcd(Some(wanted), &self.dirs)?;
         let mut session = self.lock_and_load().await?;
         for name in member.map_or_else(|| session.member_names(), |name| vec![name.to_owned()]) {
             session.update_member(&name, |member| member.etcd = program.clone())?;
@@ -207,9 +207,9 @@ impl Sandbox {
     }
 
     fn load_state(&self) -> Result<SandboxState, SandboxError> {
-        SandboxState::load(&self.folder)?.ok_or_else(|| SandboxError::NotFound {
+        SandboxState::load(&self.directory)?.ok_or_else(|| SandboxError::NotFound {
             name: self.name.clone(),
-            known: Sandbox::list_names(&self.places).join(", "),
+            known: Sandbox::list_names(&self.dirs).join(", "),
         })
     }
 
@@ -401,12 +401,12 @@ impl EphemeralSandbox {
     ///
     /// # Errors
     /// The folder of the sandboxes is not writable.
-    pub(crate) async fn new(places: &CallerDirs) -> Result<(Self, Vec<String>)> {
-        make_folder(&places.sandbox_dir())?;
-        let deleted = delete_leftovers(places).await;
+    pub(crate) async fn new(dirs: &CallerDirs) -> Result<(Self, Vec<String>)> {
+        make_dir(&dirs.sandbox_dir())?;
+        let deleted = delete_leftovers(dirs).await;
         let name = format!("drill-{:08x}", crate::random::random_number() & 0xffff_ffff);
-        let sandbox = Sandbox::with_name(places, &name)?;
-        let alive = places.sandbox_dir().join(format!(".{name}{ALIVE}"));
+        let sandbox = Sandbox::with_name(dirs, &name)?;
+        let alive = dirs.sandbox_dir().join(format!(".{name}{ALIVE}"));
         let part = alive.with_extension("part");
         let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
         let lock = opened.map_err(io_error(format!("write {}", part.display())))?;
@@ -436,8 +436,8 @@ impl Drop for EphemeralSandbox {
         if !self.ended {
             // The call was aborted, and `drop` cannot wait.
             self.sandbox.kill_now();
-            let _ = delete_path(&self.sandbox.folder);
-            let _ = SandboxLock::delete_lock_file(&self.sandbox.folder);
+            let _ = delete_path(&self.sandbox.directory);
+            let _ = SandboxLock::delete_lock_file(&self.sandbox.directory);
             let _ = delete_path(&self.alive);
         }
     }
@@ -445,16 +445,16 @@ impl Drop for EphemeralSandbox {
 
 async fn delete_sandbox(sandbox: &Sandbox) -> Result<()> {
     sandbox.stop(false).await?;
-    Ok(SandboxLock::delete_lock_file(&sandbox.folder)?)
+    Ok(SandboxLock::delete_lock_file(&sandbox.directory)?)
 }
 
 /// Deletes the sandboxes of killed calls. The next call retries those that cannot be deleted.
-async fn delete_leftovers(places: &CallerDirs) -> Vec<String> {
+async fn delete_leftovers(dirs: &CallerDirs) -> Vec<String> {
     let mut deleted = Vec::new();
-    for entry in std::fs::read_dir(places.sandbox_dir()).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten() {
         let file = entry.file_name().to_string_lossy().into_owned();
         let Some(name) = file.strip_prefix('.').and_then(|name| name.strip_suffix(ALIVE)) else { continue };
-        let (Ok(sandbox), Ok(lock)) = (Sandbox::with_name(places, name), File::open(entry.path())) else { continue };
+        let (Ok(sandbox), Ok(lock)) = (Sandbox::with_name(dirs, name), File::open(entry.path())) else { continue };
         if lock.try_lock().is_ok() && delete_sandbox(&sandbox).await.is_ok() && delete_path(&entry.path()).is_ok() {
             deleted.push(name.to_owned());
         }

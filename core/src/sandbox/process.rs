@@ -171,17 +171,17 @@ impl EtcdBinary {
 
 /// Finds an etcd binary by path or version. `3.5` selects the newest 3.5. Without `wanted`, returns the newest 3.6, or else the
 /// newest version.
-pub(super) fn find_etcd(wanted: Option<&str>, places: &CallerDirs) -> Result<EtcdBinary, SandboxError> {
+pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdBinary, SandboxError> {
     if wanted.is_some_and(|wanted| wanted.trim().is_empty()) {
         return Err(SandboxError::EtcdEmpty);
     }
     if let Some(path) = wanted.filter(|wanted| wanted.contains('/')) {
-        let path = places.absolute_path(path);
+        let path = dirs.absolute_path(path);
         return identify_binary(if path.is_dir() { path.join("etcd") } else { path });
     }
     // The folders are sorted by preference, so the first binary of a version is kept.
     let mut found: Vec<EtcdBinary> = Vec::new();
-    for etcd in places.etcd.iter().flat_map(|folder| find_in_folder(folder)) {
+    for etcd in dirs.etcd.iter().flat_map(|directory| find_in_dir(directory)) {
         if !found.iter().any(|known| known.version == etcd.version) {
             found.push(etcd);
         }
@@ -201,12 +201,12 @@ pub(super) fn find_etcd(wanted: Option<&str>, places: &CallerDirs) -> Result<Etc
     }
 }
 
-fn find_in_folder(folder: &Path) -> Vec<EtcdBinary> {
+fn find_in_dir(directory: &Path) -> Vec<EtcdBinary> {
     let mut found = Vec::new();
-    let own = folder.join("etcd");
+    let own = directory.join("etcd");
     // A binary that cannot run, for example one for another architecture, is skipped.
     found.extend(own.is_file().then(|| identify_binary(own).ok()).flatten());
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let version = entry.file_name().to_string_lossy().trim_start_matches('v').to_owned();
         let path = entry.path().join("etcd");
         if parse_version_numbers(&version).len() == 3 && path.is_file() {
@@ -382,9 +382,9 @@ mod tests {
         assert_eq!(process.condition(), ProcessCondition::Ended(None));
     }
 
-    fn fake(folder: &Path, version: &str) {
-        std::fs::create_dir_all(folder).unwrap();
-        let path = folder.join("etcd");
+    fn fake(directory: &Path, version: &str) {
+        std::fs::create_dir_all(directory).unwrap();
+        let path = directory.join("etcd");
         std::fs::write(&path, format!("#!/bin/sh\necho 'etcd Version: {version}'\n")).unwrap();
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -404,11 +404,11 @@ mod tests {
             fake(&cache.join(version), version);
         }
         fake(&home.path().join("bin"), "3.6.9");
-        let mut places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-        places.etcd = vec![home.path().join("bin"), home.path().join("missing"), cache];
+        let mut dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        dirs.etcd = vec![home.path().join("bin"), home.path().join("missing"), cache];
         // The error lists the versions that were found.
         let describe = |error: SandboxError| (error.code(), extract_data(&error.to_string()));
-        let found = find_etcd(wanted, &places).map(|etcd| etcd.version).map_err(describe);
+        let found = find_etcd(wanted, &dirs).map(|etcd| etcd.version).map_err(describe);
         assert_eq!(found, expected.map(str::to_owned).map_err(|(code, versions)| (code, versions.to_owned())));
     }
 
@@ -416,10 +416,10 @@ mod tests {
     fn binary_is_found_by_path() {
         let home = tempfile::tempdir().unwrap();
         fake(home.path(), "3.4.23");
-        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-        assert_eq!(find_etcd(Some("./etcd"), &places).unwrap().version, "3.4.23");
-        assert_eq!(find_etcd(Some("./"), &places).unwrap().version, "3.4.23");
-        let error = find_etcd(Some("/bin/true"), &places).unwrap_err();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        assert_eq!(find_etcd(Some("./etcd"), &dirs).unwrap().version, "3.4.23");
+        assert_eq!(find_etcd(Some("./"), &dirs).unwrap().version, "3.4.23");
+        let error = find_etcd(Some("/bin/true"), &dirs).unwrap_err();
         assert!(matches!(error, SandboxError::EtcdUnusable { .. }), "{error}");
     }
 

@@ -30,7 +30,7 @@ impl Sandbox {
     /// Locks the sandbox, and waits for other commands.
     pub(super) async fn acquire_lock(&self) -> Result<SandboxLock> {
         let try_lock = async || {
-            Ok(match SandboxLock::try_acquire(&self.folder)? {
+            Ok(match SandboxLock::try_acquire(&self.directory)? {
                 Some(lock) => WaitStatus::Ready(lock),
                 None => WaitStatus::NotYet("another command is changing it".to_owned()),
             })
@@ -56,7 +56,7 @@ impl<'a> LockedSandbox<'a> {
     }
 
     pub(super) fn save_state(&self) -> Result<(), SandboxError> {
-        self.state.save(&self.sandbox.folder)
+        self.state.save(&self.sandbox.directory)
     }
 
     pub(super) fn member_names(&self) -> Vec<String> {
@@ -86,11 +86,11 @@ impl<'a> LockedSandbox<'a> {
 
     /// Starts the process of a stopped member, with further flags for this start.
     pub(super) fn spawn_member_with(&mut self, name: &str, more: &[String]) -> Result<(), SandboxError> {
-        let folder = &self.sandbox.folder;
+        let directory = &self.sandbox.directory;
         let member = self.member(name)?;
-        let log = open_log(&log_path(folder, name))?;
+        let log = open_log(&log_path(directory, name))?;
         let log_from = log.metadata().map_err(io_error("read the size of the log"))?.len();
-        let mut flags = self.state.etcd_flags(folder, member);
+        let mut flags = self.state.etcd_flags(directory, member);
         flags.extend_from_slice(more);
         let (program, detached) = (member.etcd.path.clone(), self.state.detached);
         let record = |process| {
@@ -159,7 +159,7 @@ impl<'a> LockedSandbox<'a> {
     /// Archives a member's data dir under a new name, and returns it, or none if there was no data dir.
     pub(super) fn archive_data_dir(&self, name: &str) -> Result<Option<PathBuf>, SandboxError> {
         self.check_stopped(name)?;
-        let dir = data_dir(&self.sandbox.folder, name);
+        let dir = data_dir(&self.sandbox.directory, name);
         if !dir.exists() {
             return Ok(None);
         }
@@ -285,11 +285,11 @@ impl MemberHandle {
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        data_dir(&self.sandbox.folder, &self.name)
+        data_dir(&self.sandbox.directory, &self.name)
     }
 
     pub fn log_path(&self) -> PathBuf {
-        log_path(&self.sandbox.folder, &self.name)
+        log_path(&self.sandbox.directory, &self.name)
     }
 
     /// Returns the last lines that its last process has logged.

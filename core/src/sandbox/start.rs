@@ -12,7 +12,7 @@ use super::error::{SandboxError, io_error, members_were, with_state_left};
 use super::process::{self, find_etcd};
 use super::session::LockedSandbox;
 use super::session::ProcessState;
-use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_folder};
+use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
 use super::{DataSeed, MemberOptions, SandboxOptions, SeedTarget};
 use super::{MemberRow, Sandbox};
 use crate::args::BadArgument;
@@ -32,13 +32,13 @@ impl Sandbox {
         if !(1..=9).contains(&options.members) {
             return Err(BadArgument::invalid("members", "should be from 1 to 9", "3 is the usual number").into());
         }
-        make_folder(&self.places.sandbox_dir())?;
+        make_dir(&self.dirs.sandbox_dir())?;
         for attempt in 1.. {
             let lock = self.acquire_lock().await?;
-            if SandboxState::load(&self.folder)?.is_some() {
+            if SandboxState::load(&self.directory)?.is_some() {
                 return Err(SandboxError::Exists { name: self.name.clone() }.into());
             }
-            delete_path(&self.folder)?;
+            delete_path(&self.directory)?;
             let mut undo = StartRollback(Some(self));
             let nothing = || "nothing was left running".to_owned();
             match self.unless_cancelled(self.start_members(options, lock)).await.map_err(with_state_left(nothing)) {
@@ -55,7 +55,7 @@ impl Sandbox {
 
     async fn start_members(&self, options: &SandboxOptions, lock: SandboxLock) -> Result<()> {
         let (state, mut held) = self.prepare_members(options)?;
-        state.save(&self.folder)?;
+        state.save(&self.directory)?;
         if let Some(seed) = &options.seed {
             self.seed_members(&state, seed).await?;
         }
@@ -83,7 +83,7 @@ impl Sandbox {
             initial_cluster: all.clone(),
             token: state.token.clone(),
             peer_url: peer_url.clone(),
-            data_dir: data_dir(&self.folder, name),
+            data_dir: data_dir(&self.directory, name),
         });
         let writes = targets.map(|target| {
             let seed = seed.clone();
@@ -117,9 +117,9 @@ impl Sandbox {
 
     /// Chooses the settings of all members, and creates their files.
     fn prepare_members(&self, options: &SandboxOptions) -> Result<(SandboxState, Vec<ReservedPort>)> {
-        let etcd = find_etcd(options.etcd.as_deref(), &self.places)?;
-        for folder in ["logs", "ca", "certs"] {
-            make_folder(&self.folder.join(folder))?;
+        let etcd = find_etcd(options.etcd.as_deref(), &self.dirs)?;
+        for directory in ["logs", "ca", "certs"] {
+            make_dir(&self.directory.join(directory))?;
         }
         let mut held = Vec::new();
         let mut take_port = || -> Result<u16> {
@@ -145,7 +145,7 @@ impl Sandbox {
                 advertise_client_url: advertise_client,
                 advertise_peer_url: advertise_peer,
             } = only;
-            let etcd = own.map_or_else(|| Ok(etcd.clone()), |own| find_etcd(Some(&own), &self.places))?;
+            let etcd = own.map_or_else(|| Ok(etcd.clone()), |own| find_etcd(Some(&own), &self.dirs))?;
             let member = StoredMember::new(name, etcd, take_port()?, take_port()?);
             state.members.push(StoredMember { flags, advertise_client, advertise_peer, ..member });
         }
@@ -154,10 +154,10 @@ impl Sandbox {
             member.initial_cluster = all.join(",");
         }
         if options.tls {
-            state::create_ca(&self.folder)?;
-            state::issue_client(&self.folder)?;
+            state::create_ca(&self.directory)?;
+            state::issue_client(&self.directory)?;
             for member in &state.members {
-                state::issue_server(&self.folder, &member.name)?;
+                state::issue_server(&self.directory, &member.name)?;
             }
         }
         Ok((state, held))
@@ -167,7 +167,7 @@ impl Sandbox {
         let members = self.load_state().map(|state| state.members).unwrap_or_default();
         let logs = members
             .iter()
-            .flat_map(|member| process::read_log_lines(&log_path(&self.folder, &member.name), member.log_from));
+            .flat_map(|member| process::read_log_lines(&log_path(&self.directory, &member.name), member.log_from));
         logs.into_iter().any(|line| line.contains("address already in use"))
     }
 }
@@ -183,7 +183,7 @@ impl Drop for StartRollback<'_> {
     fn drop(&mut self) {
         let Some(sandbox) = self.0 else { return };
         sandbox.kill_now();
-        for entry in std::fs::read_dir(&sandbox.folder).into_iter().flatten().flatten() {
+        for entry in std::fs::read_dir(&sandbox.directory).into_iter().flatten().flatten() {
             if entry.file_name() != "logs" {
                 // An error here would hide the error of the start.
                 let _ = delete_path(&entry.path());
@@ -214,7 +214,7 @@ impl Sandbox {
 impl LockedSandbox<'_> {
     fn prepare_join(&self, name: &str, initial_cluster: &str) -> Result<StoredMember> {
         check_member_name(name)?;
-        let dir = data_dir(&self.sandbox.folder, name);
+        let dir = data_dir(&self.sandbox.directory, name);
         if self.state.find_member(name).is_some() {
             self.check_stopped(name)?;
         }
@@ -342,7 +342,7 @@ impl LockedSandbox<'_> {
     /// Saves a member's settings, and issues its certificate.
     fn save_member(&mut self, member: StoredMember) -> Result<()> {
         if self.state.tls {
-            state::issue_server(&self.sandbox.folder, &member.name)?;
+            state::issue_server(&self.sandbox.directory, &member.name)?;
         }
         self.state.members.retain(|known| known.name != member.name);
         self.state.members.push(member);
@@ -476,7 +476,7 @@ impl Sandbox {
 
     /// Returns the error for a member whose process has exited.
     fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
-        let path = state::log_path(&self.folder, &member.name);
+        let path = state::log_path(&self.directory, &member.name);
         let exit_code = member.find_exit_code().filter(|_| member.process.is_some());
         let lines = process::last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
         SandboxError::MemberExited { member: member.name.clone(), exit_code, lines, log: path }

@@ -62,8 +62,8 @@ pub(super) struct StoredMember {
 
 impl SandboxState {
     /// Reads the state of a sandbox, or returns none if the folder has no sandbox.
-    pub(super) fn load(folder: &Path) -> Result<Option<Self>, SandboxError> {
-        let path = folder.join(STATE_FILE);
+    pub(super) fn load(directory: &Path) -> Result<Option<Self>, SandboxError> {
+        let path = directory.join(STATE_FILE);
         if !path.is_file() {
             return Ok(None);
         }
@@ -71,8 +71,8 @@ impl SandboxState {
         state.map(Some).map_err(|source| SandboxError::Unreadable { path, source })
     }
 
-    pub(super) fn save(&self, folder: &Path) -> Result<(), SandboxError> {
-        let path = folder.join(STATE_FILE);
+    pub(super) fn save(&self, directory: &Path) -> Result<(), SandboxError> {
+        let path = directory.join(STATE_FILE);
         let text = serde_json::to_vec_pretty(self);
         let text = text.map_err(|source| SandboxError::Unreadable { path: path.clone(), source })?;
         write_private(&path, &text)
@@ -95,13 +95,13 @@ impl SandboxState {
         member.advertise_peer.clone().unwrap_or_else(|| self.local_url(member.peer_port))
     }
 
-    pub(super) fn etcd_flags(&self, folder: &Path, member: &StoredMember) -> Vec<String> {
+    pub(super) fn etcd_flags(&self, directory: &Path, member: &StoredMember) -> Vec<String> {
         let client_url = self.client_url(member);
-        let locate = |below: &str| folder.join(below).to_string_lossy().into_owned();
+        let locate = |below: &str| directory.join(below).to_string_lossy().into_owned();
         let mut flags = Vec::new();
         let mut add_flag = |name: &str, value: &str| flags.push(format!("--{name}={value}"));
         add_flag("name", &member.name);
-        add_flag("data-dir", &data_dir(folder, &member.name).to_string_lossy());
+        add_flag("data-dir", &data_dir(directory, &member.name).to_string_lossy());
         add_flag("listen-client-urls", &client_url);
         add_flag("advertise-client-urls", member.advertise_client.as_deref().unwrap_or(&client_url));
         add_flag("listen-peer-urls", &self.local_url(member.peer_port));
@@ -161,12 +161,12 @@ impl StoredMember {
     }
 }
 
-pub(super) fn data_dir(folder: &Path, member: &str) -> PathBuf {
-    folder.join(format!("{member}.data"))
+pub(super) fn data_dir(directory: &Path, member: &str) -> PathBuf {
+    directory.join(format!("{member}.data"))
 }
 
-pub(super) fn log_path(folder: &Path, member: &str) -> PathBuf {
-    folder.join("logs").join(format!("{member}.log"))
+pub(super) fn log_path(directory: &Path, member: &str) -> PathBuf {
+    directory.join("logs").join(format!("{member}.log"))
 }
 
 /// The lock on a sandbox, released on drop. Its file is next to the sandbox's folder, which may be created and deleted under the
@@ -174,21 +174,21 @@ pub(super) fn log_path(folder: &Path, member: &str) -> PathBuf {
 pub(super) struct SandboxLock(#[expect(dead_code, reason = "an open file holds its lock")] File);
 
 impl SandboxLock {
-    fn lock_path(folder: &Path) -> PathBuf {
+    fn lock_path(directory: &Path) -> PathBuf {
         let mut name = std::ffi::OsString::from(".");
-        name.push(folder.file_name().unwrap_or_default());
+        name.push(directory.file_name().unwrap_or_default());
         name.push(".lock");
-        folder.with_file_name(name)
+        directory.with_file_name(name)
     }
 
     /// Deletes the lock file of a deleted sandbox whose name is never used again.
-    pub(super) fn delete_lock_file(folder: &Path) -> Result<(), SandboxError> {
-        delete_path(&SandboxLock::lock_path(folder))
+    pub(super) fn delete_lock_file(directory: &Path) -> Result<(), SandboxError> {
+        delete_path(&SandboxLock::lock_path(directory))
     }
 
     /// Acquires the lock, or returns none if another command has it.
-    pub(super) fn try_acquire(folder: &Path) -> Result<Option<SandboxLock>, SandboxError> {
-        let path = SandboxLock::lock_path(folder);
+    pub(super) fn try_acquire(directory: &Path) -> Result<Option<SandboxLock>, SandboxError> {
+        let path = SandboxLock::lock_path(directory);
         let what = || format!("lock {}", path.display());
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = file.map_err(io_error(what()))?;
@@ -206,7 +206,7 @@ pub(super) const USER: &str = "root";
 impl Sandbox {
     pub fn profile(&self) -> Result<Profile> {
         let state = self.load_state()?;
-        let path = |below: &str| self.folder.join(below);
+        let path = |below: &str| self.directory.join(below);
         let tls = TlsSettings {
             cacert: Some(path(CA_CERT)),
             cert: Some(path(&cert_path(CLIENT))),
@@ -244,7 +244,7 @@ impl Sandbox {
         let hosts = hosts.map(|(name, value)| (name.to_owned(), text(value.to_owned())));
         table.insert("hosts".to_owned(), toml::Value::Table(hosts.into_iter().collect()));
         let content = toml::to_string(&table).map_err(Error::internal)?;
-        Ok(write_private(&self.folder.join(SANDBOX_PROFILE), content.as_bytes())?)
+        Ok(write_private(&self.directory.join(SANDBOX_PROFILE), content.as_bytes())?)
     }
 }
 
@@ -264,36 +264,36 @@ fn key_path(name: &str) -> String {
     format!("certs/{name}.key")
 }
 
-pub(super) fn create_ca(folder: &Path) -> Result<(), SandboxError> {
+pub(super) fn create_ca(directory: &Path) -> Result<(), SandboxError> {
     let key = KeyPair::generate()?;
     let certificate = ca_params().self_signed(&key)?;
-    write_private(&folder.join(CA_CERT), certificate.pem().as_bytes())?;
-    write_private(&folder.join(CA_KEY), key.serialize_pem().as_bytes())
+    write_private(&directory.join(CA_CERT), certificate.pem().as_bytes())?;
+    write_private(&directory.join(CA_KEY), key.serialize_pem().as_bytes())
 }
 
 /// Issues a member's certificate for clients and peers, valid for all its local names.
-pub(super) fn issue_server(folder: &Path, member: &str) -> Result<(), SandboxError> {
+pub(super) fn issue_server(directory: &Path, member: &str) -> Result<(), SandboxError> {
     let params = CertificateParams::new(["127.0.0.1", "::1", "localhost", member].map(str::to_owned))?;
     issue_certificate(
-        folder,
+        directory,
         member,
         params,
         &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
     )
 }
 
-pub(super) fn issue_client(folder: &Path) -> Result<(), SandboxError> {
-    issue_certificate(folder, CLIENT, CertificateParams::default(), &[ExtendedKeyUsagePurpose::ClientAuth])
+pub(super) fn issue_client(directory: &Path) -> Result<(), SandboxError> {
+    issue_certificate(directory, CLIENT, CertificateParams::default(), &[ExtendedKeyUsagePurpose::ClientAuth])
 }
 
 fn issue_certificate(
-    folder: &Path,
+    directory: &Path,
     name: &str,
     params: CertificateParams,
     usages: &[ExtendedKeyUsagePurpose],
 ) -> Result<(), SandboxError> {
     // The CA is loaded from its key, so that a member can join long after the start.
-    let issuer = Issuer::new(ca_params(), KeyPair::from_pem(&read_text(&folder.join(CA_KEY))?)?);
+    let issuer = Issuer::new(ca_params(), KeyPair::from_pem(&read_text(&directory.join(CA_KEY))?)?);
     let mut params = valid_for_ten_years(params);
     params.distinguished_name = distinguished_name(name);
     params.use_authority_key_identifier_extension = true;
@@ -301,8 +301,8 @@ fn issue_certificate(
     params.extended_key_usages = usages.to_vec();
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
-    write_private(&folder.join(cert_path(name)), certificate.pem().as_bytes())?;
-    write_private(&folder.join(key_path(name)), key.serialize_pem().as_bytes())
+    write_private(&directory.join(cert_path(name)), certificate.pem().as_bytes())?;
+    write_private(&directory.join(key_path(name)), key.serialize_pem().as_bytes())
 }
 
 fn ca_params() -> CertificateParams {
@@ -334,7 +334,7 @@ fn valid_for_ten_years(mut params: CertificateParams) -> CertificateParams {
 // The files of a sandbox. Only their owner may read them, because they include keys and passwords.
 
 /// Creates a folder and its parents.
-pub(super) fn make_folder(path: &Path) -> Result<(), SandboxError> {
+pub(super) fn make_dir(path: &Path) -> Result<(), SandboxError> {
     let result = DirBuilder::new().recursive(true).mode(0o700).create(path);
     result.map_err(io_error(format!("create the folder {}", path.display())))
 }
@@ -377,14 +377,14 @@ pub(super) fn rename_path(from: &Path, to: &Path) -> Result<(), SandboxError> {
 }
 
 /// Copies a folder with its content.
-pub(super) fn copy_folder(from: &Path, to: &Path) -> Result<(), SandboxError> {
-    make_folder(to)?;
+pub(super) fn copy_dir(from: &Path, to: &Path) -> Result<(), SandboxError> {
+    make_dir(to)?;
     let what = || format!("copy {}", from.display());
     for entry in std::fs::read_dir(from).map_err(io_error(what()))? {
         let entry = entry.map_err(io_error(what()))?;
         let target = to.join(entry.file_name());
         if entry.file_type().map_err(io_error(what()))?.is_dir() {
-            copy_folder(&entry.path(), &target)?;
+            copy_dir(&entry.path(), &target)?;
         } else {
             std::fs::copy(entry.path(), target).map_err(io_error(what()))?;
         }

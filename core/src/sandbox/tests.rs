@@ -9,11 +9,11 @@ use crate::rpc::{Cluster, ReadConsistency};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the folders for a test: its own folder for sandboxes, and the etcd binaries of `cargo xtask setup`.
-fn places(home: &Path) -> CallerDirs {
+fn dirs(home: &Path) -> CallerDirs {
     #[expect(clippy::disallowed_methods, reason = "a test is its own front end")]
-    let mut places = CallerDirs::from_env(home.to_owned(), |name| std::env::var(name).ok());
-    places.state = home.join("state");
-    places
+    let mut dirs = CallerDirs::from_env(home.to_owned(), |name| std::env::var(name).ok());
+    dirs.state = home.join("state");
+    dirs
 }
 
 fn options() -> SandboxOptions {
@@ -37,10 +37,10 @@ async fn serves(sandbox: &Sandbox, member: &str) -> bool {
 async fn members_can_be_killed_paused_resumed_restarted_and_stopped() {
     use ProcessState::{Exited, Paused, Running, Stopped};
     let home = tempfile::tempdir().unwrap();
-    let places = places(home.path());
-    let sandbox = Sandbox::start(&places, "s", options()).await.unwrap().into_guard();
+    let dirs = dirs(home.path());
+    let sandbox = Sandbox::start(&dirs, "s", options()).await.unwrap().into_guard();
     assert_eq!(names(&sandbox.member_rows().unwrap()), [("infra1", Running), ("infra2", Running), ("infra3", Running)]);
-    let error = Sandbox::start(&places, "s", options()).await.unwrap_err();
+    let error = Sandbox::start(&dirs, "s", options()).await.unwrap_err();
     assert_eq!(error.code(), "sandbox_exists");
 
     let infra2 = sandbox.member("infra2").unwrap();
@@ -71,7 +71,7 @@ async fn members_can_be_killed_paused_resumed_restarted_and_stopped() {
     for process in processes {
         assert!(matches!(process.condition(), process::ProcessCondition::Ended(_)));
     }
-    assert!(!sandbox.folder().exists());
+    assert!(!sandbox.directory().exists());
     assert!(sandbox.stop(false).await.unwrap().is_empty());
     assert_eq!(sandbox.member_rows().unwrap_err().code(), "sandbox_not_found");
 }
@@ -91,7 +91,7 @@ async fn damaged_member_exits_and_logs_the_cause(
 ) {
     let home = tempfile::tempdir().unwrap();
     let options = SandboxOptions { etcd: Some(etcd.to_owned()), ..options() };
-    let sandbox = Sandbox::start(&places(home.path()), "s", options).await.unwrap().into_guard();
+    let sandbox = Sandbox::start(&dirs(home.path()), "s", options).await.unwrap().into_guard();
     let row = sandbox.break_member("infra2", breakage).await.unwrap();
     assert_eq!((row.state, row.exit_code), (ProcessState::Exited, Some(exit_code)), "{row:?}");
     assert!(row.last_log.as_ref().is_some_and(|line| line.contains(why)), "{row:?}");
@@ -102,21 +102,21 @@ async fn damaged_member_exits_and_logs_the_cause(
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn failed_start_leaves_only_logs() {
     let home = tempfile::tempdir().unwrap();
-    let places = places(home.path());
+    let dirs = dirs(home.path());
     let broken = MemberOptions { flags: vec!["--heartbeat-interval=900".to_owned()], ..MemberOptions::default() };
     let only = [("infra2".to_owned(), broken)].into();
-    let error = Sandbox::start(&places, "s", SandboxOptions { only, ..options() }).await.unwrap_err();
+    let error = Sandbox::start(&dirs, "s", SandboxOptions { only, ..options() }).await.unwrap_err();
     assert_eq!(error.code(), "sandbox_member_ended");
-    let log = places.sandbox_dir().join("s/logs/infra2.log");
+    let log = dirs.sandbox_dir().join("s/logs/infra2.log");
     let message = error.to_string();
     assert!(message.starts_with("infra2 ") && message.contains(" exit code 1"), "{message}");
     assert!(message.contains("--election-timeout") && message.contains(log.to_str().unwrap()), "{message}");
     let left: Vec<_> =
-        std::fs::read_dir(places.sandbox_dir().join("s")).unwrap().map(|e| e.unwrap().file_name()).collect();
+        std::fs::read_dir(dirs.sandbox_dir().join("s")).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert_eq!(left, ["logs"]);
-    assert!(Sandbox::list_names(&places).is_empty());
+    assert!(Sandbox::list_names(&dirs).is_empty());
     let one = SandboxOptions { members: 1, tls: false, ..options() };
-    Sandbox::start(&places, "s", one).await.unwrap().stop(false).await.unwrap();
+    Sandbox::start(&dirs, "s", one).await.unwrap().stop(false).await.unwrap();
     assert!(!log.exists());
 }
 
@@ -124,19 +124,19 @@ async fn failed_start_leaves_only_logs() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn sandboxes_start_in_parallel_and_have_profiles() {
     let home = tempfile::tempdir().unwrap();
-    let places = places(home.path());
+    let dirs = dirs(home.path());
     let names = ["a", "b", "c", "d"];
     let start = async |name: &str| {
         let (tls, auth) = (name < "c", matches!(name, "b" | "d"));
         let options = SandboxOptions { members: 1, tls, auth, ..options() };
-        Sandbox::start(&places, name, options).await.unwrap().into_guard()
+        Sandbox::start(&dirs, name, options).await.unwrap().into_guard()
     };
     let started = futures_util::future::join_all(names.map(start)).await;
-    assert_eq!(Sandbox::list_names(&places), names);
+    assert_eq!(Sandbox::list_names(&dirs), names);
     for sandbox in started {
         let flags = [("profile", crate::value::Value::from(sandbox.name()))].into_iter().collect();
         let layers = crate::profile::SettingLayers { flags, env: &|_| None, shell: None };
-        let resolved = crate::profile::resolve_profile(layers, &places).unwrap();
+        let resolved = crate::profile::resolve_profile(layers, &dirs).unwrap();
         // The sources of the settings differ.
         assert_eq!(Profile { settings: Vec::new(), ..resolved }, sandbox.profile().unwrap());
         assert!(serves(&sandbox, "infra1").await);
@@ -154,7 +154,7 @@ async fn sandboxes_start_in_parallel_and_have_profiles() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn restart_without_quorum_reports_missing_members() {
     let home = tempfile::tempdir().unwrap();
-    let sandbox = Sandbox::start(&places(home.path()), "s", options()).await.unwrap().into_guard();
+    let sandbox = Sandbox::start(&dirs(home.path()), "s", options()).await.unwrap().into_guard();
     sandbox.member("infra2").unwrap().kill().await.unwrap();
     sandbox.member("infra3").unwrap().pause().await.unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
@@ -180,7 +180,7 @@ async fn restart_without_quorum_reports_missing_members() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn exit_code_after_restart_is_saved() {
     let home = tempfile::tempdir().unwrap();
-    let sandbox = Sandbox::start(&places(home.path()), "s", options()).await.unwrap().into_guard();
+    let sandbox = Sandbox::start(&dirs(home.path()), "s", options()).await.unwrap().into_guard();
     sandbox.break_member("infra2", Breakage::BadDisk).await.unwrap();
     let error = sandbox.restart(Some("infra2"), TIMEOUT).await.unwrap_err();
     assert_eq!(error.code(), "sandbox_member_ended");
@@ -196,7 +196,7 @@ async fn exit_code_after_restart_is_saved() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn ctrl_c_reports_the_state_that_is_left() {
     let home = tempfile::tempdir().unwrap();
-    let sandbox = Sandbox::start(&places(home.path()), "s", options()).await.unwrap().into_guard();
+    let sandbox = Sandbox::start(&dirs(home.path()), "s", options()).await.unwrap().into_guard();
     let all = ["infra1", "infra2", "infra3"].map(str::to_owned);
     for name in &all {
         sandbox.member(name).unwrap().kill().await.unwrap();
@@ -213,7 +213,7 @@ async fn ctrl_c_reports_the_state_that_is_left() {
     let error = restarted.unwrap_err();
     assert_eq!(error.code(), "interrupted");
     assert!(error.outcome_text().is_some_and(|left| left.starts_with("infra1 was started")), "{error}");
-    let again = Sandbox::with_name(&sandbox.places, "t").unwrap().with_cancellation(&cancel);
+    let again = Sandbox::with_name(&sandbox.dirs, "t").unwrap().with_cancellation(&cancel);
     let error = again.start_cluster(&SandboxOptions { members: 1, ..options() }).await.unwrap_err();
     assert!(error.outcome_text().is_some_and(|left| left.starts_with("nothing ")), "{error}");
 }
@@ -225,12 +225,12 @@ async fn ctrl_c_reports_the_state_that_is_left() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn leftovers_of_a_killed_call_are_deleted_by_the_next() {
     let home = tempfile::tempdir().unwrap();
-    let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-    let (living, deleted) = EphemeralSandbox::new(&places).await.unwrap();
+    let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+    let (living, deleted) = EphemeralSandbox::new(&dirs).await.unwrap();
     assert_eq!(deleted, [""; 0]);
-    let (dead, _) = EphemeralSandbox::new(&places).await.unwrap();
+    let (dead, _) = EphemeralSandbox::new(&dirs).await.unwrap();
     for sandbox in [&living.sandbox, &dead.sandbox] {
-        std::fs::create_dir_all(sandbox.folder.join("logs")).unwrap();
+        std::fs::create_dir_all(sandbox.directory.join("logs")).unwrap();
     }
     let (name, alive) = (dead.name().to_owned(), dead.alive.clone());
     // Only the lock is released, as when the process is killed.
@@ -238,11 +238,11 @@ async fn leftovers_of_a_killed_call_are_deleted_by_the_next() {
     dead.ended = true;
     drop(dead);
     assert!(alive.exists());
-    let (next, deleted) = EphemeralSandbox::new(&places).await.unwrap();
+    let (next, deleted) = EphemeralSandbox::new(&dirs).await.unwrap();
     assert_eq!(deleted, [name]);
-    assert!(living.sandbox.folder.exists());
+    assert!(living.sandbox.directory.exists());
     living.stop_and_delete().await.unwrap();
     drop(next);
-    let left = std::fs::read_dir(places.sandbox_dir()).unwrap().map(|file| file.unwrap().path());
+    let left = std::fs::read_dir(dirs.sandbox_dir()).unwrap().map(|file| file.unwrap().path());
     assert_eq!(left.collect::<Vec<_>>(), Vec::<PathBuf>::new());
 }

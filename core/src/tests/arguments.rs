@@ -130,10 +130,10 @@ fn invalid_settings() {
     let none = HashMap::new();
     let bad = |config_toml: &str, flags: &[(&'static str, Value)], env: &HashMap<&str, &str>| {
         std::fs::write(&config, config_toml).unwrap();
-        let places = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| text.clone()));
+        let dirs = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| text.clone()));
         let env = |name: &str| env.get(name).map(|value| (*value).to_owned());
         let flags: Record = flags.iter().cloned().collect();
-        resolve_profile(SettingLayers { flags, env: &env, shell: None }, &places)
+        resolve_profile(SettingLayers { flags, env: &env, shell: None }, &dirs)
             .and_then(|profile| Ok(profile.check_password()?))
             .unwrap_err()
     };

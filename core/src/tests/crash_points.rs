@@ -140,10 +140,10 @@ fn run_again(case: &CrashCase, point: &CrashPoint, journal: JournalState, dirs: 
         return ModelRun::execute(case, CrashPoint::new(cluster), (case.args)(), None, dirs);
     }
     point.cluster.write_snapshots();
-    let folder = dirs.state.join("changes");
-    std::fs::create_dir_all(&folder).unwrap();
+    let directory = dirs.state.join("changes");
+    std::fs::create_dir_all(&directory).unwrap();
     for (number, text) in (1..).zip(&point.journals) {
-        std::fs::write(folder.join(format!("{number}.jsonl")), text).unwrap();
+        std::fs::write(directory.join(format!("{number}.jsonl")), text).unwrap();
     }
     let crashed = find_run(&dirs.state, &point.journals.len().to_string()).unwrap();
     assert_eq!(crashed.state, RunState::Interrupted);

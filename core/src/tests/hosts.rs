@@ -17,10 +17,10 @@ fn resolve_config(config: &str, flags: &[(&'static str, &str)], env: &[(&str, &s
     let file = home.path().join(".config/etcdsh/config.toml");
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
     std::fs::write(&file, config).unwrap();
-    let places = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| text.clone()));
+    let dirs = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| text.clone()));
     let flags = flags.iter().map(|(name, value)| (*name, Value::from(*value))).collect();
     let env = |name: &str| env.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-    resolve_profile(SettingLayers { flags, env: &env, shell: None }, &places)
+    resolve_profile(SettingLayers { flags, env: &env, shell: None }, &dirs)
 }
 
 /// Returns the error of a profile with these `hosts` settings.
@@ -39,8 +39,8 @@ fn member_error(more: &str) -> Error {
 fn call_error() -> Error {
     let hosts = Value::Record([("driver", Value::from("sandbox"))].into_iter().collect());
     let flags = [("hosts", hosts)].into_iter().collect();
-    let places = CallerDirs::from_env(PathBuf::from("/here"), |_| None);
-    resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, &places).map(drop).unwrap_err()
+    let dirs = CallerDirs::from_env(PathBuf::from("/here"), |_| None);
+    resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, &dirs).map(drop).unwrap_err()
 }
 
 /// `hosts` of one cluster must not restart the processes of another one.

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::crash_points::cases::plan_from_record;
 use super::views::{data_of, host, view};
 use crate::caller_dirs::CallerDirs;
-use crate::card::OperationEffect;
 use crate::change::actions::{CancelDowngrade, StopMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
 use crate::change::guard::{RefusalCode, StepRefusal, approve_after_catch_up};
@@ -15,6 +14,7 @@ use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
 use crate::ops;
 use crate::rpc::{Alarm, AlarmKind, StatusResponse};
+use crate::spec::OperationEffect;
 use crate::text_commands::TextCommand;
 
 /// The refusals whose remedy is not carried out here, by reason.
@@ -107,7 +107,7 @@ fn settle_quorum(view: &mut ClusterView) {
 /// Carries out a command, and returns the cluster after it.
 fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<StepRefusal>> {
     let command = TextCommand::parse(line).unwrap();
-    let plan = match command.entry.unwrap().card.name {
+    let plan = match command.entry.unwrap().spec.name {
         "rolling-restart" => plan_from_record::<ops::rolling_restart::RollingRestart>,
         "defrag" => plan_from_record::<ops::defrag::DefragOperation>,
         "alarm disarm" => plan_from_record::<ops::alarm::AlarmDisarm>,
@@ -138,8 +138,8 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
 fn list_commands(remedy: &str) -> Vec<&str> {
     let is_whole = |line: &&str| {
         let Some(TextCommand { entry: Some(entry), arguments }) = TextCommand::parse(line) else { return false };
-        let lacks_member = entry.card.name.starts_with("member ") && arguments.is_empty();
-        entry.card.effect != OperationEffect::Reads
+        let lacks_member = entry.spec.name.starts_with("member ") && arguments.is_empty();
+        entry.spec.effect != OperationEffect::Reads
             && !lacks_member
             && !line.contains(char::is_uppercase)
             && !remedy.contains(&format!("{line}` (once "))

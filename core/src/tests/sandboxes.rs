@@ -103,7 +103,7 @@ fn errors_of_files_have_codes() {
         FileWriteError::Full { path: path.clone(), needed: 500, free: 20 },
         io(io::ErrorKind::PermissionDenied),
         io(io::ErrorKind::StorageFull),
-        FileWriteError::FolderNotSynced { path, source: permission_denied() },
+        FileWriteError::DirNotSynced { path, source: permission_denied() },
         FileWriteError::Short { got: 10, announced: 20 },
         FileWriteError::NoTrailer { size: 511 },
         FileWriteError::Checksum { announced, found },

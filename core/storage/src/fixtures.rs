@@ -16,7 +16,7 @@ use crate::restore::{KeptAlarms, RestoreSpec};
 
 /// A database file in its own temporary folder.
 pub struct TempDatabase {
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     pub path: PathBuf,
 }
 
@@ -36,10 +36,10 @@ impl TempDatabase {
 }
 
 pub fn write_temp_database(bytes: &[u8]) -> TempDatabase {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("test.db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("test.db");
     std::fs::write(&path, bytes).unwrap();
-    TempDatabase { _folder: folder, path }
+    TempDatabase { _dir: directory, path }
 }
 
 /// Generates the same pseudorandom numbers in each run.
@@ -199,8 +199,8 @@ pub fn default_spec(data_dir: &Path) -> RestoreSpec {
 
 /// Returns the files of the corpus with their names.
 pub fn corpus_files() -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/format/tests/corpus");
-    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/format/tests/corpus");
+    let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = paths.filter(|path| path.extension().is_none()).collect();
     paths.sort();
     assert!(paths.len() > 50, "{}", paths.len());
@@ -264,8 +264,8 @@ impl ModelStore {
             changed.dedup();
             let mut sub = 0;
             for number in changed {
-                let folder = ["a", "b/c", "/d/e"][number % 3];
-                let key = format!("{folder}/{:03}", number * 7 % 1000);
+                let directory = ["a", "b/c", "/d/e"][number % 3];
+                let key = format!("{directory}/{:03}", number * 7 % 1000);
                 let value = vec![b'v'; if dice.next_below(50) == 0 { 3000 } else { dice.next_below(20) }];
                 let lease = if dice.next_below(4) == 0 { (dice.next_below(7) + 1).try_into().unwrap() } else { 0 };
                 let is_put = dice.next_below(4) > 0;
@@ -330,7 +330,7 @@ impl ModelStore {
 }
 
 /// Changes random bytes of a file again and again, and runs `look` each time, which must not panic.
-pub fn for_each_damaged_copy(bytes: &[u8], seed: u64, mut look: impl FnMut(&crate::format::bolt::BoltFile)) {
+pub fn for_each_corrupt_copy(bytes: &[u8], seed: u64, mut look: impl FnMut(&crate::format::bolt::BoltFile)) {
     let file = write_temp_database(bytes);
     let mut dice = NumberGenerator::new(seed);
     for _ in 0..250 {

@@ -13,17 +13,17 @@ use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::codes;
-use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
 use tempfile::TempDir;
 
-use crate::commands::call::{PlainCall, check_dry_run};
+use crate::commands::call::{CliCall, check_dry_run};
 use crate::commands::cli::{AllowFlag, CliArgs, CliCommand, ConnectionFlags};
 use crate::commands::complete;
-use crate::commands::execute::{PlainFailure, PlainRunner};
+use crate::commands::execute::{CliFailure, CliRunner};
 use crate::commands::grammar::build_grammar;
 use crate::commands::monitor::report_misuse;
 use crate::commands::output::OutputStreams;
@@ -37,7 +37,7 @@ use crate::script::cluster::merge_settings;
 use crate::script::cluster::selects_source;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
 use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
-use crate::script::simulation::{Rehearsal, RehearsedCluster};
+use crate::script::simulation::{SimulatedCluster, Simulation};
 use crate::terminal::interrupt::InterruptState;
 use crate::terminal::signals::{self, ExitFn, ReceivedSignals};
 use scripts::{ScriptJob, read_script};
@@ -56,13 +56,13 @@ struct CommandRunner {
     /// True if scripts run inside of the interactive shell, which goes on after them.
     has_shell: bool,
     /// The recording of `--replay`, and the folder that takes the place of the state folder.
-    recording: Option<(RehearsedCluster, Arc<TempDir>)>,
+    recording: Option<(SimulatedCluster, Arc<TempDir>)>,
 }
 
 /// A parsed command line.
 enum ParsedCommand {
     /// An operation.
-    Operation(PlainCall),
+    Operation(CliCall),
     /// A command of `etcdsh` itself, or the shell.
     Program(CliArgs),
 }
@@ -78,7 +78,7 @@ enum CommandLineError {
 /// Runs the command line and returns the exit code.
 pub fn run(leave: ExitFn) -> i32 {
     let words: Vec<OsString> = std::env::args_os().collect();
-    match complete::answer_request(words.clone(), &current_folder(), completion_session) {
+    match complete::answer_request(words.clone(), &current_directory(), completion_session) {
         Ok(false) => {}
         Ok(true) => return 0,
         Err(error) => return exit_with_syntax_error(&error),
@@ -122,12 +122,12 @@ fn exit_with_syntax_error(error: &clap::Error) -> i32 {
 /// Parses the command line.
 fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> {
     let matches = parse_words(words).map_err(CommandLineError::Syntax)?;
-    let Some(mut call) = PlainCall::from_matches(&matches).map_err(CommandLineError::Argument)? else {
+    let Some(mut call) = CliCall::from_matches(&matches).map_err(CommandLineError::Argument)? else {
         return CliArgs::from_arg_matches(&matches).map(ParsedCommand::Program).map_err(CommandLineError::Syntax);
     };
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
-        let help = format!("put it behind the operation: etcdsh {} --allow CODE", call.entry.card.name);
+        let help = format!("put it behind the operation: etcdsh {} --allow CODE", call.entry.spec.name);
         let error =
             BadArgument::invalid("allow", "stands before the operation, where it applies to scripts only", help);
         return Err(CommandLineError::Argument(error));
@@ -140,17 +140,17 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
         }
         call.args.insert("at", at.clone());
     }
-    call.is_many = selects_many(&call.connection);
+    call.is_multi_cluster = selects_multiple_clusters(&call.connection);
     Ok(ParsedCommand::Operation(call))
 }
 
 /// Returns a session for completion, which writes nothing.
 fn completion_session() -> Arc<ScriptSession> {
     let setup = SessionSetup {
-        places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
+        dirs: CallerDirs::from_env(current_directory(), read_env).with_variables(read_env),
         env: Box::new(read_env),
         flags: Record::new(),
-        grants: GrantedCapabilities::all(),
+        capabilities: GrantedCapabilities::all(),
         args: Vec::new(),
         opts: Vec::new(),
         script_path: None,
@@ -208,7 +208,7 @@ impl CommandRunner {
         let Some(given) = flags.get("replay").filter(|_| self.recording.is_none()) else { return work(self) };
         let layers = SettingLayers { flags: flags.clone(), env: &|_| None, shell: None };
         let loaded =
-            DataSource::from_layers(layers, &CallerDirs::from_env(current_folder(), read_env)).and_then(|source| {
+            DataSource::from_layers(layers, &CallerDirs::from_env(current_directory(), read_env)).and_then(|source| {
                 match source {
                     DataSource::Recording(path) => Replay::load(&path),
                     _ => Err(etcdsh_core::Error::internal("--replay has selected no recording")),
@@ -216,7 +216,7 @@ impl CommandRunner {
             });
         match loaded {
             Ok(replay) => {
-                let recording = (RehearsedCluster::Recording(replay, given.clone()), Arc::new(create_own_folder()?));
+                let recording = (SimulatedCluster::Recording(replay, given.clone()), Arc::new(create_own_dir()?));
                 work(&CommandRunner { recording: Some(recording), ..self.clone() })
             }
             Err(error) => {
@@ -243,7 +243,7 @@ impl CommandRunner {
             }
             Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
                 .map_or_else(|error| self.report_write_error(&error), |()| 0)),
-            Some(CliCommand::Man { folder }) => write_manual(&folder),
+            Some(CliCommand::Man { directory }) => write_manual(&directory),
             Some(CliCommand::Eval { output, expr, .. }) => {
                 let mut job = ScriptJob::new("eval", expr, GrantedCapabilities::all());
                 job.show = Some(output);
@@ -258,7 +258,7 @@ impl CommandRunner {
                     ));
                 }
                 let (source, text) = read_script(&file)?;
-                let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_grants());
+                let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_capabilities());
                 (job.args, job.opts) = (words.collect(), set);
                 job.script_path = Some(file).filter(|file| file != "-");
                 job.show = print_result.then_some(OutputFormat::Table);
@@ -277,7 +277,7 @@ impl CommandRunner {
             }
             None => {
                 let (source, text) = read_script("-")?;
-                let mut job = ScriptJob::new(&source, text, granted.to_grants());
+                let mut job = ScriptJob::new(&source, text, granted.to_capabilities());
                 job.is_piped = true;
                 Ok(self.run_script(connection, job))
             }
@@ -285,13 +285,13 @@ impl CommandRunner {
     }
 
     /// Runs an operation and returns the exit code.
-    fn run_operation(&self, mut call: PlainCall) -> i32 {
+    fn run_operation(&self, mut call: CliCall) -> i32 {
         let setup = self.session_setup(call.connection.clone(), GrantedCapabilities::all());
         let session = self.open_session(setup);
-        let runner = PlainRunner { session: &session, output: &self.output, has_input: true };
+        let runner = CliRunner { session: &session, output: &self.output, has_input: true };
         let running = self.interrupt.begin_evaluation();
-        let subject = |call: &PlainCall| session.resolve_with_environment(call.connection.clone());
-        let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || subject(&call))) {
+        let source = |call: &CliCall| session.resolve_with_environment(call.connection.clone());
+        let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || source(&call))) {
             Ok(answer) => runner.write(&call, answer),
             Err(error) => match error.refused_plan() {
                 Some(plan) => runner
@@ -299,30 +299,30 @@ impl CommandRunner {
                     .inspect(|_| runner.report_error(&call, &error)),
                 None => {
                     runner.write_known_rows(&call, &error);
-                    Err(PlainFailure::Operation(error))
+                    Err(CliFailure::Operation(error))
                 }
             },
         };
         drop(running);
         let code = match done {
-            Ok(0) if call.entry.card.runs_until_stopped => 0,
+            Ok(0) if call.entry.spec.runs_until_stopped => 0,
             // Ctrl-C is the usual end of a live stream, and no error.
             Ok(0) if self.interrupt.is_cancelled() => {
                 self.output.note_echoed_keys();
                 self.received.exit_code()
             }
             Ok(code) => code,
-            Err(PlainFailure::Output(error)) => self.report_write_error(&error),
-            Err(PlainFailure::File(error)) => {
+            Err(CliFailure::Output(error)) => self.report_write_error(&error),
+            Err(CliFailure::File(error)) => {
                 runner.report_error(&call, &error);
                 if call.output == OutputFormat::Nagios { NagiosState::Unknown.exit_code() } else { EXIT_FAILURE }
             }
-            Err(PlainFailure::Operation(error)) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
-            Err(PlainFailure::Unsuitable(problem)) => {
+            Err(CliFailure::Operation(error)) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
+            Err(CliFailure::Unsuitable(problem)) => {
                 self.output.write_problem(problem);
                 EXIT_USAGE
             }
-            Err(PlainFailure::Operation(error)) => {
+            Err(CliFailure::Operation(error)) => {
                 let code = match error.code() {
                     _ if self.interrupt.is_cancelled() => {
                         self.output.note_echoed_keys();
@@ -343,29 +343,29 @@ impl CommandRunner {
 }
 
 /// Creates a folder that is deleted when it is dropped.
-fn create_own_folder() -> Result<TempDir, String> {
+fn create_own_dir() -> Result<TempDir, String> {
     let mut builder = tempfile::Builder::new();
     let created = builder.prefix("etcdsh-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
     created.map_err(|error| format!("cannot create a temporary folder: {error}; set TMPDIR to a writable one"))
 }
 
 /// Writes the manual pages of all commands.
-fn write_manual(folder: &Path) -> Result<i32, String> {
-    if folder == Path::new("-") {
+fn write_manual(directory: &Path) -> Result<i32, String> {
+    if directory == Path::new("-") {
         return Err("the manual pages need a folder, and - is standard output".to_owned());
     }
     let grammar = build_grammar(&GrammarOptions { documented: true, values: None });
-    let written = std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(grammar, folder));
-    written.map(|()| 0).map_err(|error| format!("cannot write the manual pages to {}: {error}", folder.display()))
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(grammar, directory));
+    written.map(|()| 0).map_err(|error| format!("cannot write the manual pages to {}: {error}", directory.display()))
 }
 
 impl CommandRunner {
-    fn session_setup(&self, flags: etcdsh_core::value::Record, grants: GrantedCapabilities) -> SessionSetup {
+    fn session_setup(&self, flags: etcdsh_core::value::Record, capabilities: GrantedCapabilities) -> SessionSetup {
         SessionSetup {
-            places: CallerDirs::from_env(current_folder(), read_env).with_variables(read_env),
+            dirs: CallerDirs::from_env(current_directory(), read_env).with_variables(read_env),
             env: Box::new(read_env),
             flags,
-            grants,
+            capabilities,
             args: Vec::new(),
             opts: Vec::new(),
             script_path: None,
@@ -378,12 +378,12 @@ impl CommandRunner {
 
     /// Creates a session, which `--replay` confines to its recording.
     fn open_session(&self, mut setup: SessionSetup) -> Arc<ScriptSession> {
-        let Some((cluster, folder)) = &self.recording else {
+        let Some((cluster, directory)) = &self.recording else {
             return ScriptSession::new(setup, Arc::clone(&self.interrupt));
         };
-        setup.places.state = folder.path().to_owned();
+        setup.dirs.state = directory.path().to_owned();
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
-        session.begin_rehearsal(Rehearsal::new(cluster.clone(), false, self.output.debug_function()), false);
+        session.begin_simulation(Simulation::new(cluster.clone(), false, self.output.debug_function()), false);
         session
     }
 
@@ -403,7 +403,7 @@ fn read_env(name: &str) -> Option<String> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "relative paths start at the current folder")]
-fn current_folder() -> PathBuf {
+fn current_directory() -> PathBuf {
     // If the folder was deleted, only absolute paths work.
     std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
 }

@@ -15,7 +15,7 @@ use crate::commands::cli::{AllowFlag, ReferenceFormat};
 use crate::render::cli_syntax::translate_text;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
-use crate::repl::plain_line::find_command;
+use crate::repl::cli_line::find_command;
 use crate::script::check;
 use crate::script::check::ScriptFinding;
 use crate::script::docs;
@@ -31,7 +31,7 @@ use crate::script::value::from_dynamic;
 pub(super) struct ScriptJob {
     source: String,
     text: String,
-    grants: GrantedCapabilities,
+    capabilities: GrantedCapabilities,
     pub(super) args: Vec<String>,
     pub(super) opts: Vec<(String, String)>,
     pub(super) script_path: Option<String>,
@@ -41,15 +41,15 @@ pub(super) struct ScriptJob {
 }
 
 impl ScriptJob {
-    pub(super) fn new(source: &str, text: String, grants: GrantedCapabilities) -> Self {
+    pub(super) fn new(source: &str, text: String, capabilities: GrantedCapabilities) -> Self {
         let (source, args, opts) = (source.to_owned(), Vec::new(), Vec::new());
-        ScriptJob { source, text, grants, args, opts, script_path: None, show: None, is_piped: false }
+        ScriptJob { source, text, capabilities, args, opts, script_path: None, show: None, is_piped: false }
     }
 }
 
 impl CommandRunner {
     pub(super) fn run_script(&self, connection: etcdsh_core::value::Record, job: ScriptJob) -> i32 {
-        let mut setup = self.session_setup(connection, job.grants);
+        let mut setup = self.session_setup(connection, job.capabilities);
         (setup.args, setup.opts, setup.script_path) = (job.args, job.opts, job.script_path);
         let interpreter = Interpreter::new(self.open_session(setup));
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
@@ -144,9 +144,9 @@ impl CommandRunner {
                 }
             };
             let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
-            let grants = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_grants());
+            let capabilities = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_capabilities());
             let session =
-                ScriptSession::new(self.session_setup(connection.clone(), grants), Arc::clone(&self.interrupt));
+                ScriptSession::new(self.session_setup(connection.clone(), capabilities), Arc::clone(&self.interrupt));
             let interpreter = Interpreter::with_setup(session, check::keep_all_code);
             for finding in check::lint_script(&interpreter, &source, &text) {
                 if allow.is_empty() && finding.code == check::NOT_ALLOWED {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use etcdsh_core::card::Capability;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::spec::Capability;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
 use nu_ansi_term::Color;
@@ -21,7 +21,7 @@ use crate::script::assertions::collect_lines;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::report::FailureReport;
 use crate::script::session::{GrantedCapabilities, ScriptSession};
-use crate::script::simulation::{Rehearsal, RehearsedCluster, run_on_sandbox};
+use crate::script::simulation::{SimulatedCluster, Simulation, run_on_sandbox};
 use crate::script::stop_reason::StopReason;
 
 /// A function to run.
@@ -34,8 +34,8 @@ struct ScriptTest {
 /// The state with which all tests of a run start.
 struct TestSetting<'a> {
     options: &'a TestOptions,
-    cluster: RehearsedCluster,
-    grants: GrantedCapabilities,
+    cluster: SimulatedCluster,
+    capabilities: GrantedCapabilities,
 }
 
 impl CommandRunner {
@@ -54,14 +54,14 @@ impl CommandRunner {
         let cluster = match (self.recording.clone(), options.sandbox) {
             (Some(_), true) => return Err("pass either --replay or --sandbox".to_owned()),
             (Some((recording, _)), false) => recording,
-            (None, true) => RehearsedCluster::Sandbox,
-            (None, false) => RehearsedCluster::None,
+            (None, true) => SimulatedCluster::Sandbox,
+            (None, false) => SimulatedCluster::None,
         };
         // Without a recording, these would write and delete real files.
         let is_withheld =
-            |capability: &Capability| self.recording.is_none() && !allow.to_grants().contains(*capability);
+            |capability: &Capability| self.recording.is_none() && !allow.to_capabilities().contains(*capability);
         let withheld: Vec<_> = [Capability::Snapshot, Capability::Restore].into_iter().filter(is_withheld).collect();
-        let setting = TestSetting { options, cluster, grants: GrantedCapabilities::all().without(&withheld) };
+        let setting = TestSetting { options, cluster, capabilities: GrantedCapabilities::all().without(&withheld) };
         let Some(all) = self.find_tests(&options.files)? else { return Ok(EXIT_USAGE) };
         let filter = options.filter.as_deref().unwrap_or_default();
         let (tests, left_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
@@ -151,9 +151,9 @@ impl CommandRunner {
         test: &ScriptTest,
         printed: &Arc<Mutex<String>>,
     ) -> Result<(), String> {
-        let folder = super::create_own_folder()?;
-        let mut setup = self.session_setup(Record::new(), setting.grants.clone());
-        (setup.places.state, setup.places.config) = (folder.path().join("state"), folder.path().join("config"));
+        let directory = super::create_own_dir()?;
+        let mut setup = self.session_setup(Record::new(), setting.capabilities.clone());
+        (setup.dirs.state, setup.dirs.config) = (directory.path().join("state"), directory.path().join("config"));
         setup.env = Box::new(|_| None);
         setup.script_path = Some(test.source.clone());
         (setup.print, setup.debug) = (collect_lines(printed), collect_lines(printed));
@@ -164,11 +164,11 @@ impl CommandRunner {
             }
         });
         let cluster = match &setting.cluster {
-            RehearsedCluster::Recording(replay, path) => RehearsedCluster::Recording(replay.fork(), path.clone()),
+            SimulatedCluster::Recording(replay, path) => SimulatedCluster::Recording(replay.fork(), path.clone()),
             other => other.clone(),
         };
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
-        session.begin_rehearsal(Rehearsal::new(cluster, true, collect_lines(printed)), true);
+        session.begin_simulation(Simulation::new(cluster, true, collect_lines(printed)), true);
         let interpreter = Interpreter::new(Arc::clone(&session));
         let format = |report: &FailureReport| interpreter.format_report(report, false);
         let on_sandbox = |operation: &str, args: Record, cancel: CancelToken| {

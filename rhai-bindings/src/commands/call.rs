@@ -4,9 +4,9 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, ValueEnum};
 use etcdsh_core::args::{Args, BadArgument, is_dry_run_flag};
-use etcdsh_core::blocking::refuse_many;
+use etcdsh_core::blocking::refuse_multiple_clusters;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::data_source::{SelectionArgs, selects_many};
+use etcdsh_core::data_source::{SelectionArgs, selects_multiple_clusters};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::standard_streams::StandardStreams;
@@ -31,7 +31,7 @@ pub enum FailLevel {
 }
 
 /// The parsed call of an operation.
-pub struct PlainCall {
+pub struct CliCall {
     /// Operation.
     pub entry: &'static CatalogueEntry,
     /// Its arguments.
@@ -41,7 +41,7 @@ pub struct PlainCall {
     /// Settings that select the cluster or file.
     pub connection: Record,
     /// True if it works on many clusters.
-    pub is_many: bool,
+    pub is_multi_cluster: bool,
     /// Output format.
     pub output: OutputFormat,
     /// The file that gets the result.
@@ -66,7 +66,7 @@ pub struct PlainCall {
     pub streams: StandardStreams,
 }
 
-impl PlainCall {
+impl CliCall {
     /// Returns true if the result is the usual text for people, which may leave things out.
     pub fn is_for_people(&self, format: OutputFormat) -> bool {
         format == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
@@ -74,7 +74,7 @@ impl PlainCall {
 
     /// Returns the shape of the result.
     pub fn result_shape(&self) -> ReportShape {
-        self.entry.choose_shape(self.is_many)
+        self.entry.choose_shape(self.is_multi_cluster)
     }
 
     /// Checks that the options fit the number of clusters.
@@ -82,8 +82,8 @@ impl PlainCall {
     /// # Errors
     /// The operation works on one cluster only, or the result for one cluster lacks a column.
     pub fn check_selection(&self) -> etcdsh_core::Result<()> {
-        if selects_many(&self.connection) && self.entry.card.many.is_none() {
-            return Err(refuse_many(&self.entry.card));
+        if selects_multiple_clusters(&self.connection) && self.entry.spec.many.is_none() {
+            return Err(refuse_multiple_clusters(&self.entry.spec));
         }
         let chosen = self.columns.unwrap_or_default().iter().map(|column| (COLUMNS, column.name));
         let mut named = chosen.chain(self.sort_by.iter().map(|name| (SORT_BY, name.trim_start_matches('-'))));
@@ -105,7 +105,7 @@ impl PlainCall {
         let Some(entry) = find_entry(&name) else { return Ok(None) };
         let mut templates = Vec::new();
         let args = ParamGroup::Operation.read_arguments(matches, entry.all_params(), &mut templates)?;
-        let source = entry.card.target.source_params().chain(SelectionArgs::PARAMS);
+        let source = entry.spec.target.source_params().chain(SelectionArgs::PARAMS);
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
         if output.is_for_monitoring() && !has_verdict(entry) {
@@ -125,11 +125,11 @@ impl PlainCall {
             _ => Column { role: ColumnRole::Plain, ..*column },
         };
         let chosen: Vec<_> = chosen.map(show).collect();
-        Ok(Some(PlainCall {
+        Ok(Some(CliCall {
             entry,
             args,
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
-            is_many: selects_many(&connection),
+            is_multi_cluster: selects_multiple_clusters(&connection),
             connection,
             output,
             output_file: matches.try_get_one(OUTPUT_FILE).ok().flatten().filter(|path: &&String| *path != "-").cloned(),

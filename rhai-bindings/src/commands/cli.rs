@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
-use etcdsh_core::card::Capability;
 use etcdsh_core::data_source::list_source_params;
 use etcdsh_core::error::find_similar_name;
+use etcdsh_core::spec::Capability;
 use etcdsh_core::value::Record;
 
 use crate::commands::params::{GrammarOptions, ParamGroup};
@@ -132,7 +132,7 @@ pub enum CliCommand {
     /// Write the manual pages of all commands into a folder, such as ~/.local/share/man/man1.
     Man {
         /// Folder, which is created if it does not exist.
-        folder: PathBuf,
+        directory: PathBuf,
     },
 }
 
@@ -263,7 +263,7 @@ fn capability(text: &str) -> Result<AllowValue, String> {
         return Ok(AllowValue::All);
     }
     if let Some(address) = text.strip_prefix("webhook") {
-        let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_grant(address).ok());
+        let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_capability(address).ok());
         let help = "name one address: webhook=HOST for https, or webhook=URL for all addresses below a URL";
         return address.map(AllowValue::Webhook).ok_or_else(|| help.to_owned());
     }
@@ -298,7 +298,7 @@ impl AllowFlag {
     }
 
     /// Returns the granted capabilities.
-    pub fn to_grants(&self) -> GrantedCapabilities {
+    pub fn to_capabilities(&self) -> GrantedCapabilities {
         let (mut granted, mut webhooks) = (Vec::new(), Vec::new());
         for grant in &self.allow {
             match grant {

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
 use etcdsh_core::args::Kind;
-use etcdsh_core::card::OperationTarget;
 use etcdsh_core::change::engine::journal::list_selectable;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::member::Member;
 use etcdsh_core::profile;
 use etcdsh_core::rpc::{ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::Sandbox;
+use etcdsh_core::spec::OperationTarget;
 use etcdsh_core::value::Record;
 
 use super::grammar::build_grammar;
@@ -33,7 +33,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(350);
 /// The shell is unknown, or the answer cannot be written.
 pub fn answer_request(
     words: Vec<OsString>,
-    folder: &Path,
+    directory: &Path,
     session: impl Fn() -> Arc<ScriptSession> + 'static,
 ) -> Result<bool, clap::Error> {
     let typed = words.clone();
@@ -47,7 +47,7 @@ pub fn answer_request(
         });
         build_grammar(&GrammarOptions { documented: true, values: Some(values) })
     };
-    CompleteEnv::with_factory(grammar).var(REQUEST_VARIABLE).try_complete(words, Some(folder))
+    CompleteEnv::with_factory(grammar).var(REQUEST_VARIABLE).try_complete(words, Some(directory))
 }
 
 /// Writes the script that a shell reads at its start.
@@ -79,17 +79,17 @@ pub(crate) fn typed_settings(words: &[OsString]) -> Record {
 
 /// Returns the current values of a kind. If they cannot be read, nothing is suggested: the command itself reports the error.
 pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Vec<SuggestedValue> {
-    let places = &session.setup.places;
+    let dirs = &session.setup.dirs;
     let without_text = |names: Vec<String>| names.into_iter().map(|name| (name, String::new())).collect();
     match kind {
-        Kind::Profile => without_text(profile::profile_names(None, places).unwrap_or_default()),
-        Kind::Sandbox => without_text(Sandbox::list_names(places)),
+        Kind::Profile => without_text(profile::profile_names(None, dirs).unwrap_or_default()),
+        Kind::Sandbox => without_text(Sandbox::list_names(dirs)),
         Kind::Run { open } => {
-            list_selectable(&places.state, open).map(|run| (run.id, run.state.word().to_owned())).collect()
+            list_selectable(&dirs.state, open).map(|run| (run.id, run.state.word().to_owned())).collect()
         }
         Kind::SandboxMember => {
-            let names = Sandbox::list_names(places).into_iter();
-            let rows = names.filter_map(|name| Sandbox::with_name(places, &name).ok()?.member_rows().ok()).flatten();
+            let names = Sandbox::list_names(dirs).into_iter();
+            let rows = names.filter_map(|name| Sandbox::with_name(dirs, &name).ok()?.member_rows().ok()).flatten();
             rows.map(|row| (row.name, row.state.word().to_owned())).collect()
         }
         Kind::Member => list_members(session, settings).unwrap_or_default(),

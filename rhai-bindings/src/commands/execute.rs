@@ -13,15 +13,15 @@ use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::judgement::Judgement;
-use etcdsh_core::many_clusters::has_failure;
-use etcdsh_core::many_clusters::overview::build_overview;
 use etcdsh_core::monitoring::has_news;
+use etcdsh_core::multi_cluster::has_failure;
+use etcdsh_core::multi_cluster::overview::build_overview;
 use etcdsh_core::report::{OperationOutput, ReportShape};
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
 
-use super::call::{FailLevel, PlainCall};
+use super::call::{CliCall, FailLevel};
 use crate::commands::output::OutputStreams;
 use crate::render::cli_syntax::translate_text;
 use crate::render::display::TextLayout;
@@ -37,7 +37,7 @@ const EXIT_ERROR: i32 = 4;
 const PIPE_WIDTH: u16 = 120;
 
 /// Runs plain commands in a session.
-pub struct PlainRunner<'s> {
+pub struct CliRunner<'s> {
     /// Session with the connections and the settings of the caller.
     pub session: &'s Arc<ScriptSession>,
     /// Output of the process.
@@ -47,7 +47,7 @@ pub struct PlainRunner<'s> {
 }
 
 /// Reason why a plain command has no complete result.
-pub enum PlainFailure {
+pub enum CliFailure {
     /// The operation failed, or its stream did.
     Operation(Error),
     /// The output could not be written.
@@ -58,15 +58,15 @@ pub enum PlainFailure {
     Unsuitable(&'static str),
 }
 
-impl PlainRunner<'_> {
+impl CliRunner<'_> {
     /// Puts standard input and output in place of `-`.
     ///
     /// # Errors
     /// An argument cannot be a stream, or standard input cannot be read.
-    pub fn resolve_streams(&self, call: &mut PlainCall) -> Result<()> {
+    pub fn resolve_streams(&self, call: &mut CliCall) -> Result<()> {
         let (given, mut input) =
             ((&mut call.args, &mut call.connection), InterruptibleInput::new(&self.session.interrupt));
-        call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.places, &mut input)
+        call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.dirs, &mut input)
             .map_err(|error| if self.session.interrupt.is_cancelled() { CallInterrupted.into() } else { error })?;
         if call.streams.writes_output && io::stdout().is_terminal() {
             let help = "send it into a pipe or a file, or give a path";
@@ -76,7 +76,7 @@ impl PlainRunner<'_> {
     }
 
     /// Writes the error of a call. A command that resumes it has the command line of this call, so that it can be pasted.
-    pub fn report_error(&self, call: &PlainCall, error: &Error) {
+    pub fn report_error(&self, call: &CliCall, error: &Error) {
         self.output.write_core_error(error, &|text| {
             let text = call.streams.hide_copy(text);
             let (Some((before, after)), [template]) = (text.split_once(SAME_CLOSURE), call.templates.as_slice()) else {
@@ -91,10 +91,10 @@ impl PlainRunner<'_> {
     ///
     /// # Errors
     /// The operation failed.
-    pub fn run(&self, call: &PlainCall, subject: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
+    pub fn run(&self, call: &CliCall, source: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
         call.check_selection()?;
         call.templates.iter().try_for_each(|template| template.check_program(self.session))?;
-        let hooks = call
+        let closures = call
             .templates
             .iter()
             .map(|template| -> ClosureFn<'_> { Box::new(move |record| template.run(self.session, record)) });
@@ -102,20 +102,21 @@ impl PlainRunner<'_> {
         let output = output.transpose().map_err(Error::internal)?;
         let show_event = self.output.event_handler(CommandLanguage::Plain);
         self.session.driver()?.run_call(OperationCall {
-            subject: call
+            source: call
                 .entry
-                .card
-                .needs_source(&call.args, call.is_many)
-                .then(subject)
+                .spec
+                .needs_source(&call.args, call.is_multi_cluster)
+                .then(source)
                 .transpose()?
                 .inspect(|source| call.readings.note_source(source)),
-            hooks: &hooks.collect::<Vec<_>>(),
+            closures: &closures.collect::<Vec<_>>(),
             events: &|event| {
                 if let OperationEvent::Reading(reading) = event {
                     call.readings.add_reading(reading);
                 }
                 // The overview of many clusters begins with their summary, and monitoring systems get their own.
-                let has_summary = call.is_many && (call.is_for_people(call.output) || call.output.is_for_monitoring());
+                let has_summary =
+                    call.is_multi_cluster && (call.is_for_people(call.output) || call.output.is_for_monitoring());
                 let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
                 if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
@@ -125,7 +126,7 @@ impl PlainRunner<'_> {
             input: self.has_input.then_some(&|limit| read_input(self.session, limit)),
             secrets: &|what| read_secret(&self.session.interrupt, what),
             cancel: self.session.interrupt.stop_token(),
-            ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.places)
+            ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
         })
     }
 
@@ -133,7 +134,7 @@ impl PlainRunner<'_> {
     ///
     /// # Errors
     /// A stream failed, the output cannot be written, or the result does not fit the format.
-    pub fn write(&self, call: &PlainCall, answer: OperationOutput) -> std::result::Result<i32, PlainFailure> {
+    pub fn write(&self, call: &CliCall, answer: OperationOutput) -> std::result::Result<i32, CliFailure> {
         let mut out: Box<dyn Write> =
             if call.streams.writes_output { Box::new(io::stderr()) } else { Box::new(io::stdout().lock()) };
         self.write_data(call, call.sort_answer(answer)?, self.output.text_layout(usize::MAX), &mut out)
@@ -145,11 +146,11 @@ impl PlainRunner<'_> {
     /// A stream failed, the output cannot be written, or the result does not fit the format.
     pub fn write_data(
         &self,
-        call: &PlainCall,
+        call: &CliCall,
         data: ResultData<Error>,
         layout: TextLayout,
         out: &mut dyn Write,
-    ) -> std::result::Result<i32, PlainFailure> {
+    ) -> std::result::Result<i32, CliFailure> {
         match data {
             ResultData::Value(value) if call.is_monitored() => self.write_monitored(call, value, layout, out),
             data => self.write_formatted(call, (call.output, call.quiet), data, layout, out),
@@ -158,12 +159,12 @@ impl PlainRunner<'_> {
 
     pub(super) fn write_formatted(
         &self,
-        call: &PlainCall,
+        call: &CliCall,
         (format, is_quiet): (OutputFormat, bool),
         data: ResultData<Error>,
         mut layout: TextLayout,
         out: &mut dyn Write,
-    ) -> std::result::Result<i32, PlainFailure> {
+    ) -> std::result::Result<i32, CliFailure> {
         let (chosen, is_table) = (call.columns, matches!(format, OutputFormat::Table | OutputFormat::Wide));
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
         let mut columns = call.result_shape().columns();
@@ -172,7 +173,7 @@ impl PlainRunner<'_> {
                 let code = call.choose_exit_code(&value);
                 if is_quiet
                     && !has_news(&value).unwrap_or(code >= EXIT_WARNING)
-                    && !(call.is_many && has_failure(&value))
+                    && !(call.is_multi_cluster && has_failure(&value))
                 {
                     return Ok(code);
                 }
@@ -185,7 +186,7 @@ impl PlainRunner<'_> {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
-                    table if call.is_for_people(format) && call.is_many => {
+                    table if call.is_for_people(format) && call.is_multi_cluster => {
                         let overview;
                         (overview, columns) = build_overview(call.entry, &table);
                         overview
@@ -221,15 +222,15 @@ impl PlainRunner<'_> {
         let flushed = out.flush();
         drop(out.into_parts());
         match done {
-            Ok(()) => flushed.map(|()| code).map_err(PlainFailure::Output),
-            Err(WriteResultError::Failed(error)) => Err(PlainFailure::Operation(error)),
-            Err(WriteResultError::Io(error)) => Err(PlainFailure::Output(error)),
-            Err(WriteResultError::Unsuitable(problem)) => Err(PlainFailure::Unsuitable(problem)),
+            Ok(()) => flushed.map(|()| code).map_err(CliFailure::Output),
+            Err(WriteResultError::Failed(error)) => Err(CliFailure::Operation(error)),
+            Err(WriteResultError::Io(error)) => Err(CliFailure::Output(error)),
+            Err(WriteResultError::Unsuitable(problem)) => Err(CliFailure::Unsuitable(problem)),
         }
     }
 
     /// Writes the rows of a table that are known although its operation failed.
-    pub fn write_known_rows(&self, call: &PlainCall, error: &Error) {
+    pub fn write_known_rows(&self, call: &CliCall, error: &Error) {
         if let Some(rows) = call.find_known_rows(error) {
             // The operation's error matters more than one of the output.
             let _ = self.write(call, OperationOutput::Value(rows));
@@ -244,7 +245,7 @@ impl PlainRunner<'_> {
     }
 }
 
-impl PlainCall {
+impl CliCall {
     pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
         choose_exit_code(self, value)
     }
@@ -258,19 +259,19 @@ impl PlainCall {
     ///
     /// # Errors
     /// The stream failed, or has no end.
-    pub fn sort_answer(&self, answer: OperationOutput) -> std::result::Result<ResultData<Error>, PlainFailure> {
+    pub fn sort_answer(&self, answer: OperationOutput) -> std::result::Result<ResultData<Error>, CliFailure> {
         let mut rows = match (answer, self.sort_by.is_empty()) {
             (OperationOutput::Value(Value::List(rows)), _) => rows,
             (OperationOutput::Value(value), _) => return Ok(ResultData::Value(value)),
             (OperationOutput::Stream(rows), true) if rows.is_live() => return Ok(ResultData::LiveRows(Box::new(rows))),
             (OperationOutput::Stream(rows), true) => return Ok(ResultData::Rows(Box::new(rows))),
             (OperationOutput::Stream(rows), false) if rows.is_live() => {
-                return Err(PlainFailure::Unsuitable(
+                return Err(CliFailure::Unsuitable(
                     "these rows have no end, so they cannot be sorted; remove --sort-by",
                 ));
             }
             (OperationOutput::Stream(rows), false) => {
-                let mut rows: Vec<_> = rows.collect::<Result<_>>().map_err(PlainFailure::Operation)?;
+                let mut rows: Vec<_> = rows.collect::<Result<_>>().map_err(CliFailure::Operation)?;
                 sort_rows(&mut rows, &self.sort_by);
                 return Ok(ResultData::Rows(Box::new(rows.into_iter().map(Ok))));
             }
@@ -376,13 +377,13 @@ fn is_nothing(value: &Value) -> bool {
 
 /// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was found.
 /// The failure for one of many clusters is worse than a warning, and less so than an error.
-fn choose_exit_code(call: &PlainCall, value: &Value) -> i32 {
+fn choose_exit_code(call: &CliCall, value: &Value) -> i32 {
     let (shape, fail_on) = (call.result_shape(), call.fail_on);
-    match (shape, Judgement::of_result(shape.columns(), value)) {
+    match (shape, ResultLevel::of_result(shape.columns(), value)) {
         (ReportShape::Maybe(_), _) if *value == Value::Null => 1,
-        (_, Some(Judgement::Error)) if fail_on != FailLevel::Never => EXIT_ERROR,
-        _ if call.is_many && has_failure(value) => 1,
-        (_, Some(Judgement::Warning)) if fail_on == FailLevel::Warning => EXIT_WARNING,
+        (_, Some(ResultLevel::Error)) if fail_on != FailLevel::Never => EXIT_ERROR,
+        _ if call.is_multi_cluster && has_failure(value) => 1,
+        (_, Some(ResultLevel::Warning)) if fail_on == FailLevel::Warning => EXIT_WARNING,
         _ => 0,
     }
 }

@@ -38,7 +38,7 @@ pub fn build_grammar(options: &GrammarOptions) -> Command {
 fn first_words(prefix: &str) -> Vec<&'static str> {
     let mut words: Vec<&str> = Vec::new();
     for entry in CATALOGUE {
-        let rest = entry.card.name.strip_prefix(prefix).filter(|rest| prefix.is_empty() || rest.starts_with(' '));
+        let rest = entry.spec.name.strip_prefix(prefix).filter(|rest| prefix.is_empty() || rest.starts_with(' '));
         let word = rest.and_then(|rest| rest.trim_start().split(' ').next()).filter(|word| !word.is_empty());
         words.extend(word.filter(|word| !words.contains(word)));
     }
@@ -58,13 +58,13 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
 }
 
 fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &GrammarOptions) -> Command {
-    let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.card), param, options));
-    let source = entry.card.target.source_params();
+    let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.spec), param, options));
+    let source = entry.spec.target.source_params();
     let source = source.map(|param| ParamGroup::Connection.build_argument(None, param, options));
     // Commands for one cluster take these options too, to explain why they refuse them.
     let selection =
         SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));
-    let source = source.chain(selection.map(|option| option.hide(entry.card.many.is_none())));
+    let source = source.chain(selection.map(|option| option.hide(entry.spec.many.is_none())));
     let fail_on = has_verdict(entry).then(build_verdict_options).into_iter().flatten();
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
     let command = command
@@ -72,11 +72,11 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
         .args(build_choice_options(entry.choose_shape(true)))
         .args(fail_on)
         .args(source);
-    let about = entry.card.summary.trim_end_matches('.');
+    let about = entry.spec.summary.trim_end_matches('.');
     if !options.documented {
         return command.about(about);
     }
-    let details = translate_text(entry.card.details);
+    let details = translate_text(entry.spec.details);
     let about = translate_text(about);
     let long = if details.is_empty() { about.clone() } else { format!("{about}.\n\n{details}") };
     command.about(about).long_about(long).after_long_help(describe_result(entry))
@@ -148,7 +148,7 @@ fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
 
 /// Describes examples and columns, for the long help and the manual page.
 fn describe_result(entry: &CatalogueEntry) -> String {
-    let examples = entry.card.examples.iter().map(|example| {
+    let examples = entry.spec.examples.iter().map(|example| {
         format!(
             "  {}\n      {}",
             translate_text(example.about),

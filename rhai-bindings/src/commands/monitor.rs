@@ -7,14 +7,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::file::NewFile;
-use etcdsh_core::judgement::Judgement;
 use etcdsh_core::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
 use etcdsh_core::reading::ClusterReading;
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::Value;
 
-use super::call::{FailLevel, PlainCall};
-use super::execute::{PlainFailure, PlainRunner};
+use super::call::{CliCall, FailLevel};
+use super::execute::{CliFailure, CliRunner};
 use crate::render::display::TextLayout;
 use crate::render::result_output::{OutputFormat, ResultData};
 
@@ -41,15 +41,15 @@ fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl PlainRunner<'_> {
+impl CliRunner<'_> {
     /// Writes a result in a format for monitoring, or into the output file. Returns the exit code.
     pub(super) fn write_monitored(
         &self,
-        call: &PlainCall,
+        call: &CliCall,
         value: Value,
         layout: TextLayout,
         out: &mut dyn Write,
-    ) -> std::result::Result<i32, PlainFailure> {
+    ) -> std::result::Result<i32, CliFailure> {
         let mut text = Vec::new();
         let code = if call.output.is_for_monitoring() {
             // These formats have no place for what is reported only once, so it goes to the log.
@@ -69,15 +69,15 @@ impl PlainRunner<'_> {
     }
 
     /// Tells a monitoring system that a call has failed. Returns the exit code, if that system has its own.
-    pub fn write_monitored_failure(&self, call: &PlainCall, error: &Error) -> Option<i32> {
+    pub fn write_monitored_failure(&self, call: &CliCall, error: &Error) -> Option<i32> {
         let (code, text) = call.output.is_for_monitoring().then(|| self.format_outcome(call, Err(error)))?;
-        if let Err(PlainFailure::File(error)) = self.deliver_text(call, text.as_bytes(), &mut io::stdout()) {
+        if let Err(CliFailure::File(error)) = self.deliver_text(call, text.as_bytes(), &mut io::stdout()) {
             self.report_error(call, &error);
         }
         code
     }
 
-    fn format_outcome(&self, call: &PlainCall, outcome: Result<&Value, &Error>) -> (Option<i32>, String) {
+    fn format_outcome(&self, call: &CliCall, outcome: Result<&Value, &Error>) -> (Option<i32>, String) {
         let readings = std::mem::take(&mut *lock_value(&call.readings.readings));
         let named = call.connection.get("profile").and_then(Value::as_text).map(str::to_owned);
         let cluster = (readings.first().map(|reading| reading.cluster.clone()))
@@ -87,7 +87,7 @@ impl PlainRunner<'_> {
             .unwrap_or_else(|| UNNAMED_CLUSTER.to_owned());
         let mut report = MonitorReport::new(call.entry, readings, UtcTimestamp::now());
         match outcome {
-            Ok(table) if call.is_many => report.add_clusters(table),
+            Ok(table) if call.is_multi_cluster => report.add_clusters(table),
             Ok(value) => report.add_result(&cluster, value),
             Err(error) => report.add_failure(&cluster, error.code(), &error.to_single_line()),
         }
@@ -95,27 +95,27 @@ impl PlainRunner<'_> {
             return (None, report.format_prometheus());
         }
         let (state, line) = report.format_nagios(match call.fail_on {
-            FailLevel::Warning => Some(Judgement::Warning),
-            FailLevel::Error => Some(Judgement::Error),
+            FailLevel::Warning => Some(ResultLevel::Warning),
+            FailLevel::Error => Some(ResultLevel::Error),
             FailLevel::Never => None,
         });
         (Some(state.exit_code()), line)
     }
 
-    fn deliver_text(&self, call: &PlainCall, text: &[u8], out: &mut dyn Write) -> Result<(), PlainFailure> {
+    fn deliver_text(&self, call: &CliCall, text: &[u8], out: &mut dyn Write) -> Result<(), CliFailure> {
         self.output.erase_progress();
         let Some(path) = &call.output_file else {
-            return out.write_all(text).and_then(|()| out.flush()).map_err(PlainFailure::Output);
+            return out.write_all(text).and_then(|()| out.flush()).map_err(CliFailure::Output);
         };
         let replace = || {
-            let mut file = NewFile::create(&self.session.setup.places.absolute_path(path), true)?;
+            let mut file = NewFile::create(&self.session.setup.dirs.absolute_path(path), true)?;
             if call.output.is_for_monitoring() {
                 file.allow_reading()?;
             }
             file.write(text)?;
             file.finish()
         };
-        replace().map_err(|error| PlainFailure::File(error.with_renamed_argument("path", "output_file")))
+        replace().map_err(|error| CliFailure::File(error.with_renamed_argument("path", "output_file")))
     }
 }
 

@@ -8,7 +8,7 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
-use etcdsh_core::card::OperationCard;
+use etcdsh_core::spec::OperationSpec;
 use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
@@ -31,9 +31,9 @@ pub struct WantedValue {
 
 impl WantedValue {
     /// Returns what a parameter takes, unless nothing can be suggested for it.
-    pub fn for_param(card: Option<&OperationCard>, param: &Param) -> Option<Self> {
+    pub fn for_param(spec: Option<&OperationSpec>, param: &Param) -> Option<Self> {
         let kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
-        let listed = card.and_then(|card| card.listed_by.iter().find(|(name, _)| *name == param.name));
+        let listed = spec.and_then(|spec| spec.listed_by.iter().find(|(name, _)| *name == param.name));
         (kind != Kind::Bool && param.name != "value")
             .then(|| WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation) })
     }
@@ -67,7 +67,7 @@ impl ParamGroup {
     }
 
     /// Builds the argument of a parameter.
-    pub fn build_argument(self, card: Option<&OperationCard>, param: &'static Param, options: &GrammarOptions) -> Arg {
+    pub fn build_argument(self, spec: Option<&OperationSpec>, param: &'static Param, options: &GrammarOptions) -> Arg {
         let arg = Arg::new(self.argument_id(param)).value_name(placeholder(param));
         let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")) };
         let arg = match param.kind {
@@ -80,7 +80,7 @@ impl ParamGroup {
             ParamGroup::Connection => arg.help_heading("Connection"),
         };
         let arg = if options.documented { arg.help(describe(param)) } else { arg };
-        match (&options.values, WantedValue::for_param(card, param)) {
+        match (&options.values, WantedValue::for_param(spec, param)) {
             (Some(values), Some(wanted)) => add_completer(arg, param.kind, wanted, values),
             _ => arg,
         }

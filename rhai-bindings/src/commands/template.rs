@@ -47,9 +47,9 @@ impl CommandTemplate {
     /// # Errors
     /// There is no such program.
     pub fn check_program(&self, session: &ScriptSession) -> std::result::Result<(), BadArgument> {
-        let (program, places) = (self.line.program(), &session.setup.places);
-        let is_path = program.contains('/') && places.absolute_path(program).is_file();
-        if is_path || program.contains('{') || places.programs.iter().any(|folder| folder.join(program).is_file()) {
+        let (program, dirs) = (self.line.program(), &session.setup.dirs);
+        let is_path = program.contains('/') && dirs.absolute_path(program).is_file();
+        if is_path || program.contains('{') || dirs.programs.iter().any(|directory| directory.join(program).is_file()) {
             return Ok(());
         }
         let help =

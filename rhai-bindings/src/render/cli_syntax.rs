@@ -28,7 +28,7 @@ pub fn translate_text(text: &str) -> String {
 
 /// Formats a command as a command line.
 pub fn format_command(command: &TextCommand<'_>) -> String {
-    let mut words: Vec<String> = command.entry.iter().map(|entry| format!("etcdsh {}", entry.card.name)).collect();
+    let mut words: Vec<String> = command.entry.iter().map(|entry| format!("etcdsh {}", entry.spec.name)).collect();
     for CommandArgument { param, value, .. } in &command.arguments {
         if !param.positional {
             words.push(format!("--{}", param.name.replace('_', "-")));
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn messages_have_no_words_of_other_languages() {
         let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
-        let mut paths = ["ops", "change", "host", "../client/src"].map(|folder| core.join(folder)).to_vec();
+        let mut paths = ["ops", "change", "host", "../client/src"].map(|directory| core.join(directory)).to_vec();
         let mut reworded = 0;
         while let Some(path) = paths.pop() {
             if path.is_dir() {
@@ -87,7 +87,7 @@ mod tests {
             for text in code.split('"').skip(1).step_by(2) {
                 let plain = translate_text(text);
                 let has_call =
-                    CATALOGUE.iter().any(|entry| plain.contains(&format!("etcd.{}(", entry.card.to_identifier())));
+                    CATALOGUE.iter().any(|entry| plain.contains(&format!("etcd.{}(", entry.spec.to_identifier())));
                 assert!(!plain.contains(" closure") && !plain.contains("#{") && !has_call, "{path:?}: {plain}");
                 reworded += usize::from(text.contains(" closure"));
             }

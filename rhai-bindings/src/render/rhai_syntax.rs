@@ -28,7 +28,7 @@ pub fn format_call(entry: &CatalogueEntry, arguments: &[CommandArgument]) -> Str
     if !named.is_empty() {
         words.push(format_map(named));
     }
-    format!("{}.{}({})", format_receiver(&source), entry.card.to_identifier(), words.join(", "))
+    format!("{}.{}({})", format_receiver(&source), entry.spec.to_identifier(), words.join(", "))
 }
 
 /// Formats the receiver of a call: `etcd`, or the cluster or file that the arguments select.

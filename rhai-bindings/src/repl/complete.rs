@@ -4,16 +4,16 @@ use std::any::TypeId;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use etcdsh_core::args::{Kind, Param};
-use etcdsh_core::card::OperationTarget;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::spec::OperationTarget;
 use etcdsh_core::units::{escape_json, escape_word};
 use etcdsh_core::value::Record;
 use reedline::{Completer, CompletionResult, CompletionStatus, Span, Suggestion};
 use rhai::{AST, Scope};
 
-use super::complete_plain::operation_words;
+use super::complete_cli::operation_words;
 use super::fields::{FormFinder, ValueForm};
 use super::input::{Destination, InputParser, ShellInput};
 use super::lookup::{ClusterLookup, FoundNames, LookupQuestion, LookupTarget};
@@ -188,8 +188,8 @@ fn to_items(words: Vec<SuggestedValue>) -> impl Iterator<Item = CompletionItem> 
 }
 
 fn operation_item(entry: &CatalogueEntry) -> CompletionItem {
-    let summary = translate_text(entry.card.summary);
-    CompletionItem::new(entry.card.to_identifier(), format!("{summary}  {}", docs::call_usage(entry)))
+    let summary = translate_text(entry.spec.summary);
+    CompletionItem::new(entry.spec.to_identifier(), format!("{summary}  {}", docs::call_usage(entry)))
 }
 
 fn option_item(param: &Param) -> CompletionItem {
@@ -341,11 +341,11 @@ impl CompletionState {
 
     /// Returns the files in the folder of a partly typed path. Hidden files are listed only after a typed dot.
     pub(super) fn list_files(&self, begun: &str) -> Vec<String> {
-        let (folder, name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
-        let listed = std::fs::read_dir(self.interpreter.session.setup.places.absolute_path(folder));
+        let (directory, name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
+        let listed = std::fs::read_dir(self.interpreter.session.setup.dirs.absolute_path(directory));
         let path = |entry: std::fs::DirEntry| {
             let end = if entry.path().is_dir() { "/" } else { "" };
-            entry.file_name().to_str().map(|name| (name.starts_with('.'), format!("{folder}{name}{end}")))
+            entry.file_name().to_str().map(|name| (name.starts_with('.'), format!("{directory}{name}{end}")))
         };
         let paths = listed.into_iter().flatten().flatten().filter_map(path);
         let mut paths: Vec<_> =
@@ -381,8 +381,8 @@ impl CompletionState {
     /// Returns what can follow the dot at the end of a text: operations of a cluster, or else fields and methods.
     fn list_members(&self, text: &str, receiver: Option<&str>) -> Vec<CompletionItem> {
         if let Some(cluster) = self.find_cluster(receiver) {
-            let is_file = matches!(cluster.resolve_subject(), Ok(DataSource::File(_)));
-            let fits = |entry: &&CatalogueEntry| !is_file || entry.card.target == OperationTarget::ClusterOrFile;
+            let is_file = matches!(cluster.resolve_source(), Ok(DataSource::File(_)));
+            let fits = |entry: &&CatalogueEntry| !is_file || entry.spec.target == OperationTarget::ClusterOrFile;
             return CATALOGUE.iter().filter(fits).map(operation_item).collect();
         }
         let Some(form) = self.find_form(text, |finder| finder.find_receiver()) else { return Vec::new() };
@@ -421,7 +421,7 @@ fn find_wanted(argument: ArgumentContext<'_>) -> Option<WantedValue> {
         ArgumentKey::Place(place) => takes.positional_params().nth(place),
         ArgumentKey::Named(name) => takes.all_params().find(|param| param.name == name),
     };
-    WantedValue::for_param(docs::find_operation(argument.function).map(|entry| &entry.card), param?)
+    WantedValue::for_param(docs::find_operation(argument.function).map(|entry| &entry.spec), param?)
 }
 
 /// Writes a value as the content of a string of Rhai, if it is text.

@@ -11,10 +11,10 @@ use etcdsh_core::value::Value;
 use reedline::{EditCommand, HistoryItem};
 use rhai::Dynamic;
 
+use super::cli_line::expand_words;
 use super::editor::{apply_settings, parse_key};
 use super::help::help_text;
 use super::input::Destination;
-use super::plain_line::expand_words;
 use super::{InputResult, InputStop, InteractiveShell};
 use crate::render::display::{ColourRole, parse_style};
 use crate::render::result_output::OutputFormat;
@@ -140,7 +140,7 @@ impl InteractiveShell<'_> {
 
     fn list_profiles(&self) -> InputResult {
         let names =
-            profile_names(None, &self.interpreter.session.setup.places).or_else(|error| self.fail_with(&error))?;
+            profile_names(None, &self.interpreter.session.setup.dirs).or_else(|error| self.fail_with(&error))?;
         let lines: Vec<_> = names.iter().map(|name| mark_line(name, *name == self.prompted)).collect();
         self.print_text(&if names.is_empty() {
             "there are no profiles; see docs/configuration.md".into()
@@ -175,7 +175,7 @@ impl InteractiveShell<'_> {
 
     /// Runs a file. One that has only Rhai runs as a whole, so that a syntax error at its end stops it before it begins.
     pub(super) fn run_file(&mut self, path: &Path) -> InputResult {
-        let name = path.strip_prefix(&self.interpreter.session.setup.places.cwd).unwrap_or(path).display().to_string();
+        let name = path.strip_prefix(&self.interpreter.session.setup.dirs.cwd).unwrap_or(path).display().to_string();
         if self.file_depth == MAX_FILE_DEPTH {
             return self.fail(&format!(
                 "{name} is the file number {} inside of others; does it run itself?",

@@ -48,7 +48,7 @@ pub(super) fn new_editor(completion: &Arc<CompletionState>, output: &OutputStrea
         .with_poll_interval(Duration::from_millis(20))
         .use_bracketed_paste(true)
         .with_history_exclusion_prefix(Some(" ".to_owned()));
-    match PrivateHistory::open(&completion.interpreter.session.setup.places.state.join("history")) {
+    match PrivateHistory::open(&completion.interpreter.session.setup.dirs.state.join("history")) {
         Ok(history) => editor.with_history(Box::new(history)),
         Err(error) => {
             let _ = output.write_message(&format!("warning: the history of this session is not saved: {error}"));

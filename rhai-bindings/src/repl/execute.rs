@@ -10,14 +10,14 @@ use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Value;
 use rhai::{AST, Blob, Dynamic};
 
+use super::cli_line::{SCRIPT_COMMANDS, expand_words, split_name};
 use super::input::Destination;
-use super::plain_line::{SCRIPT_COMMANDS, expand_words, split_name};
 use super::programs::ResultTarget;
 use super::{InputResult, InputStop, InteractiveShell};
 use crate::commands::PROGRAM;
-use crate::commands::call::{PlainCall, check_dry_run};
+use crate::commands::call::{CliCall, check_dry_run};
 use crate::commands::cli::CliArgs;
-use crate::commands::execute::{PlainFailure, PlainRunner};
+use crate::commands::execute::{CliFailure, CliRunner};
 use crate::commands::parse::parse_words;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
@@ -233,22 +233,22 @@ impl InteractiveShell<'_> {
         }
         let (typed, matches) = self.parse_command(words)?;
         let Some(matches) = matches else { return Ok(()) };
-        let call = PlainCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
+        let call = CliCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
         let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else { return Ok(()) };
-        call.is_many |=
-            call.entry.card.many.is_some() && self.find_cluster().is_ok_and(|it| it.is_many(&call.connection));
+        call.is_multi_cluster |=
+            call.entry.spec.many.is_some() && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
         let (session, output) = (self.interpreter.session.clone(), self.output.clone());
-        let runner = PlainRunner { session: &session, output: &output, has_input: false };
+        let runner = CliRunner { session: &session, output: &output, has_input: false };
         let running = session.interrupt.begin_evaluation();
         output.take_summary();
-        let subject = || self.find_cluster()?.resolve_with_options(call.connection.clone());
-        let answer = output.show_late_members(&session, || runner.run(&call, subject));
+        let source = || self.find_cluster()?.resolve_with_options(call.connection.clone());
+        let answer = output.show_late_members(&session, || runner.run(&call, source));
         // Input typed meanwhile is shown again at the next prompt.
         output.note_echoed_keys();
         output.erase_progress();
-        let done = answer.map_err(PlainFailure::Operation).and_then(|answer| match destination {
+        let done = answer.map_err(CliFailure::Operation).and_then(|answer| match destination {
             Destination::Variable { name, is_constant } => self.bind_answer(&call, answer, name, is_constant),
             _ => self.write_answer(&runner, &mut call, answer, destination, &mut target),
         });
@@ -258,10 +258,10 @@ impl InteractiveShell<'_> {
         }
         match done {
             Ok(()) => {}
-            Err(PlainFailure::Output(error)) => self.check_write_error(&error)?,
-            Err(PlainFailure::Unsuitable(problem)) => self.fail(problem)?,
-            Err(PlainFailure::File(error)) => self.fail_with(&error)?,
-            Err(PlainFailure::Operation(error)) => {
+            Err(CliFailure::Output(error)) => self.check_write_error(&error)?,
+            Err(CliFailure::Unsuitable(problem)) => self.fail(problem)?,
+            Err(CliFailure::File(error)) => self.fail_with(&error)?,
+            Err(CliFailure::Operation(error)) => {
                 if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
                     let _ =
                         self.write_answer(&runner, &mut call, OperationOutput::Value(known), destination, &mut target);
@@ -315,16 +315,16 @@ impl InteractiveShell<'_> {
     /// Puts a whole result into a variable.
     fn bind_answer(
         &mut self,
-        call: &PlainCall,
+        call: &CliCall,
         answer: OperationOutput,
         name: &str,
         is_constant: bool,
-    ) -> Result<(), PlainFailure> {
+    ) -> Result<(), CliFailure> {
         let value = match call.sort_answer(answer)? {
             ResultData::Value(value) => value,
-            ResultData::Rows(rows) => Value::List(rows.collect::<Result<_, _>>().map_err(PlainFailure::Operation)?),
+            ResultData::Rows(rows) => Value::List(rows.collect::<Result<_, _>>().map_err(CliFailure::Operation)?),
             ResultData::LiveRows(_) => {
-                return Err(PlainFailure::Unsuitable(
+                return Err(CliFailure::Unsuitable(
                     "these rows have no end; loop over them in Rhai, or write them to a file",
                 ));
             }
@@ -341,17 +341,17 @@ impl InteractiveShell<'_> {
     /// Writes a result, and keeps it as `ans`. Without `-o`, the screen gets only the first rows of a stream.
     fn write_answer(
         &mut self,
-        runner: &PlainRunner<'_>,
-        call: &mut PlainCall,
+        runner: &CliRunner<'_>,
+        call: &mut CliCall,
         answer: OperationOutput,
         destination: Destination<'_>,
         target: &mut ResultTarget,
-    ) -> Result<(), PlainFailure> {
+    ) -> Result<(), CliFailure> {
         if !call.has_output {
             call.output = self.choose_format(destination, answer.is_live());
         }
         if answer.is_live() && self.output.is_capturing() {
-            return Err(PlainFailure::Unsuitable(ENDLESS_RESULT));
+            return Err(CliFailure::Unsuitable(ENDLESS_RESULT));
         }
         let data = match call.sort_answer(answer)? {
             ResultData::Rows(mut rows) => {

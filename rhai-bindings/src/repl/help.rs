@@ -1,8 +1,8 @@
 //! `?name`, `name?` and `.help`.
 
-use etcdsh_core::card::OperationCard;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::spec::OperationSpec;
 use nu_ansi_term::Style;
 use rhai::Engine;
 
@@ -64,7 +64,7 @@ pub(super) fn help_text(engine: &Engine, topic: &str, canvas: TextLayout) -> Str
             .map(|(signature, page)| format!("{}\n\n{}", bold_text(signature, canvas), format_markdown(page, canvas)));
         return shown.collect::<Vec<_>>().join("\n\n");
     }
-    let about = list_operations(canvas, |entry| matches_topic(&entry.card, &topic.to_lowercase()));
+    let about = list_operations(canvas, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
     if !about.is_empty() {
         return about;
     }
@@ -74,15 +74,15 @@ pub(super) fn help_text(engine: &Engine, topic: &str, canvas: TextLayout) -> Str
 
 /// Reports whether a word of an operation's name, summary or search terms matches a topic. The details are not
 /// searched, because they mention other topics too.
-fn matches_topic(card: &OperationCard, topic: &str) -> bool {
-    let words = [card.name, card.summary].into_iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
-    words.chain(card.search.iter().copied()).any(|word| word.to_lowercase() == topic)
+fn matches_topic(spec: &OperationSpec, topic: &str) -> bool {
+    let words = [spec.name, spec.summary].into_iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
+    words.chain(spec.search.iter().copied()).any(|word| word.to_lowercase() == topic)
 }
 
 /// Lists the first words of all commands. `?word` lists the commands of a group.
 fn list_names(canvas: TextLayout) -> String {
     let mut names: Vec<String> = Vec::new();
-    for name in CATALOGUE.iter().map(|entry| entry.card.name) {
+    for name in CATALOGUE.iter().map(|entry| entry.spec.name) {
         let name = name.split_once(' ').map_or_else(|| name.to_owned(), |(group, _)| format!("{group}…"));
         if !names.contains(&name) {
             names.push(name);
@@ -93,9 +93,9 @@ fn list_names(canvas: TextLayout) -> String {
 
 fn list_operations(canvas: TextLayout, wanted: impl Fn(&CatalogueEntry) -> bool) -> String {
     let found: Vec<_> = CATALOGUE.iter().filter(|entry| wanted(entry)).collect();
-    let width = found.iter().map(|entry| entry.card.name.len()).max().unwrap_or_default();
+    let width = found.iter().map(|entry| entry.spec.name.len()).max().unwrap_or_default();
     let line = |entry: &&CatalogueEntry| {
-        let line = format!("{:width$}  {}", entry.card.name, translate_text(entry.card.summary));
+        let line = format!("{:width$}  {}", entry.spec.name, translate_text(entry.spec.summary));
         wrap_text(&line, canvas.width, width + 2)
     };
     found.iter().map(line).collect::<Vec<_>>().join("\n")

@@ -21,8 +21,8 @@ impl PrivateHistory {
     /// # Errors
     /// The file cannot be written.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
         }
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         file.set_permissions(Permissions::from_mode(0o600))?;
@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn the_file_is_private_and_holds_no_secret() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/history");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/history");
         let mut history = PrivateHistory::open(&path).unwrap();
         for line in ["etcd.health()", "let password = 1"] {
             history.save(HistoryItem::from_command_line(line)).unwrap();

@@ -1,13 +1,13 @@
 //! Cuts text into inputs, and decides what each is: Rhai, a plain command, a program, or a command of the shell. What is valid
 //! Rhai is Rhai.
 
-use etcdsh_core::card::OperationEffect;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::spec::OperationEffect;
 use rhai::{AST, ASTNode, Engine, Expr, LexError, ParseError, ParseErrorType, Scope, Stmt, Token};
 
+use super::cli_line::{WordsEnd, find_command, scan_words, split_name};
 use super::dot_commands::find_dot_command;
-use super::plain_line::{WordsEnd, find_command, scan_words, split_name};
 use crate::script::docs::find_operation;
 use crate::script::predefined::PREDEFINED_VARIABLES;
 use crate::script::tokens::{ScannedToken, TokenKind, tokenize};
@@ -251,7 +251,7 @@ impl InputParser<'_> {
             .map_or(0, |at| at + 1);
         let (before, value) = code.split_at(code.len() - code.split_at(start).1.trim_start().len());
         if let Some((entry, rest)) = find_leading_operation(value) {
-            return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.card.to_identifier()));
+            return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.spec.to_identifier()));
         }
         let Ok(script) = self.engine.compile(code) else { return code.to_owned() };
         let (mut unknown, mut declared) = (Vec::new(), Vec::new());
@@ -312,7 +312,7 @@ impl ShellInput<'_> {
 }
 
 fn is_change(entry: &CatalogueEntry) -> bool {
-    entry.card.effect != OperationEffect::Reads
+    entry.spec.effect != OperationEffect::Reads
 }
 
 /// Returns the names of the functions that code calls.
@@ -328,9 +328,9 @@ pub(super) fn find_readable(name: &str) -> Option<&'static CatalogueEntry> {
 
 /// Returns the operation of several words that stands for its result in `member list.len()`, and the rest.
 fn find_leading_operation(text: &str) -> Option<(&'static CatalogueEntry, &str)> {
-    CATALOGUE.iter().filter(|entry| entry.card.name.contains(' ')).find_map(|entry| {
-        let rest = text.strip_prefix(entry.card.name).filter(|rest| rest.starts_with(['.', '[']))?;
-        Some((find_readable(entry.card.name)?, rest))
+    CATALOGUE.iter().filter(|entry| entry.spec.name.contains(' ')).find_map(|entry| {
+        let rest = text.strip_prefix(entry.spec.name).filter(|rest| rest.starts_with(['.', '[']))?;
+        Some((find_readable(entry.spec.name)?, rest))
     })
 }
 

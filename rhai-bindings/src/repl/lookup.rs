@@ -141,8 +141,8 @@ fn list_rows(
 ) -> Option<FoundNames> {
     let session = cluster.session();
     let answer = session.driver().ok()?.run_call(OperationCall {
-        subject: Some(source),
-        ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.places)
+        source: Some(source),
+        ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.dirs)
     });
     let Ok(OperationOutput::Value(Value::List(rows))) = answer else { return None };
     let names = rows.iter().filter_map(Value::as_record).filter_map(describe);
@@ -167,13 +167,13 @@ mod tests {
     #[test]
     fn cards_name_their_own_parameters_and_operations_that_only_read() {
         let pairs: Vec<_> =
-            CATALOGUE.iter().flat_map(|entry| entry.card.listed_by.iter().map(move |pair| (entry, pair))).collect();
-        assert!(pairs.iter().any(|(entry, _)| entry.card.name == "role delete"));
+            CATALOGUE.iter().flat_map(|entry| entry.spec.listed_by.iter().map(move |pair| (entry, pair))).collect();
+        assert!(pairs.iter().any(|(entry, _)| entry.spec.name == "role delete"));
         for (entry, (name, operation)) in pairs {
             assert!(
                 entry.all_params().any(|param| param.name == *name) && find_readable(operation).is_some(),
                 "{}",
-                entry.card.name
+                entry.spec.name
             );
         }
     }

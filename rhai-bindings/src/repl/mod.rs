@@ -1,7 +1,8 @@
 //! The interactive shell. [`editor`] reads text, [`input`] cuts it into inputs, and [`execute`] and [`dot_commands`] run them.
 
+pub(crate) mod cli_line;
 mod complete;
-mod complete_plain;
+mod complete_cli;
 mod dot_commands;
 mod editor;
 mod every;
@@ -11,7 +12,6 @@ mod help;
 mod history;
 mod input;
 mod lookup;
-pub(crate) mod plain_line;
 mod programs;
 
 use std::cell::Cell;
@@ -143,7 +143,7 @@ pub fn run(
 impl InteractiveShell<'_> {
     fn read_and_run(&mut self) -> std::io::Result<i32> {
         self.prompted = self.cluster_name();
-        let start_file = self.interpreter.session.setup.places.config.join(START_FILE);
+        let start_file = self.interpreter.session.setup.dirs.config.join(START_FILE);
         let mut done = if start_file.exists() { self.run_file(&start_file) } else { Ok(()) };
         loop {
             match (self.received.termination_exit_code(), done) {

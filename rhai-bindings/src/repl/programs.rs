@@ -14,8 +14,8 @@ use clap::ValueEnum;
 use etcdsh_core::text_file::read_text;
 use etcdsh_core::units::{escape_json, escape_text};
 
+use super::cli_line::{expand_words, split_name, to_word};
 use super::input::Destination;
-use super::plain_line::{expand_words, split_name, to_word};
 use super::{InputResult, InputStop, InteractiveShell};
 use crate::render::display::TextLayout;
 use crate::render::result_output::OutputFormat;
@@ -183,7 +183,7 @@ impl InteractiveShell<'_> {
     pub(super) fn read_path(&self, text: &str, usage: &str) -> InputResult<PathBuf> {
         match expand_words(text, &self.scope).or_else(|problem| self.fail(&problem))?.as_slice() {
             [path] if !path.is_empty() => {
-                Ok(self.interpreter.session.setup.places.absolute_path(&path.to_string_lossy()))
+                Ok(self.interpreter.session.setup.dirs.absolute_path(&path.to_string_lossy()))
             }
             _ => self.fail(usage),
         }
@@ -309,7 +309,7 @@ impl InteractiveShell<'_> {
 
     /// Returns a text after the user has edited it. It may hold a password, so its file is private and is removed.
     pub(super) fn edit_text(&self, text: &str) -> InputResult<String> {
-        let path = self.interpreter.session.setup.places.state.join(format!(".edit.tmp-{}.rhai", std::process::id()));
+        let path = self.interpreter.session.setup.dirs.state.join(format!(".edit.tmp-{}.rhai", std::process::id()));
         let report = |error: io::Error| self.fail(&format!("cannot use {}: {error}", path.display()));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let written = file.and_then(|mut file| writeln!(file, "{text}")).map(|()| String::new()).or_else(report);

@@ -126,20 +126,20 @@ fn run_script(
 ) -> EngineResult<Map> {
     let fail = |error: Error| to_engine_error(error, test, Some(ctx));
     // The script gets the rehearsal without its test, so that it cannot run itself without end.
-    let rehearsal = test.rehearsal().filter(|_| test.is_test()).ok_or_else(|| fail(TestError::NoTest.into()))?;
-    let folder = test.setup.script_path.as_deref().map(Path::new).and_then(Path::parent).unwrap_or(Path::new(""));
-    let source = folder.join(path).to_string_lossy().into_owned();
-    let text = read_text(&test.setup.places.cwd.join(&source)).map_err(|error| {
+    let simulation = test.simulation().filter(|_| test.is_test()).ok_or_else(|| fail(TestError::NoTest.into()))?;
+    let directory = test.setup.script_path.as_deref().map(Path::new).and_then(Path::parent).unwrap_or(Path::new(""));
+    let source = directory.join(path).to_string_lossy().into_owned();
+    let text = read_text(&test.setup.dirs.cwd.join(&source)).map_err(|error| {
         let help = "pass the path of a script, starting at the folder of the test";
         fail(BadArgument::invalid("path", format!("cannot be read as {source}: {error}"), help).into())
     })?;
     let (output, printed, noted) = (Arc::<Mutex<String>>::default(), Arc::clone(test), Arc::clone(test));
     let collect = collect_lines(&output);
     let setup = SessionSetup {
-        places: test.setup.places.clone(),
+        dirs: test.setup.dirs.clone(),
         env: Box::new(|_| None),
         flags: test.setup.flags.clone(),
-        grants: test.setup.grants.clone(),
+        capabilities: test.setup.capabilities.clone(),
         args: args.iter().map(ToString::to_string).collect(),
         opts: Vec::new(),
         script_path: Some(source.clone()),
@@ -149,7 +149,7 @@ fn run_script(
         events: Box::new(|_| {}),
     };
     let session = ScriptSession::new(setup, Arc::clone(&test.interrupt));
-    session.begin_rehearsal(Arc::clone(rehearsal), false);
+    session.begin_simulation(Arc::clone(simulation), false);
     let interpreter = Interpreter::new(session);
     let ended = interpreter.run(&source, &text).err();
     // The test goes on, and Ctrl-C must still stop it in order.

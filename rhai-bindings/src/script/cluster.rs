@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::Result;
-use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::profile::Profile;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
@@ -22,18 +22,14 @@ struct ClusterHandleState {
     /// The settings from `connect` or `open_db`. The default cluster has none.
     settings: Option<Record>,
     /// The resolved cluster or file. It is resolved once, so that a script does not switch clusters while it runs.
-    subject: Mutex<Option<DataSource>>,
+    source: Mutex<Option<DataSource>>,
 }
 
 impl Cluster {
     /// Creates the handle for the default cluster. The settings are read on first use, so scripts that need no cluster
     /// run without valid settings.
     pub fn from_settings(session: &Arc<ScriptSession>) -> Self {
-        Cluster(Arc::new(ClusterHandleState {
-            session: Arc::clone(session),
-            settings: None,
-            subject: Mutex::new(None),
-        }))
+        Cluster(Arc::new(ClusterHandleState { session: Arc::clone(session), settings: None, source: Mutex::new(None) }))
     }
 
     /// Creates the handle of the cluster or file that a script names.
@@ -41,8 +37,8 @@ impl Cluster {
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
     pub fn from_script(session: &Arc<ScriptSession>, settings: Record) -> Result<Self> {
-        let subject = Mutex::new(Some(session.resolve_subject(settings.clone())?));
-        Ok(Cluster(Arc::new(ClusterHandleState { session: Arc::clone(session), settings: Some(settings), subject })))
+        let source = Mutex::new(Some(session.resolve_source(settings.clone())?));
+        Ok(Cluster(Arc::new(ClusterHandleState { session: Arc::clone(session), settings: Some(settings), source })))
     }
 
     /// Returns the session of the handle.
@@ -54,11 +50,11 @@ impl Cluster {
     ///
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
-    pub fn resolve_subject(&self) -> Result<DataSource> {
-        let mut subject = self.0.subject.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*subject {
-            Some(subject) => Ok(subject.clone()),
-            None => Ok(subject.insert(self.0.session.resolve_default_subject()?).clone()),
+    pub fn resolve_source(&self) -> Result<DataSource> {
+        let mut source = self.0.source.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*source {
+            Some(source) => Ok(source.clone()),
+            None => Ok(source.insert(self.0.session.resolve_default_subject()?).clone()),
         }
     }
 
@@ -68,8 +64,12 @@ impl Cluster {
     }
 
     /// Reports whether a call with these options works on many clusters.
-    pub fn is_many(&self, options: &Record) -> bool {
-        if selects_source(options) { selects_many(options) } else { selects_many(&self.to_settings()) }
+    pub fn is_multi_cluster(&self, options: &Record) -> bool {
+        if selects_source(options) {
+            selects_multiple_clusters(options)
+        } else {
+            selects_multiple_clusters(&self.to_settings())
+        }
     }
 
     /// Returns the cluster or file for a call with options of its own. They apply to this cluster, such as a timeout, unless they select
@@ -79,13 +79,13 @@ impl Cluster {
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_with_options(&self, options: Record) -> Result<DataSource> {
         let ClusterHandleState { session, settings, .. } = &*self.0;
-        let is_file = || matches!(self.resolve_subject(), Ok(DataSource::File(_)));
+        let is_file = || matches!(self.resolve_source(), Ok(DataSource::File(_)));
         if options.is_empty() {
-            self.resolve_subject()
+            self.resolve_source()
         } else if selects_source(&options) || (options.get("endpoints").is_some() && is_file()) {
             session.resolve_with_environment(options)
         } else if let Some(settings) = settings {
-            session.resolve_subject(merge_settings(settings.clone(), options))
+            session.resolve_source(merge_settings(settings.clone(), options))
         } else {
             session.resolve_with_environment(merge_settings(session.setup.flags.clone(), options))
         }
@@ -98,7 +98,7 @@ impl Cluster {
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
     pub fn short_name(&self) -> Result<String> {
-        Ok(match self.resolve_subject()? {
+        Ok(match self.resolve_source()? {
             DataSource::File(file) => escape_text(&file.path.file_name().unwrap_or_default().to_string_lossy()),
             DataSource::Recording(path) => {
                 format!("replay of {}", escape_text(&path.file_name().unwrap_or_default().to_string_lossy()))
@@ -118,12 +118,13 @@ fn describe_count(clusters: usize) -> String {
 
 /// Reports whether options select a cluster or file by themselves.
 pub(crate) fn selects_source(options: &Record) -> bool {
-    selects_many(options) || ["profile", "db", "replay", "discovery_srv"].iter().any(|name| options.get(name).is_some())
+    selects_multiple_clusters(options)
+        || ["profile", "db", "replay", "discovery_srv"].iter().any(|name| options.get(name).is_some())
 }
 
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.resolve_subject() {
+        match self.resolve_source() {
             Ok(DataSource::File(file)) => write!(f, "file {}", file.path.display()),
             Ok(DataSource::Recording(path)) => write!(f, "replay of {}", path.display()),
             Ok(DataSource::Clusters(selected)) => f.write_str(&describe_count(selected.len())),

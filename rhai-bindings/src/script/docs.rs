@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use etcdsh_core::args::{Kind, Param};
-use etcdsh_core::card::{OperationCard, OperationExample};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
-use etcdsh_core::many_clusters::ClusterColumns;
+use etcdsh_core::multi_cluster::ClusterColumns;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::Row;
 use etcdsh_core::report::{Column, ReportShape};
+use etcdsh_core::spec::{OperationExample, OperationSpec};
 use etcdsh_core::text_commands::TextCommand;
 use rhai::Engine;
 
@@ -34,12 +34,12 @@ pub fn function_signature(entry: &CatalogueEntry, arguments: usize) -> Vec<Strin
 
 /// Finds an operation by the name of its function.
 pub fn find_operation(function: &str) -> Option<&'static CatalogueEntry> {
-    CATALOGUE.iter().find(|entry| entry.card.to_identifier() == function)
+    CATALOGUE.iter().find(|entry| entry.spec.to_identifier() == function)
 }
 
 /// Returns the existing operation whose name is most similar.
 pub fn find_similar_operation(name: &str) -> Option<String> {
-    suggest_operation(name).map(OperationCard::to_identifier)
+    suggest_operation(name).map(OperationSpec::to_identifier)
 }
 
 /// Returns the call in one line: `etcd.member_add(name, #{ peer_urls, … })`.
@@ -53,7 +53,7 @@ pub fn call_usage(entry: &CatalogueEntry) -> String {
     if !named.is_empty() {
         words.push(format!("#{{ {} }}", named.join(", ")));
     }
-    format!("etcd.{}({}) -> {}", entry.card.to_identifier(), words.join(", "), return_type(entry))
+    format!("etcd.{}({}) -> {}", entry.spec.to_identifier(), words.join(", "), return_type(entry))
 }
 
 fn return_type(entry: &CatalogueEntry) -> &'static str {
@@ -141,15 +141,15 @@ fn strip_comment_marks(comment: &str) -> String {
 
 /// Returns the documentation of an operation as Markdown.
 pub fn operation_page(entry: &CatalogueEntry) -> String {
-    let mut page = translate_text(entry.card.summary);
-    if !entry.card.details.is_empty() {
-        let _ = write!(page, "\n\n{}", translate_text(entry.card.details.trim()));
+    let mut page = translate_text(entry.spec.summary);
+    if !entry.spec.details.is_empty() {
+        let _ = write!(page, "\n\n{}", translate_text(entry.spec.details.trim()));
     }
     write_section(&mut page, "Arguments", entry.positional_params().map(param_line));
     write_section(&mut page, "Options", entry.all_params().filter(|param| !param.positional).map(param_line));
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
-    if entry.card.many.is_some() {
+    if entry.spec.many.is_some() {
         page.push_str("\n\nOn many clusters, from `connect` with `profiles` or `label`, it returns one array with these further columns:\n");
         ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
     }
@@ -158,9 +158,9 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
         let _ = write!(page, "\n// {about}\n{code}");
     }
     page.push_str("\n```");
-    if entry.card.capability != etcdsh_core::card::Capability::Read {
+    if entry.spec.capability != etcdsh_core::spec::Capability::Read {
         let dry_run = if entry.has_dry_run() { "; a dry run does not" } else { "" };
-        let _ = write!(page, "\n\nA script needs `--allow {}`{dry_run}.", entry.card.capability);
+        let _ = write!(page, "\n\nA script needs `--allow {}`{dry_run}.", entry.spec.capability);
     }
     page
 }
@@ -193,7 +193,7 @@ pub fn outer_comment(function: &OuterFunction) -> String {
         write_section(&mut page, "Columns", columns.iter().map(column_line));
     }
     let _ = write!(page, "\n\n# Example\n```rhai\n{}\n```", function.example);
-    if function.capability != etcdsh_core::card::Capability::Read {
+    if function.capability != etcdsh_core::spec::Capability::Read {
         let _ = write!(page, "\n\nA script needs `--allow {}`.", function.capability);
     }
     to_comment(&page)
@@ -228,10 +228,10 @@ fn column_line(column: &Column) -> String {
 
 /// Returns the examples of an operation as code, each with its description.
 pub fn example_calls(entry: &CatalogueEntry) -> Vec<(&'static str, String)> {
-    let samples = if entry.card.examples.is_empty() {
+    let samples = if entry.spec.examples.is_empty() {
         &[OperationExample { about: "Without arguments", args: &[] }]
     } else {
-        entry.card.examples
+        entry.spec.examples
     };
     let calls = samples.iter().map(|example| {
         let command = TextCommand::from_example(entry, example);

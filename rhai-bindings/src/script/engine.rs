@@ -100,7 +100,7 @@ impl Interpreter {
         tables::register_tables(&mut engine, &session);
         quantities::register_quantities(&mut engine, &session);
         script_io::register_outer_functions(&mut engine, &session);
-        crate::script::simulation::register_rehearsal_functions(&mut engine, &session);
+        crate::script::simulation::register_simulation_functions(&mut engine, &session);
         crate::script::assertions::register_assertions(&mut engine, &session);
         functions::register_functions(&mut engine, &session);
         options::register_options(&mut engine, &session);

@@ -48,7 +48,7 @@ pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
         _ => find_outer_function(function)
             .map(|outer| (outer.name, outer.params))
-            .or_else(|| docs::find_operation(function).map(|entry| (entry.card.name, entry.param_list))),
+            .or_else(|| docs::find_operation(function).map(|entry| (entry.spec.name, entry.param_list))),
     }
 }
 
@@ -104,10 +104,10 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
 }
 
 fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {
-    let mut hooks = ArgumentClosures::default();
-    let db = hooks.read_argument("db", db)?;
+    let mut closures = ArgumentClosures::default();
+    let db = closures.read_argument("db", db)?;
     let mut settings =
-        ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], hooks.read_named_arguments(options)?)?;
+        ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], closures.read_named_arguments(options)?)?;
     etcdsh_core::data_source::move_time_into_db(&mut settings)?;
     Cluster::from_script(session, settings)
 }

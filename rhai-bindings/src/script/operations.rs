@@ -8,12 +8,12 @@ use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
 use etcdsh_core::args::{BadArgument, Kind, ParamList};
 use etcdsh_core::blocking::OperationCall;
-use etcdsh_core::card::Capability;
 use etcdsh_core::context::ClosureFn;
-use etcdsh_core::data_source::selects_many;
+use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::OperationOutput;
+use etcdsh_core::spec::Capability;
 use etcdsh_core::value::{Record, Value};
 use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext, RhaiFunc};
 
@@ -53,7 +53,7 @@ fn register_operation(module: &mut Module, entry: &'static CatalogueEntry, argum
         run_operation(&ctx, &cluster, entry, values)
             .map_err(|error| to_engine_error(error, cluster.session(), Some(&ctx)))
     };
-    let mut function = FuncRegistration::new(entry.card.to_identifier()).in_global_namespace();
+    let mut function = FuncRegistration::new(entry.spec.to_identifier()).in_global_namespace();
     if documented {
         function = function
             .with_params_info(docs::function_signature(entry, arguments))
@@ -72,37 +72,37 @@ fn run_operation(
     values: Vec<Dynamic>,
 ) -> Result<Dynamic> {
     let session = cluster.session();
-    let mut hooks = ArgumentClosures::default();
-    let args = read_arguments(entry.card.name, entry.param_list, values, &mut hooks)?;
-    if selects_many(&args) {
+    let mut closures = ArgumentClosures::default();
+    let args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
+    if selects_multiple_clusters(&args) {
         return Err(refuse_selection(entry).into());
     }
-    check_allowed(session, entry.required_capability(&session.setup.places, &args), &entry.card.to_identifier())?;
-    let hooks = hooks.into_inner();
-    let hooks: Vec<ClosureFn<'_>> = hooks.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
-    let subject = entry
-        .card
-        .needs_source(&args, cluster.is_many(&Record::new()))
-        .then(|| cluster.resolve_subject())
+    check_allowed(session, entry.required_capability(&session.setup.dirs, &args), &entry.spec.to_identifier())?;
+    let closures = closures.into_inner();
+    let closures: Vec<ClosureFn<'_>> = closures.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
+    let source = entry
+        .spec
+        .needs_source(&args, cluster.is_multi_cluster(&Record::new()))
+        .then(|| cluster.resolve_source())
         .transpose()?;
     let answer = session.driver()?.run_call(OperationCall {
-        subject,
-        hooks: &hooks,
+        source,
+        closures: &closures,
         events: &*session.setup.events,
         secrets: &|what| read_secret(&session.interrupt, what),
         cancel: session.interrupt.stop_token(),
-        ..OperationCall::new(entry, args, &session.setup.places)
+        ..OperationCall::new(entry, args, &session.setup.dirs)
     })?;
     Ok(match answer {
         OperationOutput::Value(value) => to_dynamic(value),
-        OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.card.name, stream)),
+        OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
     })
 }
 
 /// Returns the error for a call that has `profiles` or `label` among its arguments.
 fn refuse_selection(entry: &CatalogueEntry) -> BadArgument {
     let help =
-        format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.card.to_identifier());
+        format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.spec.to_identifier());
     BadArgument::invalid("profiles", "belongs to connect, as does label", help)
 }
 
@@ -112,15 +112,15 @@ pub(crate) fn read_arguments(
     function: &'static str,
     params: ParamList,
     mut values: Vec<Dynamic>,
-    hooks: &mut ArgumentClosures,
+    closures: &mut ArgumentClosures,
 ) -> Result<Record> {
-    let places: Vec<_> = params.positional_params().collect();
-    let takes_map = |at: usize| places.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+    let dirs: Vec<_> = params.positional_params().collect();
+    let takes_map = |at: usize| dirs.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
     let named = values.iter().enumerate().rposition(|(at, value)| value.is_map() && !takes_map(at));
     let named = named.map(|at| values.remove(at));
-    let named = hooks.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
+    let named = closures.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
     let positional = values.into_iter().enumerate().map(|(at, value)| {
-        hooks.read_argument(places.get(at).map_or("after the last place", |param| param.name), value)
+        closures.read_argument(dirs.get(at).map_or("after the last place", |param| param.name), value)
     });
     let positional = positional.collect::<Result<Vec<Value>>>()?;
     let mut args = params.merge_args(function, positional, named)?;
@@ -142,7 +142,7 @@ fn closure_callback<'a>(
         let result = callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),));
         let value = result.map_err(|thrown| match thrown.unwrap_inner() {
             EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()) => {
-                ClosureArityError(entry.card.to_identifier()).into()
+                ClosureArityError(entry.spec.to_identifier()).into()
             }
             // Report the state of the change, as for any other interruption.
             _ if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
@@ -157,7 +157,7 @@ fn closure_callback<'a>(
 
 /// Checks that the script has a capability, and that it does not ignore `--dry-run`.
 pub fn check_allowed(session: &ScriptSession, capability: Capability, function: &str) -> Result<()> {
-    if !session.setup.grants.contains(capability) {
+    if !session.setup.capabilities.contains(capability) {
         return Err(CapabilityMissing { capability, function: function.to_owned() }.into());
     }
     if capability != Capability::Read && session.ignores_dry_run() {

@@ -79,7 +79,7 @@ pub(crate) async fn run_program(
     command
         .args(arguments)
         .envs(env)
-        .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.places.cwd))
+        .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.dirs.cwd))
         .stdin(if options.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -254,7 +254,7 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
         EvalAltResult::ErrorVariableNotFound(name, _) => {
             report.headline = format!("there is no variable named {name}");
             let ambient: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
-            let operation = suggest_operation(name).and_then(|card| find_entry(card.name));
+            let operation = suggest_operation(name).and_then(|spec| find_entry(spec.name));
             let help = match (find_similar_name(name, &ambient), operation) {
                 (Some(near), _) => format!("did you mean {near}?"),
                 (None, Some(entry)) => format!("did you mean the operation {}?", docs::call_usage(entry)),

@@ -22,7 +22,7 @@ pub struct ScriptModuleResolver {
     /// Current folder of the caller. Source names are relative to it.
     cwd: PathBuf,
     /// Folder of the script, as given on the command line.
-    folder: PathBuf,
+    directory: PathBuf,
     sources: Arc<SourceTexts>,
     state: Mutex<ModuleState>,
 }
@@ -42,8 +42,8 @@ impl ScriptModuleResolver {
 
     /// Creates the resolver for a script.
     pub fn for_script(setup: &SessionSetup, script: Option<&str>, sources: Arc<SourceTexts>) -> Self {
-        let folder = script.map(Path::new).and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
-        ScriptModuleResolver { cwd: setup.places.cwd.clone(), folder, sources, state: Mutex::default() }
+        let directory = script.map(Path::new).and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
+        ScriptModuleResolver { cwd: setup.dirs.cwd.clone(), directory, sources, state: Mutex::default() }
     }
 
     fn lock_state(&self) -> MutexGuard<'_, ModuleState> {
@@ -58,7 +58,7 @@ impl ScriptModuleResolver {
         let fail = |problem: &str| {
             Box::new(EvalAltResult::ErrorRuntime(format!("cannot import {path:?}: {problem}").into(), place))
         };
-        let root = self.cwd.join(&self.folder).canonicalize().map_err(|error| fail(&error.to_string()))?;
+        let root = self.cwd.join(&self.directory).canonicalize().map_err(|error| fail(&error.to_string()))?;
         // For input typed in the shell, the source is not a file.
         let importer = source.map(|source| self.cwd.join(source)).filter(|importer| importer.is_file());
         let beside = importer.as_deref().and_then(Path::parent).unwrap_or(&root);
@@ -72,7 +72,7 @@ impl ScriptModuleResolver {
         })?;
         match file.strip_prefix(&root) {
             Ok(inside) => {
-                let name = self.folder.join(inside).display().to_string();
+                let name = self.directory.join(inside).display().to_string();
                 Ok((file, name))
             }
             Err(_) => Err(fail("it is outside of the script's folder")),

@@ -1,5 +1,5 @@
 //! Functions that reach beyond a script and its clusters: the clock, files, programs, webhooks and the person at the terminal.
-//! Each is declared once, for the engine, the reference, completion and `check`. All go through [`ScriptSurroundings`].
+//! Each is declared once, for the engine, the reference, completion and `check`. All go through [`ScriptIo`].
 
 use std::any::TypeId;
 use std::fs::{File, OpenOptions, Permissions};
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use etcdsh_core::args;
 use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, ParamList, Typed, complete_args};
-use etcdsh_core::card::Capability;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
+use etcdsh_core::spec::Capability;
 use etcdsh_core::text_file::decode_text;
 use etcdsh_core::units::{ByteSize, ClosureId, ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_core::value::{Record, Value, to_value};
@@ -34,7 +34,7 @@ use crate::terminal::secret_input::ask_line;
 const MAX_FILE_SIZE: u64 = 64 << 20;
 
 /// Takes the place of the real clock, files, programs, network and person, as in a replay.
-pub trait ScriptSurroundings: Send + Sync {
+pub trait ScriptIo: Send + Sync {
     /// Returns the current time.
     fn now(&self) -> UtcTimestamp;
 
@@ -272,7 +272,7 @@ fn call_function(
     let mut closures = ArgumentClosures::default();
     let args = read_arguments(function.name, function.params, values, &mut closures)?;
     let dry_run = args.get(DRY_RUN).filter(|given| **given != Value::Null).map(|given| *given == Value::Bool(true));
-    let args = complete_args(&function.params.params, args, &|path| session.setup.places.absolute_path(path))?;
+    let args = complete_args(&function.params.params, args, &|path| session.setup.dirs.absolute_path(path))?;
     (function.body)(&OuterCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
 }
 
@@ -280,7 +280,7 @@ impl OuterCall<'_> {
     /// Checks the grant. Then the surroundings answer the call, or it is carried out.
     fn carry_out(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
         check_allowed(self.session, self.function.capability, self.function.name)?;
-        let answer = self.session.surroundings().and_then(|other| other.answer_call(self.function.name, args));
+        let answer = self.session.script_io().and_then(|other| other.answer_call(self.function.name, args));
         answer.unwrap_or_else(work)
     }
 
@@ -313,7 +313,7 @@ fn webhook(call: &OuterCall<'_>, args: Record) -> Result<Value> {
     if call.skip_effect(&format!("send a webhook to {url}")) {
         return to_value(&WebhookResult { status: 0, body: String::new() }).map_err(Error::internal);
     }
-    call.session.setup.grants.check_webhook(&url)?;
+    call.session.setup.capabilities.check_webhook(&url)?;
     call.carry_out(&args, || {
         let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
         to_value(&result).map_err(Error::internal)

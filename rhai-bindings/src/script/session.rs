@@ -5,21 +5,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::script::simulation::Rehearsal;
+use crate::script::simulation::Simulation;
 use etcdsh_core::Result;
 use etcdsh_core::args::is_dry_run_flag;
 use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::card::Capability;
-use etcdsh_core::data_source::{DataSource, selects_many};
+use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::{self, SettingLayers};
+use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
 
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::script_io::ScriptSurroundings;
+use crate::script::script_io::ScriptIo;
 use crate::script::stop_reason::StopReason;
 use crate::script::webhook::WebhookUrl;
 use crate::terminal::interrupt::InterruptState;
@@ -92,13 +92,13 @@ impl GrantedCapabilities {
 /// Settings and output functions of a session.
 pub struct SessionSetup {
     /// Folders of the caller.
-    pub places: CallerDirs,
+    pub dirs: CallerDirs,
     /// Environment of the caller.
     pub env: EnvFn,
     /// Connection flags of the command line.
     pub flags: Record,
     /// Capabilities of the script.
-    pub grants: GrantedCapabilities,
+    pub capabilities: GrantedCapabilities,
     /// Arguments of the script.
     pub args: Vec<String>,
     /// Values of `--set`.
@@ -132,9 +132,9 @@ pub struct ScriptSession {
     has_printed: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
     declared_dry_run: OnceLock<bool>,
-    surroundings: OnceLock<Arc<dyn ScriptSurroundings>>,
+    script_io: OnceLock<Arc<dyn ScriptIo>>,
     /// The replay or test that this session belongs to, and whether it runs the test itself.
-    rehearsal: OnceLock<(Arc<Rehearsal>, bool)>,
+    simulation: OnceLock<(Arc<Simulation>, bool)>,
     started: Instant,
 }
 
@@ -142,7 +142,7 @@ impl ScriptSession {
     /// Creates a session. Nothing is started or connected yet.
     pub fn new(setup: SessionSetup, interrupt: Arc<InterruptState>) -> Arc<Self> {
         let (driver, unwritable, evaluation, exhausted) = Default::default();
-        let (has_read_words, has_printed, declared_dry_run, surroundings) = Default::default();
+        let (has_read_words, has_printed, declared_dry_run, script_io) = Default::default();
         Arc::new(ScriptSession {
             setup,
             interrupt,
@@ -153,8 +153,8 @@ impl ScriptSession {
             has_read_words,
             has_printed,
             declared_dry_run,
-            surroundings,
-            rehearsal: OnceLock::new(),
+            script_io,
+            simulation: OnceLock::new(),
             started: Instant::now(),
         })
     }
@@ -168,7 +168,7 @@ impl ScriptSession {
         match &*driver {
             Some(driver) => Ok(Arc::clone(driver)),
             None => {
-                let replay = self.rehearsal().and_then(|rehearsal| rehearsal.replay().cloned());
+                let replay = self.simulation().and_then(|simulation| simulation.replay().cloned());
                 Ok(Arc::clone(driver.insert(Arc::new(OperationRunner::new()?.with_replay(replay)))))
             }
         }
@@ -188,7 +188,7 @@ impl ScriptSession {
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_with_environment(&self, flags: Record) -> Result<DataSource> {
         let flags = self.redirect_settings(flags)?;
-        DataSource::from_layers(SettingLayers { flags, env: &self.setup.env, shell: None }, &self.setup.places)
+        DataSource::from_layers(SettingLayers { flags, env: &self.setup.env, shell: None }, &self.setup.dirs)
     }
 
     /// Resolves a cluster or file that a script names. The script must reach the same cluster from every shell, so
@@ -196,11 +196,11 @@ impl ScriptSession {
     ///
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
-    pub fn resolve_subject(&self, settings: Record) -> Result<DataSource> {
+    pub fn resolve_source(&self, settings: Record) -> Result<DataSource> {
         let settings = self.redirect_settings(settings)?;
-        let has_profile = settings.get("profile").is_some() || selects_many(&settings);
+        let has_profile = settings.get("profile").is_some() || selects_multiple_clusters(&settings);
         let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
-        DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.places)
+        DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.dirs)
     }
 }
 
@@ -233,44 +233,44 @@ impl ScriptSession {
 /// The clock, and what else is beyond the script.
 impl ScriptSession {
     /// Replaces the real clock, files, programs, network and person. Only the first call counts.
-    pub fn replace_surroundings(&self, surroundings: Arc<dyn ScriptSurroundings>) {
-        self.surroundings.get_or_init(|| surroundings);
+    pub fn replace_io(&self, script_io: Arc<dyn ScriptIo>) {
+        self.script_io.get_or_init(|| script_io);
     }
 
     /// Confines a new session to a recording or a sandbox.
-    pub fn begin_rehearsal(&self, rehearsal: Arc<Rehearsal>, is_test: bool) {
-        self.replace_surroundings(rehearsal.clone());
-        self.rehearsal.get_or_init(|| (rehearsal, is_test));
+    pub fn begin_simulation(&self, simulation: Arc<Simulation>, is_test: bool) {
+        self.replace_io(simulation.clone());
+        self.simulation.get_or_init(|| (simulation, is_test));
     }
 
-    pub fn rehearsal(&self) -> Option<&Arc<Rehearsal>> {
-        self.rehearsal.get().map(|(rehearsal, _)| rehearsal)
+    pub fn simulation(&self) -> Option<&Arc<Simulation>> {
+        self.simulation.get().map(|(simulation, _)| simulation)
     }
 
     pub fn is_test(&self) -> bool {
-        matches!(self.rehearsal.get(), Some((_, true)))
+        matches!(self.simulation.get(), Some((_, true)))
     }
 
     fn redirect_settings(&self, settings: Record) -> Result<Record> {
-        match self.rehearsal() {
-            Some(rehearsal) => rehearsal.redirect_settings(settings),
+        match self.simulation() {
+            Some(simulation) => simulation.redirect_settings(settings),
             None => Ok(settings),
         }
     }
 
     /// Returns the replacement of the real surroundings, if there is one.
-    pub fn surroundings(&self) -> Option<&dyn ScriptSurroundings> {
-        self.surroundings.get().map(Arc::as_ref)
+    pub fn script_io(&self) -> Option<&dyn ScriptIo> {
+        self.script_io.get().map(Arc::as_ref)
     }
 
     /// Returns the current time.
     pub fn now(&self) -> UtcTimestamp {
-        self.surroundings().map_or_else(UtcTimestamp::now, ScriptSurroundings::now)
+        self.script_io().map_or_else(UtcTimestamp::now, ScriptIo::now)
     }
 
     /// Returns the time since some start. Setting the clock of the machine does not change it.
     pub fn read_stopwatch(&self) -> Duration {
-        let replaced = self.surroundings().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
+        let replaced = self.script_io().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
         replaced.unwrap_or_else(|| self.started.elapsed())
     }
 }
@@ -331,7 +331,7 @@ impl ScriptSession {
     /// # Errors
     /// The evaluation was interrupted.
     pub fn sleep_interruptibly(&self, span: Duration) -> EngineResult<()> {
-        if self.surroundings().is_some_and(|other| other.skip_time(span)) {
+        if self.script_io().is_some_and(|other| other.skip_time(span)) {
             return Ok(());
         }
         let driver = self.driver().map_err(|error| to_engine_error(error, self, None))?;

@@ -16,14 +16,14 @@ use etcdsh_core::value::{Record, Value};
 use rhai::{Array, Dynamic, Engine, FuncRegistration, NativeCallContext};
 
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::script_io::ScriptSurroundings;
+use crate::script::script_io::ScriptIo;
 use crate::script::session::{PrintFn, ScriptSession};
 use crate::script::value::{from_dynamic, to_dynamic};
 use crate::script::webhook::WebhookUrl;
 
 /// The cluster of a rehearsal.
 #[derive(Clone)]
-pub enum RehearsedCluster {
+pub enum SimulatedCluster {
     /// A recording, and its path as the user gave it.
     Recording(Replay, Value),
     /// The sandbox with the default name, in the session's own state folder.
@@ -33,8 +33,8 @@ pub enum RehearsedCluster {
 }
 
 /// The state of a rehearsal. A test shares it with the scripts that it runs.
-pub struct Rehearsal {
-    cluster: RehearsedCluster,
+pub struct Simulation {
+    cluster: SimulatedCluster,
     /// A test has nobody to ask.
     is_test: bool,
     /// Tells the user about each effect that is held back.
@@ -45,7 +45,7 @@ pub struct Rehearsal {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-enum RehearsalError {
+enum SimulationError {
     #[error("a replay or a test reaches no other cluster than its own")]
     #[info(code = "not_recorded")]
     #[help("use `etcd`, or connect to the profile that was recorded")]
@@ -61,7 +61,7 @@ enum RehearsalError {
     #[error("{0} works only in a test or a replay")]
     #[info(code = "no_recording")]
     #[help("run the script with etcdsh test, or pass --replay FILE")]
-    NoRehearsal(&'static str),
+    NoSimulation(&'static str),
     #[error("a test has nobody to answer {0}")]
     #[info(code = "no_terminal")]
     #[help("give the answer first: assume_answer(\"{_0}\", …)")]
@@ -75,13 +75,13 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Rehearsal {
-    pub fn new(cluster: RehearsedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
-        Arc::new(Rehearsal { cluster, is_test, notify, effects: Mutex::default(), answers: Mutex::default() })
+impl Simulation {
+    pub fn new(cluster: SimulatedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
+        Arc::new(Simulation { cluster, is_test, notify, effects: Mutex::default(), answers: Mutex::default() })
     }
 
     pub fn replay(&self) -> Option<&Replay> {
-        if let RehearsedCluster::Recording(replay, _) = &self.cluster { Some(replay) } else { None }
+        if let SimulatedCluster::Recording(replay, _) = &self.cluster { Some(replay) } else { None }
     }
 
     /// Returns the settings of its own cluster in place of those of a call.
@@ -93,9 +93,9 @@ impl Rehearsal {
             return Ok(settings);
         }
         let (name, value, profile) = match &self.cluster {
-            RehearsedCluster::Recording(replay, path) => ("replay", path.clone(), replay.profile_name()),
-            RehearsedCluster::Sandbox => ("profile", "sandbox".into(), None),
-            RehearsedCluster::None => return Err(RehearsalError::NoCluster.into()),
+            SimulatedCluster::Recording(replay, path) => ("replay", path.clone(), replay.profile_name()),
+            SimulatedCluster::Sandbox => ("profile", "sandbox".into(), None),
+            SimulatedCluster::None => return Err(SimulationError::NoCluster.into()),
         };
         let is_own = |key: &str, given: &Value| {
             (key, given) == (name, &value) || (key == "profile" && given.as_text() == profile.as_deref())
@@ -106,7 +106,7 @@ impl Rehearsal {
         if selecting.all(|(key, given)| is_own(key, given)) {
             Ok([(name, value.clone())].into_iter().collect())
         } else {
-            Err(RehearsalError::OtherCluster.into())
+            Err(SimulationError::OtherCluster.into())
         }
     }
 
@@ -147,7 +147,7 @@ impl Rehearsal {
     }
 }
 
-impl ScriptSurroundings for Rehearsal {
+impl ScriptIo for Simulation {
     fn now(&self) -> UtcTimestamp {
         self.replay().map_or_else(UtcTimestamp::now, Replay::now)
     }
@@ -165,7 +165,7 @@ impl ScriptSurroundings for Rehearsal {
             ("read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => answer,
             ("read_file", None) => self.find_written(args.get("path"))?.into(),
             ("file_exists", None) => self.find_written(args.get("path")).is_some().then_some(true)?.into(),
-            ("ask" | "confirm", None) => return self.is_test.then(|| Err(RehearsalError::NoAnswer(function).into())),
+            ("ask" | "confirm", None) => return self.is_test.then(|| Err(SimulationError::NoAnswer(function).into())),
             // All others are held back, also those that are added later.
             (_, assumed) => match (self.hold_back(function, args), assumed) {
                 (Value::Record(usual), Some(Value::Record(given))) => {
@@ -183,7 +183,7 @@ impl ScriptSurroundings for Rehearsal {
 /// The operation failed.
 pub fn run_on_sandbox(session: &ScriptSession, name: &str, args: Record, cancel: CancelToken) -> Result<()> {
     let entry = find_entry(name).ok_or_else(|| Error::internal("the operation is not in the catalogue"))?;
-    let call = OperationCall { cancel, ..OperationCall::new(entry, args, &session.setup.places) };
+    let call = OperationCall { cancel, ..OperationCall::new(entry, args, &session.setup.dirs) };
     session.driver()?.run_call(call).map(drop)
 }
 
@@ -198,9 +198,10 @@ etcdsh_core::args! {
 }
 
 /// A function that works on the rehearsal: its name, parameters, help, and body.
-type RehearsalFunction = (&'static str, &'static [&'static str], &'static str, fn(&RehearsalCall<'_>) -> Result<Value>);
+type SimulationFunction =
+    (&'static str, &'static [&'static str], &'static str, fn(&SimulatedCall<'_>) -> Result<Value>);
 
-const FUNCTIONS: &[RehearsalFunction] = &[
+const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_down",
         &["member: string"],
@@ -258,7 +259,7 @@ const FUNCTIONS: &[RehearsalFunction] = &[
                 )
                 .into());
             }
-            lock(&call.rehearsal.answers).push((function.to_owned(), answer));
+            lock(&call.simulation.answers).push((function.to_owned(), answer));
             Ok(Value::Null)
         },
     ),
@@ -266,20 +267,20 @@ const FUNCTIONS: &[RehearsalFunction] = &[
         "effects",
         &[],
         "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has held back: maps of `function` and the arguments.",
-        |call| Ok(Value::List(lock(&call.rehearsal.effects).iter().cloned().map(Value::Record).collect())),
+        |call| Ok(Value::List(lock(&call.simulation.effects).iter().cloned().map(Value::Record).collect())),
     ),
 ];
 
-struct RehearsalCall<'a> {
+struct SimulatedCall<'a> {
     name: &'static str,
     args: Record,
     session: &'a ScriptSession,
-    rehearsal: &'a Rehearsal,
+    simulation: &'a Simulation,
 }
 
-impl RehearsalCall<'_> {
+impl SimulatedCall<'_> {
     fn require_replay(&self) -> Result<&Replay> {
-        self.rehearsal.replay().ok_or_else(|| RehearsalError::NoRecording(self.name).into())
+        self.simulation.replay().ok_or_else(|| SimulationError::NoRecording(self.name).into())
     }
 
     fn read_text(&self, name: &str) -> Result<&str> {
@@ -295,8 +296,8 @@ impl RehearsalCall<'_> {
     }
 
     fn change_member(&self, on_sandbox: &str, on_replay: fn(&Replay, &str) -> Result<()>) -> Result<Value> {
-        let done = match self.rehearsal.cluster {
-            RehearsedCluster::Sandbox => {
+        let done = match self.simulation.cluster {
+            SimulatedCluster::Sandbox => {
                 run_on_sandbox(self.session, on_sandbox, self.args.clone(), self.session.interrupt.stop_token())
             }
             _ => on_replay(self.require_replay()?, self.read_text("member")?),
@@ -306,15 +307,15 @@ impl RehearsalCall<'_> {
 }
 
 /// Registers the functions. Every engine has them, so that `check` knows them.
-pub fn register_rehearsal_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+pub fn register_simulation_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     for &(name, params, about, body) in FUNCTIONS {
         let session = Arc::clone(session);
         let call = move |ctx: NativeCallContext<'_>, values: Array| -> EngineResult<Dynamic> {
             let names = params.iter().filter_map(|param| param.split(':').next());
             let args = names.zip(values.iter().map(from_dynamic)).collect();
-            let rehearsal = session.rehearsal().ok_or_else(|| Error::from(RehearsalError::NoRehearsal(name)));
+            let simulation = session.simulation().ok_or_else(|| Error::from(SimulationError::NoSimulation(name)));
             let result =
-                rehearsal.and_then(|rehearsal| body(&RehearsalCall { name, args, session: &session, rehearsal }));
+                simulation.and_then(|simulation| body(&SimulatedCall { name, args, session: &session, simulation }));
             result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
         };
         let result = if name == "effects" { "array" } else { "()" };

@@ -125,7 +125,7 @@ impl WebhookUrl {
     ///
     /// # Errors
     /// It is neither a host nor a URL.
-    pub fn parse_grant(text: &str) -> Result<Self, BadArgument> {
+    pub fn parse_capability(text: &str) -> Result<Self, BadArgument> {
         if text.contains("://") { Self::parse(text) } else { Self::parse(&format!("https://{text}")) }
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use etcdsh_core::card::Capability;
 use etcdsh_core::catalogue::HAND_WRITTEN;
+use etcdsh_core::spec::Capability;
 
 use super::setup;
 use crate::script::check::{ERROR_CODES, keep_all_code, lint_script};
@@ -14,10 +14,10 @@ use crate::script::session::{GrantedCapabilities, ScriptSession};
 use crate::script::webhook::WebhookUrl;
 
 /// Returns the findings of each script, as `line code: problem; help`.
-fn lint_all(grants: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String>> {
+fn lint_all(capabilities: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String>> {
     let lint = move || {
         let interpreter = Interpreter::with_setup(
-            ScriptSession::new(setup(grants, Default::default()), Default::default()),
+            ScriptSession::new(setup(capabilities, Default::default()), Default::default()),
             keep_all_code,
         );
         let findings = scripts.iter().map(|script| lint_script(&interpreter, "test", script).into_iter());
@@ -39,11 +39,11 @@ fn lint_all(grants: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<String
 #[test]
 fn planted_mistakes_are_found_and_nothing_else() {
     let scripts: Vec<_> = include_str!("check_cases.rhai").split("\n\n").map(str::to_owned).collect();
-    let address = WebhookUrl::parse_grant("hooks.example.com").unwrap();
-    let grants =
+    let address = WebhookUrl::parse_capability("hooks.example.com").unwrap();
+    let capabilities =
         GrantedCapabilities::read_only_and(&[Capability::Maintain, Capability::Exec]).with_webhooks(vec![address]);
     let mut wrong = Vec::new();
-    for (script, found) in scripts.iter().zip(lint_all(grants, scripts.clone())) {
+    for (script, found) in scripts.iter().zip(lint_all(capabilities, scripts.clone())) {
         let planted = script
             .lines()
             .zip(1..)

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use etcdsh_core::card::Capability;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::spec::Capability;
 use etcdsh_core::value::Value;
 use rhai::Scope;
 use rstest::rstest;
@@ -114,14 +114,14 @@ fn options_of_a_command_keep_its_cluster(
     let value = |text: &str| if text == "true" { Value::Bool(true) } else { Value::from(text) };
     let options = options.iter().map(|(name, text)| (*name, value(text))).collect();
     let script = cluster.to_owned();
-    let subject = run_on_deep_stack(move || {
+    let source = run_on_deep_stack(move || {
         let flags = [("endpoints", Value::from("start:1"))].into_iter().collect();
         let setup = SessionSetup { flags, ..setup(GrantedCapabilities::all(), Arc::default()) };
         let interpreter = Interpreter::new(ScriptSession::new(setup, Arc::new(InterruptState::default())));
         let cluster = interpreter.run("test", &script).unwrap().cast::<Cluster>();
         cluster.resolve_with_options(options).unwrap()
     });
-    let found = match subject.unwrap() {
+    let found = match source.unwrap() {
         DataSource::Cluster(profile) => profile.endpoints.iter().map(ToString::to_string).collect(),
         DataSource::File(file) => file.path.display().to_string(),
         DataSource::Recording(path) => path.display().to_string(),

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::card::Capability;
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
+use etcdsh_core::spec::Capability;
 use etcdsh_core::value::Record;
 use rhai::{Dynamic, Map};
 use rstest::rstest;
@@ -27,9 +27,9 @@ use crate::script::stop_reason::StopReason;
 use crate::terminal::interrupt::InterruptState;
 
 /// Creates an interpreter, and the list of lines that it prints.
-fn interpreter(grants: GrantedCapabilities) -> (Interpreter, Arc<Mutex<Vec<String>>>) {
+fn interpreter(capabilities: GrantedCapabilities) -> (Interpreter, Arc<Mutex<Vec<String>>>) {
     let printed = Arc::new(Mutex::new(Vec::new()));
-    let setup = setup(grants, Arc::clone(&printed));
+    let setup = setup(capabilities, Arc::clone(&printed));
     (test_interpreter(setup, |_| {}), printed)
 }
 
@@ -41,12 +41,12 @@ fn test_interpreter(setup: SessionSetup, set_up: fn(&mut rhai::Engine)) -> Inter
     })
 }
 
-fn setup(grants: GrantedCapabilities, printed: Arc<Mutex<Vec<String>>>) -> SessionSetup {
+fn setup(capabilities: GrantedCapabilities, printed: Arc<Mutex<Vec<String>>>) -> SessionSetup {
     SessionSetup {
-        places: CallerDirs::from_env("/nowhere".into(), |_| None),
+        dirs: CallerDirs::from_env("/nowhere".into(), |_| None),
         env: Box::new(|_| None),
         flags: Record::new(),
-        grants,
+        capabilities,
         args: vec!["word".to_owned()],
         opts: Vec::new(),
         script_path: None,
@@ -279,7 +279,7 @@ fn operations_need_their_capability() {
         script_value(&catch_script(guarded, "error.code + \": \" + error.hint")),
         "\"not_allowed: run the script with --allow maintain\""
     );
-    let granted = |grants| interpreter(grants).0.run("test", guarded).unwrap().as_int();
+    let granted = |capabilities| interpreter(capabilities).0.run("test", guarded).unwrap().as_int();
     assert_eq!(granted(GrantedCapabilities::read_only_and(&[Capability::Maintain])), Ok(1));
     assert_eq!(granted(GrantedCapabilities::all()), Ok(1));
 }
@@ -399,9 +399,9 @@ fn all_functions_are_listed_and_documented() {
     let own = interpreter(GrantedCapabilities::all()).0.engine.gen_fn_metadata_to_json(false).unwrap();
     let own: serde_json::Value = serde_json::from_str(&own).unwrap();
     assert!(own["functions"].as_array().unwrap().iter().any(signature), "{own}");
-    let cards: Vec<String> = CATALOGUE.iter().map(|entry| entry.card.to_identifier()).collect();
+    let specs: Vec<String> = CATALOGUE.iter().map(|entry| entry.spec.to_identifier()).collect();
     let by_hand = HAND_WRITTEN.iter().filter_map(|(name, _)| name.strip_prefix("rhai: "));
-    let mut expected: Vec<&str> = cards.iter().map(String::as_str).chain(by_hand).collect();
+    let mut expected: Vec<&str> = specs.iter().map(String::as_str).chain(by_hand).collect();
     for names in [&mut names, &mut expected] {
         names.sort_unstable();
         names.dedup();

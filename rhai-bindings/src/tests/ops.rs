@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use etcdsh_core::args;
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::card::{Capability, OperationCard, OperationEffect, OperationTarget};
 use etcdsh_core::context::CallContext;
 use etcdsh_core::error::{ErrorInfo, Result};
 use etcdsh_core::operation::{CatalogueEntry, Operation, make_entry};
 use etcdsh_core::record;
+use etcdsh_core::spec::{Capability, OperationEffect, OperationSpec, OperationTarget};
 use etcdsh_core::stream::RowStream;
 use etcdsh_core::units::{ByteSize, ClosureId, ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_core::value::Value;
@@ -24,8 +24,8 @@ pub(super) static ENTRIES: &[CatalogueEntry] = &[
     make_entry::<Guarded>(),
 ];
 
-const fn card(name: &'static str, capability: Capability) -> OperationCard {
-    OperationCard {
+const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
+    OperationSpec {
         name,
         summary: "Show a behaviour.",
         details: "",
@@ -73,7 +73,7 @@ record! {
 pub(super) struct Kinds;
 
 impl Operation for Kinds {
-    const CARD: OperationCard = card("test kinds", Capability::Read);
+    const SPEC: OperationSpec = spec("test kinds", Capability::Read);
     type Args = Nothing;
     type Report = KindsRow;
 
@@ -121,7 +121,7 @@ record! {
 pub(super) struct Each;
 
 impl Operation for Each {
-    const CARD: OperationCard = card("test each", Capability::Read);
+    const SPEC: OperationSpec = spec("test each", Capability::Read);
     type Args = EachArgs;
     type Report = Returned;
 
@@ -157,7 +157,7 @@ pub(super) static PRODUCED: AtomicUsize = AtomicUsize::new(0);
 pub(super) struct Count;
 
 impl Operation for Count {
-    const CARD: OperationCard = card("test count", Capability::Read);
+    const SPEC: OperationSpec = spec("test count", Capability::Read);
     type Args = CountArgs;
     type Report = RowStream<Number>;
 
@@ -180,7 +180,7 @@ impl Operation for Count {
 pub(super) struct Forever;
 
 impl Operation for Forever {
-    const CARD: OperationCard = card("test forever", Capability::Read);
+    const SPEC: OperationSpec = spec("test forever", Capability::Read);
     type Args = Nothing;
     type Report = Number;
 
@@ -199,7 +199,7 @@ struct Broken;
 pub(super) struct Fails;
 
 impl Operation for Fails {
-    const CARD: OperationCard = card("test fails", Capability::Read);
+    const SPEC: OperationSpec = spec("test fails", Capability::Read);
     type Args = Nothing;
     type Report = Number;
 
@@ -245,7 +245,7 @@ record! {
 pub(super) struct Echo;
 
 impl Operation for Echo {
-    const CARD: OperationCard = card("test echo", Capability::Read);
+    const SPEC: OperationSpec = spec("test echo", Capability::Read);
     type Args = EchoArgs;
     type Report = Given;
 
@@ -262,7 +262,7 @@ impl Operation for Echo {
 pub(super) struct Panics;
 
 impl Operation for Panics {
-    const CARD: OperationCard = card("test panics", Capability::Read);
+    const SPEC: OperationSpec = spec("test panics", Capability::Read);
     type Args = Nothing;
     type Report = Number;
 
@@ -283,7 +283,7 @@ args! {
 pub(super) struct Guarded;
 
 impl Operation for Guarded {
-    const CARD: OperationCard = card("test guarded", Capability::Maintain);
+    const SPEC: OperationSpec = spec("test guarded", Capability::Maintain);
     type Args = GuardedArgs;
     type Report = Number;
 

@@ -8,28 +8,28 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use etcdsh_core::card::Capability;
+use etcdsh_core::spec::Capability;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::{Record, Value};
 use rstest::rstest;
 
 use super::{catch_script, error_report, script_value, setup, test_interpreter};
-use crate::script::script_io::ScriptSurroundings;
+use crate::script::script_io::ScriptIo;
 use crate::script::session::{GrantedCapabilities, SessionSetup};
 use crate::script::webhook::WebhookUrl;
 
 /// Runs a script in a folder. Returns its value or its report, and its lines on standard error.
-fn run_in(folder: &Path, grants: GrantedCapabilities, args: &[&str], script: &str) -> (String, Vec<String>) {
+fn run_in(directory: &Path, capabilities: GrantedCapabilities, args: &[&str], script: &str) -> (String, Vec<String>) {
     let notes = Arc::new(Mutex::new(Vec::new()));
     let written = Arc::clone(&notes);
     let setup = SessionSetup {
-        places: etcdsh_core::caller_dirs::CallerDirs::from_env(folder.to_owned(), |_| None),
+        dirs: etcdsh_core::caller_dirs::CallerDirs::from_env(directory.to_owned(), |_| None),
         args: args.iter().map(|word| (*word).to_owned()).collect(),
         debug: Box::new(move |text| {
             written.lock().unwrap().push(text.to_owned());
             Ok(())
         }),
-        ..setup(grants, Arc::default())
+        ..setup(capabilities, Arc::default())
     };
     let interpreter = test_interpreter(setup, |_| {});
     let result = match interpreter.run("test", script) {
@@ -110,15 +110,16 @@ fn source_line_of_a_webhook_hides_its_texts() {
 
 #[test]
 fn files_are_read_and_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
     let mode = |name: &str| path(name).metadata().unwrap().permissions().mode() & 0o777;
     std::fs::write(path("old"), b"\xff\xfea\0\r\0\n\0").unwrap();
     std::fs::set_permissions(path("old"), PermissionsExt::from_mode(0o640)).unwrap();
     std::os::unix::fs::symlink("old", path("link")).unwrap();
     std::fs::File::create(path("large")).unwrap().set_len((64 << 20) + 1).unwrap();
-    let run =
-        |script: &str| run_in(folder.path(), GrantedCapabilities::read_only_and(&[Capability::Files]), &[], script).0;
+    let run = |script: &str| {
+        run_in(directory.path(), GrantedCapabilities::read_only_and(&[Capability::Files]), &[], script).0
+    };
     let script = r#"write_file("link", read_file("link") + "b"); write_file("new", "1"); write_file("new", "2", #{ append: true });
         write_file("open", blob(1, 65), #{ mode: "644" });
         [read_file("old"), read_file("new"), read_file("open"), file_exists("new"), file_exists("new/none")]"#;
@@ -126,7 +127,7 @@ fn files_are_read_and_written() {
     assert_eq!((mode("old"), mode("new"), mode("open"), path("link").is_symlink()), (0o640, 0o600, 0o644, true));
     assert!(run(r#"read_file("large")"#).contains("larger than 64 MiB"));
     assert_eq!(run(&catch_script(r#"write_file("none/a", "")"#, "error.code")), r#""unwritable""#);
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 5);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 5);
 }
 
 #[rstest]
@@ -134,17 +135,17 @@ fn files_are_read_and_written() {
 #[case("options(#{ dry_run: true });", "--dry-run=true")]
 #[case("", "--dry_run")]
 fn dry_run_has_no_effects_and_needs_no_grants(#[case] head: &str, #[case] flag: &str) {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let script = format!(
         r#"{head} write_file("a", "b");
         [webhook("http://127.0.0.1:1/secret", "c").status, wait_until(|| false), run(["false"], #{{ dry_run: true }}).success]"#
     );
-    let (value, notes) = run_in(folder.path(), read_only(), &[flag], &script);
+    let (value, notes) = run_in(directory.path(), read_only(), &[flag], &script);
     assert_eq!((value.as_str(), notes.len()), ("[0, false, true]", 4));
     assert!(notes.iter().all(|note| note.starts_with("dry run: would") && !note.contains("secret")), "{notes:?}");
-    assert!(!folder.path().join("a").exists());
+    assert!(!directory.path().join("a").exists());
     let (refused, _) = run_in(
-        folder.path(),
+        directory.path(),
         read_only(),
         &["--dry-run=false"],
         r#"options(#{ dry_run: false }); write_file("a", "b")"#,
@@ -153,9 +154,9 @@ fn dry_run_has_no_effects_and_needs_no_grants(#[case] head: &str, #[case] flag: 
 }
 
 /// A clock that only sleeps move, and an answer to every call.
-struct FakeSurroundings(AtomicI64);
+struct FakeIo(AtomicI64);
 
-impl ScriptSurroundings for FakeSurroundings {
+impl ScriptIo for FakeIo {
     fn now(&self) -> UtcTimestamp {
         UtcTimestamp(self.0.load(Ordering::Relaxed))
     }
@@ -171,9 +172,9 @@ impl ScriptSurroundings for FakeSurroundings {
 }
 
 #[test]
-fn surroundings_can_be_replaced() {
+fn io_can_be_replaced() {
     let interpreter = test_interpreter(setup(GrantedCapabilities::all(), Arc::default()), |_| {});
-    interpreter.session.replace_surroundings(Arc::new(FakeSurroundings(AtomicI64::new(0))));
+    interpreter.session.replace_io(Arc::new(FakeIo(AtomicI64::new(0))));
     let script = r#"sleep("1970-01-02" - now()); wait_until(|| now() >= "1970-01-02T00:03:00Z");
         [now(), run(["a"]), read_file("a"), file_exists("a"), write_file("a", "b"), webhook("http://127.0.0.1:1", 1), ask("a"), confirm("a")].join(" ")"#;
     let expected = "1970-01-02T00:03:00Z run read_file file_exists write_file webhook ask confirm";
@@ -198,8 +199,8 @@ fn serve_once(answer: String) -> (String, std::thread::JoinHandle<String>) {
 }
 
 fn send_to(origin: &str, call: &str) -> String {
-    let grants = read_only().with_webhooks(vec![WebhookUrl::parse_grant(origin).unwrap()]);
-    run_in(Path::new("/"), grants, &[], &format!(r#"let url = "{origin}/secret?a=secret\n"; {call}"#)).0
+    let capabilities = read_only().with_webhooks(vec![WebhookUrl::parse_capability(origin).unwrap()]);
+    run_in(Path::new("/"), capabilities, &[], &format!(r#"let url = "{origin}/secret?a=secret\n"; {call}"#)).0
 }
 
 #[test]
@@ -253,5 +254,5 @@ fn invalid_webhook_is_not_sent(#[case] call: &str, #[case] problem: &str) {
 #[case("https://a.example/x", "https://a.example/x/%2E./y", false)]
 #[case("http://[::1]:81", "http://[::1]:81", true)]
 fn grant_covers_addresses_below_it(#[case] grant: &str, #[case] url: &str, #[case] expected: bool) {
-    assert_eq!(WebhookUrl::parse_grant(grant).unwrap().covers(&WebhookUrl::parse(url).unwrap()), expected);
+    assert_eq!(WebhookUrl::parse_capability(grant).unwrap().covers(&WebhookUrl::parse(url).unwrap()), expected);
 }

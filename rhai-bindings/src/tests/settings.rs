@@ -17,8 +17,8 @@ fn connect_reads_only_the_password_from_the_environment() {
     let config = "[profiles.prod]\nendpoints = \"prod:1\"\nuser = \"ops\"\n";
     std::fs::write(home.path().join(".config/etcdsh/config.toml"), config).unwrap();
     let mut setup = setup(GrantedCapabilities::all(), Arc::default());
-    let folder = home.path().to_str().map(str::to_owned);
-    setup.places = CallerDirs::from_env("/here".into(), |name| folder.clone().filter(|_| name == "HOME"));
+    let directory = home.path().to_str().map(str::to_owned);
+    setup.dirs = CallerDirs::from_env("/here".into(), |name| directory.clone().filter(|_| name == "HOME"));
     setup.env = Box::new(|name| {
         let set = [("ETCDCTL_PASSWORD", "hunter2"), ("ETCDCTL_ENDPOINTS", "other:1"), ("ETCDCTL_USER", "root")];
         set.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
@@ -26,9 +26,7 @@ fn connect_reads_only_the_password_from_the_environment() {
     let session = ScriptSession::new(setup, Arc::new(InterruptState::default()));
     let named = |name: &'static str, text: &str| {
         let settings: Record = [(name, Value::from(text))].into_iter().collect();
-        let DataSource::Cluster(profile) = session.resolve_subject(settings).unwrap() else {
-            panic!("it is a cluster")
-        };
+        let DataSource::Cluster(profile) = session.resolve_source(settings).unwrap() else { panic!("it is a cluster") };
         let user = profile.user.map(|user| (user.name, user.password.expose_secret().to_owned()));
         (profile.endpoints[0].to_string(), user)
     };

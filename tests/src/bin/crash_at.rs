@@ -94,15 +94,14 @@ fn describe_event(event: &OperationEvent) -> (String, String) {
 
 fn run_operation(command: &CrashCommand, events: &dyn Fn(&OperationEvent)) -> Result<serde_json::Value> {
     let variable = |name: &str| std::env::var(name).ok();
-    let folder = std::env::current_dir().map_err(etcdsh_core::Error::internal)?;
-    let places = CallerDirs::from_env(folder, variable);
+    let directory = std::env::current_dir().map_err(etcdsh_core::Error::internal)?;
+    let dirs = CallerDirs::from_env(directory, variable);
     let entry = etcdsh_core::catalogue::find_entry(&command.operation)
         .ok_or_else(|| etcdsh_core::Error::internal(format!("there is no operation {:?}", command.operation)))?;
     let settings = SettingLayers { flags: command.settings.clone(), env: &|_| None, shell: None };
     let args = json_to_record(command.args.clone());
-    let subject =
-        entry.card.target.needs_source(&args).then(|| DataSource::from_layers(settings, &places)).transpose()?;
-    let call = OperationCall { subject, events, ..OperationCall::new(entry, args, &places) };
+    let source = entry.spec.target.needs_source(&args).then(|| DataSource::from_layers(settings, &dirs)).transpose()?;
+    let call = OperationCall { source, events, ..OperationCall::new(entry, args, &dirs) };
     let value = match OperationRunner::new()?.run_call(call)? {
         OperationOutput::Value(value) => value,
         OperationOutput::Stream(stream) => Value::List(stream.collect::<Result<Vec<_>>>()?),

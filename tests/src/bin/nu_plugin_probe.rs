@@ -5,12 +5,12 @@
 use std::path::PathBuf;
 
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::card::{Capability, OperationCard, OperationEffect, OperationTarget};
 use etcdsh_core::context::CallContext;
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::member::MemberRef;
 use etcdsh_core::operation::{CatalogueEntry, Operation, make_entry};
+use etcdsh_core::spec::{Capability, OperationEffect, OperationSpec, OperationTarget};
 use etcdsh_core::stream::RowStream;
 use etcdsh_core::units::{ByteSize, ClosureId, ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_core::value::Value;
@@ -28,8 +28,8 @@ fn main() {
     nu_plugin_etcd::run_plugin(OPERATIONS);
 }
 
-const fn card(name: &'static str) -> OperationCard {
-    OperationCard {
+const fn spec(name: &'static str) -> OperationSpec {
+    OperationSpec {
         name,
         summary: "Test the adapter.",
         details: "",
@@ -118,7 +118,7 @@ record! {
 struct EchoOperation;
 
 impl Operation for EchoOperation {
-    const CARD: OperationCard = card("echo");
+    const SPEC: OperationSpec = spec("echo");
     type Args = EchoArgs;
     type Report = EchoRow;
 
@@ -151,7 +151,7 @@ record! {
 struct AskOperation;
 
 impl Operation for AskOperation {
-    const CARD: OperationCard = card("ask");
+    const SPEC: OperationSpec = spec("ask");
     type Args = AskArgs;
     type Report = Vec<Answered>;
 
@@ -195,7 +195,7 @@ record! {
 struct CountOperation;
 
 impl Operation for CountOperation {
-    const CARD: OperationCard = card("count");
+    const SPEC: OperationSpec = spec("count");
     type Args = CountArgs;
     type Report = RowStream<Numbered>;
 
@@ -234,8 +234,8 @@ args! {
 struct FinishOperation;
 
 impl Operation for FinishOperation {
-    const CARD: OperationCard =
-        OperationCard { effect: OperationEffect::Changes, capability: Capability::Maintain, ..card("finish") };
+    const SPEC: OperationSpec =
+        OperationSpec { effect: OperationEffect::Changes, capability: Capability::Maintain, ..spec("finish") };
     type Args = FinishArgs;
     type Report = Numbered;
 
@@ -254,7 +254,7 @@ args! {
 struct PanicOperation;
 
 impl Operation for PanicOperation {
-    const CARD: OperationCard = card("panic");
+    const SPEC: OperationSpec = spec("panic");
     type Args = PanicArgs;
     type Report = Vec<Numbered>;
 

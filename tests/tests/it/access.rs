@@ -28,8 +28,8 @@ fn code(result: Result<Json>) -> &'static str {
 }
 
 /// Checks that no file below a folder has one of these texts, except the password files themselves.
-fn check_no_secret(folder: &Path, secrets: &[&str]) {
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+fn check_no_secret(directory: &Path, secrets: &[&str]) {
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
             check_no_secret(&path, secrets);

@@ -40,10 +40,10 @@ fn check_warning(warnings: &[String], old: &Json, newest: &Json) {
 #[test]
 fn the_last_backup_before_a_data_loss_is_kept() {
     let cluster = start_plain_member("3.6");
-    let folder = cluster.home().join("backups");
+    let directory = cluster.home().join("backups");
     (0..20).for_each(|key| drop(cluster.run_etcdctl(&["put", &format!("/k/{key}"), "v"])));
-    let rules = || json!({ "folder": folder, "keep_last": 1, "keep_daily": 7 });
-    let good = run_backup(&cluster, &folder, rules())["saved"].clone();
+    let rules = || json!({ "folder": directory, "keep_last": 1, "keep_daily": 7 });
+    let good = run_backup(&cluster, &directory, rules())["saved"].clone();
     cluster.kill(&["infra1"]);
     cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
@@ -62,7 +62,8 @@ fn the_last_backup_before_a_data_loss_is_kept() {
         last = saved.clone();
     }
     // `backup list` warns too.
-    let (rows, warnings) = call_with_warnings(&cluster, "backup list", json!({ "folder": folder, "at": last["time"] }));
+    let (rows, warnings) =
+        call_with_warnings(&cluster, "backup list", json!({ "folder": directory, "at": last["time"] }));
     assert_eq!(rows, json!([last]));
     check_warning(&warnings, &good, &last);
     // The cluster reaches a higher revision with another history, as another cluster with the same ID would.
@@ -77,14 +78,14 @@ fn the_last_backup_before_a_data_loss_is_kept() {
 #[test]
 fn a_damaged_backup_is_kept_with_a_warning() {
     let cluster = start_plain_member("3.6");
-    let folder = cluster.home().join("backups");
+    let directory = cluster.home().join("backups");
     cluster.run_etcdctl(&["put", "/k", "value 2"]);
-    let old = run_backup(&cluster, &folder, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
+    let old = run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
     let mut bytes = std::fs::read(&old).unwrap();
     let value = bytes.windows(7).position(|window| window == b"value 2").unwrap();
     bytes[value] ^= 1;
     std::fs::write(&old, &bytes).unwrap();
-    let (report, warnings) = call_with_warnings(&cluster, "backup run", json!({ "folder": folder, "keep_last": 1 }));
+    let (report, warnings) = call_with_warnings(&cluster, "backup run", json!({ "folder": directory, "keep_last": 1 }));
     assert_eq!((&report["removed"], &report["kept"][1]["path"]), (&json!([]), &json!(old)), "{report}");
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert!(warning.contains(&old) && warning.contains("snapshot verify"), "{warning}");
@@ -93,11 +94,11 @@ fn a_damaged_backup_is_kept_with_a_warning() {
 #[test]
 fn the_time_of_a_backup_is_not_before_its_data() {
     let cluster = start_plain_member("3.6");
-    let folder = cluster.home().join("backups");
+    let directory = cluster.home().join("backups");
     cluster.run_etcdctl(&["put", "/k", "bad"]);
     let written = format_rfc3339(UtcTimestamp::now().0);
-    run_backup(&cluster, &folder, json!({}));
-    assert_eq!(list_backups(&cluster, &folder, json!({ "at": written })), json!([]));
+    run_backup(&cluster, &directory, json!({}));
+    assert_eq!(list_backups(&cluster, &directory, json!({ "at": written })), json!([]));
 }
 
 #[test]
@@ -108,12 +109,12 @@ fn an_interrupted_backup_leaves_no_file() {
         "Snapshot",
         pieces.iter().take(2).map(send_step).chain([AnswerStep::Reset(Reason::INTERNAL_ERROR)]),
     );
-    let folder = caller.home().join("backups");
+    let directory = caller.home().join("backups");
     let error =
-        caller.call(&test_profile(&caller, &server_url(&server), &[]), "backup run", json!({ "folder": folder }));
+        caller.call(&test_profile(&caller, &server_url(&server), &[]), "backup run", json!({ "folder": directory }));
     let error = error.unwrap_err();
     assert_eq!((error.send_state(), error.outcome_text()), (Some(SendState::Maybe), None), "{}", error_text(&error));
-    assert_eq!(file_names(&folder).iter().filter(|name| !name.ends_with(".lock")).count(), 0);
+    assert_eq!(file_names(&directory).iter().filter(|name| !name.ends_with(".lock")).count(), 0);
 }
 
 /// Returns the steps that send a database with its SHA-256.
@@ -134,8 +135,8 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
     let mut data = std::fs::read(save_snapshot(&cluster, "good.db")).unwrap();
     data.truncate(data.len() - 32);
     // Each value gets a length beyond the end of its row. The SHA-256 is right.
-    let places: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
-    places.iter().for_each(|at| data[at - 1] = 100);
+    let dirs: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
+    dirs.iter().for_each(|at| data[at - 1] = 100);
     data.resize(10 << 20, 0);
     let sum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &data);
     let send = |blob: &[u8], left: u64| {
@@ -155,28 +156,28 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
 #[test]
 fn damaged_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
     let (server, caller) = (FakeEtcd::new(), TestCaller::new());
-    let folder = caller.home().join("backups");
+    let directory = caller.home().join("backups");
     let mut data = std::fs::read(save_snapshot(&start_with_data("3.6", SandboxOptions::default()), "good.db")).unwrap();
     data.truncate(data.len() - 32);
     let profile = test_profile(&caller, &server_url(&server), &[]);
     let back_up = |rules: Json| {
-        let mut args = json!({ "folder": folder });
+        let mut args = json!({ "folder": directory });
         args.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
         caller.call(&profile, "backup run", args)
     };
     server.set_answer("Snapshot", send_database(&data));
     let sound = [(); 2].map(|()| back_up(json!({})).unwrap()["saved"].clone());
     // Each value gets a length beyond the end of its row.
-    let places: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
-    places.iter().for_each(|at| data[at - 1] = 100);
+    let dirs: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
+    dirs.iter().for_each(|at| data[at - 1] = 100);
     server.set_answer("Snapshot", send_database(&data));
     for run in 0..4 {
         let error = back_up(json!({ "keep_last": 2 })).unwrap_err();
         assert_eq!(error.code(), "backup_unsound", "{run}: {}", error_text(&error));
-        let snapshots = file_names(&folder).iter().filter(|name| name.ends_with(".db")).count();
-        assert_eq!(snapshots, 3, "{run}: {:?}", file_names(&folder));
+        let snapshots = file_names(&directory).iter().filter(|name| name.ends_with(".db")).count();
+        assert_eq!(snapshots, 3, "{run}: {:?}", file_names(&directory));
     }
-    let rows = caller.call(&profile, "backup list", json!({ "folder": folder })).unwrap();
+    let rows = caller.call(&profile, "backup list", json!({ "folder": directory })).unwrap();
     assert_eq!(get_column(&rows, "verified"), [false, true, true], "{rows}");
     // `--at` returns the last valid backup before that time.
     let warnings = RefCell::new(Vec::new());
@@ -185,7 +186,7 @@ fn damaged_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
             warnings.borrow_mut().push(message.clone());
         }
     };
-    let args = json_to_record(json!({ "folder": folder, "at": format_rfc3339(UtcTimestamp::now().0) }));
+    let args = json_to_record(json!({ "folder": directory, "at": format_rfc3339(UtcTimestamp::now().0) }));
     let found = shown(&caller.call_for_value_with_events(&profile, "backup list", args, &events).unwrap());
     assert_eq!(found, json!([sound[1]]));
     let warnings = warnings.into_inner();

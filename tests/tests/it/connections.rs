@@ -25,9 +25,9 @@ fn a_member_is_reached_by_its_unix_socket(#[values("3.5", "3.6", "3.7")] version
     let Some(tools) = find_etcd(version) else { return };
     let caller = TestCaller::new();
     let mut configs = MemberConfig::for_members(1, caller.home(), false);
-    let folder = caller.home().join("run");
-    std::fs::create_dir(&folder).unwrap();
-    let url = format!("unix://{}", folder.join("etcd.sock").display());
+    let directory = caller.home().join("run");
+    std::fs::create_dir(&directory).unwrap();
+    let url = format!("unix://{}", directory.join("etcd.sock").display());
     // etcd advertises a socket from 3.7 on.
     configs[0].client_url = if version == "3.7" { url.clone() } else { format!("{},{url}", configs[0].client_url) };
     let started = RestoredCluster::start(&configs, &tools);
@@ -114,8 +114,8 @@ fn etcdctl_variables_work_with_tls() {
 
 #[test]
 fn a_jwt_token_replaces_the_user() {
-    let folder = tempfile::tempdir().unwrap();
-    let (private, public) = (folder.path().join("jwt.key"), folder.path().join("jwt.pub"));
+    let directory = tempfile::tempdir().unwrap();
+    let (private, public) = (directory.path().join("jwt.key"), directory.path().join("jwt.pub"));
     let openssl = |args: &[&str]| run_command(std::process::Command::new("openssl").args(args), "").unwrap();
     openssl(&["genrsa", "-out", path_text(&private), "2048"]);
     openssl(&["rsa", "-in", path_text(&private), "-pubout", "-out", path_text(&public)]);
@@ -173,9 +173,9 @@ fn files_saved_on_windows_are_read(#[values(false, true)] wide: bool) {
     let cluster = TestCluster::start("3.6", options).unwrap();
     cluster.run_etcdctl(&["put", "a", "1"]);
     let profile = cluster.profile();
-    let folder = cluster.home().join("config/etcdsh");
-    std::fs::create_dir_all(&folder).unwrap();
-    let save = |name: &str, text: &str| std::fs::write(folder.join(name), encode_as_windows(text, wide)).unwrap();
+    let directory = cluster.home().join("config/etcdsh");
+    std::fs::create_dir_all(&directory).unwrap();
+    let save = |name: &str, text: &str| std::fs::write(directory.join(name), encode_as_windows(text, wide)).unwrap();
     let [ca, cert, key] = [&profile.tls.cacert, &profile.tls.cert, &profile.tls.key]
         .map(|path| std::fs::read_to_string(path.as_ref().unwrap()).unwrap());
     save("ca.crt", &ca);

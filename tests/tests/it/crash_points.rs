@@ -157,10 +157,10 @@ fn check_replacement_that_loses_its_data(version: &str) {
 /// A run crashes after it has started a member that does not serve yet. A new run without the journal has to wait for that member.
 #[test]
 fn new_run_waits_for_a_member_that_is_starting() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup: VersionSetup| {
         let etcd = etcdsh_tests::find_etcd(setup.version).unwrap().program("etcd");
-        let slow_etcd = folder.path().join(setup.version);
+        let slow_etcd = directory.path().join(setup.version);
         let script =
             format!("#!/bin/sh\ncase \"$1\" in --version) ;; *) sleep 2;; esac\nexec '{}' \"$@\"\n", etcd.display());
         std::fs::write(&slow_etcd, script).unwrap();

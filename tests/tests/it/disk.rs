@@ -60,7 +60,7 @@ fn is_supported(what: &str, probe: &[&str]) -> bool {
     can
 }
 
-fn create_output_folder(caller: &TestCaller) -> std::path::PathBuf {
+fn create_output_dir(caller: &TestCaller) -> std::path::PathBuf {
     let out = caller.home().join("out");
     std::fs::create_dir(&out).unwrap();
     out
@@ -73,7 +73,7 @@ fn a_full_disk_leaves_no_file() {
         return;
     }
     let caller = TestCaller::new();
-    create_output_folder(&caller);
+    create_output_dir(&caller);
     let (server, go_on) = snapshot_server_with_pause();
     let fill = r#"
         mount -t tmpfs -o size=512k none out || exit 90
@@ -99,7 +99,7 @@ fn a_full_disk_leaves_no_file() {
 #[test]
 fn a_file_size_limit_leaves_no_file() {
     let caller = TestCaller::new();
-    let out = create_output_folder(&caller);
+    let out = create_output_dir(&caller);
     let (server, go_on) = snapshot_server_with_pause();
     go_on.notify_one();
     let mut command = caller.test_home().command("sh".into());
@@ -116,7 +116,7 @@ fn failed_flushes_and_renames_are_errors() {
         return;
     }
     let caller = TestCaller::new();
-    let out = create_output_folder(&caller);
+    let out = create_output_dir(&caller);
     let server = FakeEtcd::new();
     server.set_answer("Snapshot", snapshot_messages().iter().map(send_step));
     let run = |fault: &str| {

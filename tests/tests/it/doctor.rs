@@ -93,8 +93,8 @@ fn members_with_different_data_are_found(#[case] version: &str) {
 }
 
 /// Replaces a member's certificate while it runs. etcd reads the file at the next connection.
-pub(crate) fn replace_certificate(folder: &Path, member: &str, days: i64, name: &str) {
-    let key = KeyPair::from_pem(&std::fs::read_to_string(folder.join("ca/ca.key")).unwrap()).unwrap();
+pub(crate) fn replace_certificate(directory: &Path, member: &str, days: i64, name: &str) {
+    let key = KeyPair::from_pem(&std::fs::read_to_string(directory.join("ca/ca.key")).unwrap()).unwrap();
     let mut ca = CertificateParams::default();
     ca.distinguished_name = rcgen::DistinguishedName::new();
     ca.distinguished_name.push(DnType::CommonName, "etcdsh sandbox");
@@ -107,20 +107,20 @@ pub(crate) fn replace_certificate(folder: &Path, member: &str, days: i64, name: 
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let own = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&own, &Issuer::new(ca, key)).unwrap();
-    std::fs::write(folder.join(format!("certs/{member}.crt")), certificate.pem()).unwrap();
-    std::fs::write(folder.join(format!("certs/{member}.key")), own.serialize_pem()).unwrap();
+    std::fs::write(directory.join(format!("certs/{member}.crt")), certificate.pem()).unwrap();
+    std::fs::write(directory.join(format!("certs/{member}.key")), own.serialize_pem()).unwrap();
 }
 
 #[test]
 fn certificates_that_end_or_have_another_name_are_found() {
     run_on_versions(ETCD_VERSIONS, |VersionSetup { version, .. }| {
         let cluster = start_cluster(version, SandboxOptions::default());
-        let folder = cluster.sandbox.folder().to_owned();
+        let directory = cluster.sandbox.directory().to_owned();
         // A leader with an expired certificate would keep the restarted member out.
         cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
-        replace_certificate(&folder, "infra1", 5, "127.0.0.1");
-        replace_certificate(&folder, "infra2", 20, "127.0.0.1");
-        replace_certificate(&folder, "infra3", 300, "other.example");
+        replace_certificate(&directory, "infra1", 5, "127.0.0.1");
+        replace_certificate(&directory, "infra2", 20, "127.0.0.1");
+        replace_certificate(&directory, "infra3", 300, "other.example");
         let rows = examine_quickly(&cluster);
         let of = |code: &str, member: &str| {
             let row = rows.iter().find(|row| row["code"] == code && row["member"] == member);
@@ -131,8 +131,8 @@ fn certificates_that_end_or_have_another_name_are_found() {
         assert_eq!(found, [expected(), expected()], "{version}");
         assert_eq!(of("cert_name_mismatch", "infra3"), "error", "{version}");
         // An expired peer certificate does no harm until the next restart of another member.
-        replace_certificate(&folder, "infra1", -1, "127.0.0.1");
-        replace_certificate(&folder, "infra3", 300, "127.0.0.1");
+        replace_certificate(&directory, "infra1", -1, "127.0.0.1");
+        replace_certificate(&directory, "infra3", 300, "127.0.0.1");
         cluster.call("sandbox restart", json!({ "member": "infra2" })).unwrap();
         // No member can be asked any more, which is a finding too.
         let only = cluster.profile_of_members(&["infra1"]);
@@ -149,12 +149,12 @@ fn certificates_that_end_or_have_another_name_are_found() {
 #[test]
 fn expired_client_certificate_is_a_finding() {
     let cluster = start_cluster("3.6", SandboxOptions::default());
-    let folder = cluster.sandbox.folder().to_owned();
+    let directory = cluster.sandbox.directory().to_owned();
     let profile = cluster.profile();
-    replace_certificate(&folder, "old", -1, "client");
+    replace_certificate(&directory, "old", -1, "client");
     let tls = TlsSettings {
-        cert: Some(folder.join("certs/old.crt")),
-        key: Some(folder.join("certs/old.key")),
+        cert: Some(directory.join("certs/old.crt")),
+        key: Some(directory.join("certs/old.key")),
         ..profile.tls.clone()
     };
     let rows = cluster.call_with_profile(&Profile { tls, ..profile }, "doctor", json!({})).unwrap();
@@ -204,14 +204,14 @@ fn space_and_alarms_are_found() {
 #[test]
 fn backups_and_ignored_codes() {
     let cluster = start_cluster("3.7", SandboxOptions { members: 1, ..SandboxOptions::default() });
-    let folder = cluster.home().join("backups");
-    std::fs::create_dir(&folder).unwrap();
-    let args = json!({ "sample": "500ms", "backups": folder });
+    let directory = cluster.home().join("backups");
+    std::fs::create_dir(&directory).unwrap();
+    let args = json!({ "sample": "500ms", "backups": directory });
     assert_eq!(find(&examine(&cluster, args.clone()), "backup_old")["severity"], "error");
-    let ignoring = json!({ "sample": "500ms", "backups": folder, "ignore": ["backup_old"] });
+    let ignoring = json!({ "sample": "500ms", "backups": directory, "ignore": ["backup_old"] });
     assert!(examine(&cluster, ignoring).iter().all(|row| row["code"] != "backup_old"));
     // The profile may name the folder, for both commands.
-    let profile = Profile { backups: Some(folder.clone()), ..cluster.profile() };
+    let profile = Profile { backups: Some(directory.clone()), ..cluster.profile() };
     cluster.call_with_profile(&profile, "backup run", json!({})).unwrap();
     assert_eq!(cluster.call_with_profile(&profile, "backup list", json!({})).unwrap().as_array().unwrap().len(), 1);
     assert!(examine(&cluster, args).iter().all(|row| row["code"] != "backup_old"));

@@ -19,7 +19,7 @@ const CHECKS: [&str; 7] = ["healthy", "hash", "keys", "users", "roles", "leases"
 
 /// Adds all etcd versions to the user's folders.
 fn with_all_versions(mut cluster: TestCluster) -> TestCluster {
-    let all = cluster.tools.folder.parent().unwrap().to_owned();
+    let all = cluster.tools.directory.parent().unwrap().to_owned();
     cluster.caller.dirs.etcd.push(all);
     cluster
 }
@@ -136,7 +136,7 @@ fn a_drill_accepts_restored_and_stopped_data_dirs() {
     assert_eq!((&report["ok"], report["revision"].as_i64() > Some(1000)), (&json!(true), true), "{report}");
     // A data dir without keys.
     let empty = start_plain_member("3.6");
-    let data_dir = empty.sandbox.folder().join("infra1.data");
+    let data_dir = empty.sandbox.directory().join("infra1.data");
     empty.call("sandbox stop", json!({ "keep": true })).unwrap();
     assert_eq!(run_successful_drill(&empty, json!({ "file": data_dir }))[0], "healthy");
 }

@@ -124,7 +124,7 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
     let (secure_port, plain_port) = (secure.profile().endpoints[0].port(), plain.proxy.port);
     let other = CertAuthority::new(caller.home(), "other", CertValidity::Current);
     let garbage = write_file(caller.home(), "garbage.crt", "garbage");
-    let (silent, hole, fake) = (StubServer::start_silent(), BlackHole::new(), FakeEtcd::new());
+    let (silent, hole, fake) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
     let (stalled, full) = (FakeEtcd::new(), FakeEtcd::new());
     stalled.set_answer("Snapshot", snapshot_messages().iter().take(2).map(send_step).chain([AnswerStep::Silence]));
     full.set_answer(

@@ -20,7 +20,7 @@ use etcdsh_tests::failures::{
 #[test]
 fn each_unusable_endpoint_gets_its_own_error_code() {
     let caller = TestCaller::new();
-    let silent = StubServer::start_silent();
+    let silent = StubServer::start_unresponsive();
     let hole = BlackHole::new();
     let web = StubServer::start_replying("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n");
     let ssh = StubServer::start_replying("SSH-2.0-OpenSSH_9.2\r\n");

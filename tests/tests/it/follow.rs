@@ -40,7 +40,7 @@ struct LiveHash {
 }
 
 impl<'c> FollowSetup<'c> {
-    fn for_folder(cluster: &'c TestCluster) -> Self {
+    fn for_dir(cluster: &'c TestCluster) -> Self {
         FollowSetup { cluster, address: cluster.home().join("backups").display().to_string(), variables: Vec::new() }
     }
 
@@ -175,12 +175,12 @@ fn restart(cluster: &TestCluster, member: &str) {
     cluster.call("sandbox restart", json!({ "member": member })).unwrap();
 }
 
-fn list_files(folder: &Path) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
+fn list_files(directory: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
     paths.flat_map(|path| if path.is_dir() { list_files(&path) } else { vec![path] }).collect()
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
     run_command(Command::new("cp").arg("-a").args([from, to]), "").unwrap();
 }
@@ -189,7 +189,7 @@ fn copy_folder(from: &Path, to: &Path) {
 #[test]
 fn compaction_is_a_gap_only_after_the_last_revision() {
     let cluster = start_cluster("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
-    let setup = FollowSetup::for_folder(&cluster);
+    let setup = FollowSetup::for_dir(&cluster);
     let compact = || cluster.run_etcdctl(&["compact", "--physical", &read_revision(&cluster).to_string()]);
     let follower = setup.start(&[]);
     follower.wait_for("saved the base", 1);
@@ -226,15 +226,15 @@ fn compaction_is_a_gap_only_after_the_last_revision() {
 fn cluster_restored_in_place_starts_a_new_chain() {
     let cluster = start_without_tls(1);
     let (setup, copy, data) =
-        (FollowSetup::for_folder(&cluster), cluster.home().join("copy"), cluster.member("infra1").data_dir());
+        (FollowSetup::for_dir(&cluster), cluster.home().join("copy"), cluster.member("infra1").data_dir());
     cluster.kill(&["infra1"]);
-    copy_folder(&data, &copy);
+    copy_dir(&data, &copy);
     restart(&cluster, "infra1");
     let write =
         |values: &[&str]| values.iter().map(|value| put_and_hash(&cluster, "k", value)).reduce(|_, last| last).unwrap();
     let rewrite = |values: &[&str]| {
         cluster.kill(&["infra1"]);
-        copy_folder(&copy, &data);
+        copy_dir(&copy, &data);
         restart(&cluster, "infra1");
         write(values)
     };
@@ -265,7 +265,7 @@ fn cluster_restored_in_place_starts_a_new_chain() {
 #[test]
 fn old_changes_are_folded_joined_and_deleted() {
     let cluster = start_without_tls(1);
-    let setup = FollowSetup::for_folder(&cluster);
+    let setup = FollowSetup::for_dir(&cluster);
     let flags = ["--fold-every", "6s", "--join-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
     let follower = setup.start(&flags);
     follower.wait_for("saved the base", 1);
@@ -353,7 +353,7 @@ fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
 #[test]
 fn second_follower_waits_and_takes_over_without_a_gap() {
     let cluster = start_without_tls(1);
-    let setup = FollowSetup::for_folder(&cluster);
+    let setup = FollowSetup::for_dir(&cluster);
     let first = setup.start(&[]);
     first.wait_for("saved the base", 1);
     let refused = setup.run(&["backup", "follow", &setup.address]);
@@ -386,7 +386,7 @@ fn second_follower_waits_and_takes_over_without_a_gap() {
 #[test]
 fn full_disk_loses_nothing_that_the_cluster_still_has() {
     let cluster = start_without_tls(1);
-    let setup = FollowSetup::for_folder(&cluster);
+    let setup = FollowSetup::for_dir(&cluster);
     // The follower may write no file of more than 1 MB, until the limit is raised.
     let plain = setup.command(&[]);
     let mut limited = cluster.command("bash".into());

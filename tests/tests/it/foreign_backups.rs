@@ -16,25 +16,25 @@ fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
         TestCluster::start("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
     cluster.run_etcdctl(&["put", "a", "1"]);
     // Kubespray's layout: a v2 backup of the data dir, and a snapshot beside it.
-    let folder = cluster.home().join("etcd-backup");
+    let directory = cluster.home().join("etcd-backup");
     let snapshot = save_snapshot(&cluster, "etcd-backup-snapshot.db");
     let member = cluster.sandbox.members().unwrap().remove(0);
     let mut backup = Command::new(cluster.tools.program("etcdctl"));
     backup.env("ETCDCTL_API", "2").arg("backup").arg("--data-dir").arg(member.data_dir());
-    run_command(backup.arg("--backup-dir").arg(&folder), "").unwrap();
-    let beside = folder.join("snapshot.db");
+    run_command(backup.arg("--backup-dir").arg(&directory), "").unwrap();
+    let beside = directory.join("snapshot.db");
     std::fs::rename(snapshot, &beside).unwrap();
 
-    let verified = cluster.call("snapshot verify", json!({ "file": folder })).unwrap();
+    let verified = cluster.call("snapshot verify", json!({ "file": directory })).unwrap();
     let missing = verified["findings"].as_array().unwrap().iter().find(|row| row["code"] == "store_missing").unwrap();
     assert!(missing["remedy"].as_str().unwrap().contains(beside.to_str().unwrap()), "{verified}");
     let made = cluster.home().join("made");
-    let file = json!({ "file": folder, "skip_hash_check": true, "data_dir": made });
+    let file = json!({ "file": directory, "skip_hash_check": true, "data_dir": made });
     for (name, args) in [
-        ("snapshot status", json!({ "file": folder })),
-        ("snapshot drill", json!({ "file": folder })),
+        ("snapshot status", json!({ "file": directory })),
+        ("snapshot drill", json!({ "file": directory })),
         ("snapshot restore", file),
-        ("snapshot restore plan", json!({ "file": folder, "skip_hash_check": true, "data_dirs": made })),
+        ("snapshot restore plan", json!({ "file": directory, "skip_hash_check": true, "data_dirs": made })),
     ] {
         let error = cluster.call(name, args).unwrap_err();
         assert_eq!(
@@ -55,18 +55,18 @@ fn backup_list_can_include_snapshots_of_other_tools() {
     let cluster =
         TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
     cluster.run_etcdctl(&["put", "a", "1"]);
-    let folder = cluster.home().join("backups");
-    std::fs::create_dir_all(folder.join("2026-11-27T03:00:00Z-000001")).unwrap();
+    let directory = cluster.home().join("backups");
+    std::fs::create_dir_all(directory.join("2026-11-27T03:00:00Z-000001")).unwrap();
     let list = |args: Json| {
         let mut args = args;
-        args["folder"] = json!(folder);
+        args["folder"] = json!(directory);
         cluster.call("backup list", args).unwrap()
     };
     // The names that OpenShift, k3s and kops use.
     for name in
         ["snapshot_2026-11-27_030000.db", "etcd-snapshot-node1-1764212400", "2026-11-27T03:00:00Z-000001/etcd.backup"]
     {
-        cluster.run_etcdctl(&["snapshot", "save", folder.join(name).to_str().unwrap()]);
+        cluster.run_etcdctl(&["snapshot", "save", directory.join(name).to_str().unwrap()]);
     }
     assert_eq!(list(json!({})), json!([]));
     let others = list(json!({ "others": true }));
@@ -81,7 +81,7 @@ fn backup_list_can_include_snapshots_of_other_tools() {
         "{checked}"
     );
     // A backup of `backup run` is listed in both cases.
-    cluster.call("backup run", json!({ "folder": folder })).unwrap();
+    cluster.call("backup run", json!({ "folder": directory })).unwrap();
     assert_eq!(list(json!({ "others": true })).as_array().unwrap().len(), 4);
     assert_eq!(list(json!({})).as_array().unwrap().len(), 1);
 }
@@ -127,8 +127,8 @@ fn gzip_snapshots_are_supported() {
     let etcd = cluster.tools.program("etcd");
     let drilled = cluster.call("snapshot drill", json!({ "file": packed, "etcd": etcd })).unwrap();
     assert_eq!(drilled["ok"], true, "{drilled}");
-    let folder = cluster.caller.dirs.state.join("unpacked");
-    assert_eq!(std::fs::read_dir(folder).unwrap().count(), 0);
+    let directory = cluster.caller.dirs.state.join("unpacked");
+    assert_eq!(std::fs::read_dir(directory).unwrap().count(), 0);
     run_command(Command::new("tar").arg("-cf").arg(plain.with_extension("tar")).arg(&plain), "").unwrap();
     let error = cluster.call("snapshot status", json!({ "file": plain.with_extension("tar") })).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("archive", Some("file")), "{}", error_text(&error));

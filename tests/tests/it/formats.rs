@@ -96,7 +96,7 @@ fn a_flipped_bit_is_detected(#[values("3.5", "3.6", "3.7")] version: &str) {
     assert!(etcdutl_status(&cluster, &path).is_some());
     let image = BoltFile::open(&path).unwrap();
     assert_eq!(read_snapshot_stats(&image).unwrap_err().code(), "sha256_mismatch");
-    assert!(!check_file(&image).unwrap().is_sound());
+    assert!(!check_file(&image).unwrap().is_valid());
 }
 
 #[rstest]
@@ -117,7 +117,7 @@ fn the_wal_of_a_killed_member_is_read(#[values("3.4", "3.5", "3.6", "3.7")] vers
     assert!(log.last >= status["raftIndex"].as_u64(), "{log:?}");
     let image = BoltFile::open(&member.data_dir().join("member/snap/db")).unwrap();
     let checked = check_file(&image).unwrap();
-    assert!(checked.is_sound(), "{:?}", checked.findings);
+    assert!(checked.is_valid(), "{:?}", checked.findings);
     // The commit index is not compared. It is not flushed from 3.6 on, so a killed member may have applied more.
     assert!(checked.records.applied.consistent_index <= log.last);
 }

@@ -137,10 +137,9 @@ fn corrupt_value(cluster: &TestCluster, name: &str, value: &[u8]) {
     shared_runner().block_on(member.stop()).unwrap();
     let database = member.data_dir().join("member/snap/db");
     let mut bytes = std::fs::read(&database).unwrap();
-    let places: Vec<_> =
-        bytes.windows(value.len()).enumerate().filter(|(_, w)| *w == value).map(|(at, _)| at).collect();
-    assert!(!places.is_empty(), "the value is not in {}", database.display());
-    for at in places {
+    let dirs: Vec<_> = bytes.windows(value.len()).enumerate().filter(|(_, w)| *w == value).map(|(at, _)| at).collect();
+    assert!(!dirs.is_empty(), "the value is not in {}", database.display());
+    for at in dirs {
         bytes[at] ^= 1;
     }
     std::fs::write(&database, bytes).unwrap();

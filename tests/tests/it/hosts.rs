@@ -167,7 +167,7 @@ fn a_systemd_unit_is_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let cluster = start_plain_cluster(setup.version).unwrap();
         let unit = SystemdUnit::new(&cluster, &["--wal-dir=$HOME/wal"]);
-        let host = unit.blocking_host(&format!("wal_dir = \"{}/wal\"", unit.machine_folder().display()));
+        let host = unit.blocking_host(&format!("wal_dir = \"{}/wal\"", unit.machine_dir().display()));
         assert!(host.describe_driver().contains("etcd.service"), "{}", host.describe_driver());
         check_member_lifecycle(&cluster, &host, "infra4", &unit.peer_url);
         // A restart in one job also restarts the units that require this one.
@@ -184,7 +184,7 @@ fn a_unit_with_a_configuration_file_is_replaced() {
     let (program, flags) = command.split_once(' ').unwrap();
     let lines = flags.split_whitespace().map(|flag| flag.trim_start_matches('-').replacen('=', ": ", 1) + "\n");
     let old = "name: infra4\ninitial-cluster: >-\n  infra4=http://127.0.0.1:1,\n  infra5=http://127.0.0.1:2\n";
-    let settings = unit.machine_folder().join("etcd.yml");
+    let settings = unit.machine_dir().join("etcd.yml");
     std::fs::write(&settings, old.to_owned() + lines.collect::<String>().as_str()).unwrap();
     unit.write_file("command", &format!("{program} --data-dir=/none --config-file={}", settings.display()));
     check_member_lifecycle(&cluster, &unit.blocking_host(""), "infra4", &unit.peer_url);
@@ -205,14 +205,14 @@ fn a_static_pod_is_replaced() {
 #[rstest]
 #[case::on_the_machine("data")]
 #[case::in_the_container("inside")]
-fn a_static_pod_with_another_data_dir_in_the_container_is_replaced(#[case] folder: &str) {
+fn a_static_pod_with_another_data_dir_in_the_container_is_replaced(#[case] directory: &str) {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
     kubelet.mount_data_at("inside");
-    let host = kubelet.blocking_host(&format!("data_dir = \"{}/{folder}\"", kubelet.machine_folder().display()));
+    let host = kubelet.blocking_host(&format!("data_dir = \"{}/{directory}\"", kubelet.machine_dir().display()));
     check_member_lifecycle(&cluster, &host, "infra4", &kubelet.peer_url);
-    assert_eq!(host.data_dir(), format!("{}/data", kubelet.machine_folder().display()));
-    assert!(file_names_in(&kubelet.machine_folder().join("inside")).is_empty());
+    assert_eq!(host.data_dir(), format!("{}/data", kubelet.machine_dir().display()));
+    assert!(file_names_in(&kubelet.machine_dir().join("inside")).is_empty());
 }
 
 /// A shell would change each of these words without quotes.
@@ -232,10 +232,10 @@ fn check_remote_host(cluster: &TestCluster, kind: &str) {
     let home = if kind == "systemd" {
         let unit = SystemdUnit::new(cluster, &[]);
         // This is the only environment file of the unit.
-        let own = unit.machine_folder().join("unit/etcd.default");
+        let own = unit.machine_dir().join("unit/etcd.default");
         let text = std::fs::read_to_string(&own).unwrap() + "ETCD_QUOTA_BACKEND_BYTES=4294967296\n";
         // Configuration management may replace the file with a link.
-        let managed = unit.machine_folder().join("managed.default");
+        let managed = unit.machine_dir().join("managed.default");
         std::fs::write(&managed, &text).unwrap();
         std::fs::remove_file(&own).unwrap();
         std::os::unix::fs::symlink(&managed, &own).unwrap();
@@ -246,14 +246,14 @@ fn check_remote_host(cluster: &TestCluster, kind: &str) {
         assert_eq!(std::fs::read_link(&own).unwrap(), managed);
         let now = std::fs::read_to_string(&managed).unwrap();
         assert!(now.contains("ETCD_QUOTA_BACKEND_BYTES=4294967296\n") && now.contains("ETCD_NAME=infra4\n"), "{now}");
-        let kept = std::fs::read_dir(unit.machine_folder()).unwrap().map(|entry| entry.unwrap().path());
+        let kept = std::fs::read_dir(unit.machine_dir()).unwrap().map(|entry| entry.unwrap().path());
         let before: Vec<_> = kept.filter(|path| path.to_string_lossy().contains("managed.default.before-")).collect();
         assert!(before.iter().any(|path| std::fs::read_to_string(path).unwrap() == text), "{before:?}");
-        unit.machine_folder().to_owned()
+        unit.machine_dir().to_owned()
     } else {
         let kubelet = KubeletHost::new(cluster);
         check_member_lifecycle(cluster, &kubelet.blocking_host(remote_host), "infra4", &kubelet.peer_url);
-        kubelet.machine_folder().to_owned()
+        kubelet.machine_dir().to_owned()
     };
     let calls = std::fs::read_to_string(home.join("ssh.calls")).unwrap();
     assert!(
@@ -265,7 +265,7 @@ fn check_remote_host(cluster: &TestCluster, kind: &str) {
 fn special_characters_in_paths_reach_another_machine() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let unit = SystemdUnit::new(&cluster, &[]);
-    let log = unit.machine_folder().join(ODD);
+    let log = unit.machine_dir().join(ODD);
     std::fs::write(&log, "{\"level\":\"fatal\",\"msg\":\"told\"}\n").unwrap();
     let toml = serde_json::to_string(&log).unwrap();
     let host = unit.blocking_host(&format!("host = \"root@member.test\"\nlog = {toml}"));
@@ -277,7 +277,7 @@ fn special_characters_in_paths_reach_another_machine() {
 fn a_parked_manifest_is_found() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_folder());
+    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (placed, parked) = (home.join("manifests/etcd.yaml"), home.join("etcdsh-parked/etcd.yaml"));
     assert_eq!(host.inspect_member().unwrap().process, HostProcessState::Stopped);
     let (_, start) = add_learner(&cluster, "infra4", &kubelet.peer_url);
@@ -301,7 +301,7 @@ fn a_parked_manifest_is_found() {
 fn a_static_pod_with_a_configuration_file_is_replaced() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_folder());
+    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (parked, file) = (home.join("etcdsh-parked/etcd.yaml"), home.join("etcd.yml"));
     let flags = std::fs::read_to_string(&parked).unwrap();
     let flags = flags.lines().filter_map(|line| line.trim().strip_prefix("- --")?.split_once('='));
@@ -348,8 +348,8 @@ fn a_member_of_an_idle_cluster_is_replaced() {
     assert_eq!(report["after"]["revision"], report["before"]["revision"].as_i64().unwrap() + 2, "{report}");
 }
 
-fn file_names_in(folder: &std::path::Path) -> Vec<String> {
-    std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+fn file_names_in(directory: &std::path::Path) -> Vec<String> {
+    std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 #[rstest]
@@ -372,5 +372,5 @@ fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #
 fn members_without_a_host_in_the_profile_have_no_driver() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let unit = SystemdUnit::new(&cluster, &[]);
-    assert!(BlockingHost::new(&unit.write_profile(""), &unit.places, "infra1").is_none());
+    assert!(BlockingHost::new(&unit.write_profile(""), &unit.dirs, "infra1").is_none());
 }

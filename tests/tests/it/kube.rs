@@ -200,9 +200,9 @@ fn published_samples_of_all_kinds_are_equal() {
     go.args(["mod", "download", "-json", SAMPLES]).current_dir(std::env::temp_dir()).env("GOWORK", "off");
     let output = go.output().expect("Go runs");
     let module: Json = serde_json::from_slice(&output.stdout).unwrap();
-    let folder = module["Dir"].as_str().unwrap_or_else(|| panic!("{module}")).to_owned() + "/testdata/HEAD";
+    let directory = module["Dir"].as_str().unwrap_or_else(|| panic!("{module}")).to_owned() + "/testdata/HEAD";
     let (mut equal, mut different) = (0, Vec::new());
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if path.extension().is_none_or(|end| end != "pb") {
             continue;

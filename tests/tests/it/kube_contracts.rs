@@ -4,12 +4,12 @@ use serde_json::{Value as Json, json};
 
 use crate::data::put_many;
 use crate::kube::{encode_field, encode_object, put_value, start_member};
-use crate::rights::PlainUser;
+use crate::rights::CliUser;
 
 #[test]
 fn rare_stores_and_values_are_understood() {
     let cluster = &start_member("3.6").unwrap();
-    let user = &PlainUser(cluster, "");
+    let user = &CliUser(cluster, "");
     put_value(cluster, "/registry/events/a/e", &encode_object("v1", "Event", &[(1, "e")], b""));
     user.run("snapshot save events.db");
     for line in ["kube list events", "kube list", "kube list events --db events.db", "kube usage"] {
@@ -42,7 +42,7 @@ fn rare_stores_and_values_are_understood() {
     assert_eq!(user.read_column("kube usage --by namespace", "namespace"), json!([null]));
 }
 
-fn check_stored_forms(user: &PlainUser<'_>) {
+fn check_stored_forms(user: &CliUser<'_>) {
     let key = "/registry/configmaps/default/a";
     for (value, stored) in [
         ("# by hand\r\napiVersion: v1\r\nkind: X\r\nkind: ConfigMap\r\n---\r\nother: 1", "yaml"),
@@ -82,7 +82,7 @@ fn check_stored_forms(user: &PlainUser<'_>) {
     }
 }
 
-fn check_encrypted(user: &PlainUser<'_>) {
+fn check_encrypted(user: &CliUser<'_>) {
     let key = "/registry/secrets/default/a";
     put_value(user.0, key, b"k8s:enc:aescbc:v1:key1:\xff:");
     put_value(user.0, "/registry/secrets/default/b", b"k8s:enc:kms:v2:vault:\xff");
@@ -102,7 +102,7 @@ fn check_encrypted(user: &PlainUser<'_>) {
 }
 
 /// Stores an object, and returns its manifest and the warnings.
-fn read_manifest(user: &PlainUser<'_>, version: &str, kind: &str, mut object: Json) -> (Json, String) {
+fn read_manifest(user: &CliUser<'_>, version: &str, kind: &str, mut object: Json) -> (Json, String) {
     (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
     let key = format!("/registry/{}/m", etcdsh_core::kube::storage_key::resource_of_kind(kind));
     put_value(user.0, &key, object.to_string().as_bytes());
@@ -110,7 +110,7 @@ fn read_manifest(user: &PlainUser<'_>, version: &str, kind: &str, mut object: Js
     (output.parse_json(), output.stderr)
 }
 
-fn check_manifests(user: &PlainUser<'_>) {
+fn check_manifests(user: &CliUser<'_>) {
     let annotations =
         json!({ "pv.kubernetes.io/bind-completed": "yes", "pv.kubernetes.io/bound-by-controller": "yes", "own": "1" });
     let (metadata, left) = (json!({ "annotations": annotations }), json!({ "annotations": { "own": "1" } }));
@@ -139,7 +139,7 @@ fn check_manifests(user: &PlainUser<'_>) {
     assert_eq!(read_manifest(user, "v1", "Pod", pod).0["spec"], json!({ "containers": [] }));
 }
 
-fn check_other_manifests(user: &PlainUser<'_>) {
+fn check_other_manifests(user: &CliUser<'_>) {
     let ports = [1, 2, 3].map(|port| json!({ "port": port, "nodePort": 30_000 + port }));
     let service = json!({
         "metadata": {
@@ -169,13 +169,13 @@ fn check_other_manifests(user: &PlainUser<'_>) {
 }
 
 /// A storage prefix is found behind large folders with near and far names, and in a list.
-fn check_search(user: &PlainUser<'_>) {
-    for folder in ["a08", "a09", "a10", "b", "x", "x-y", "y/apis"] {
-        put_many(user.0, &format!("/t/{folder}/"), 30);
+fn check_search(user: &CliUser<'_>) {
+    for directory in ["a08", "a09", "a10", "b", "x", "x-y", "y/apis"] {
+        put_many(user.0, &format!("/t/{directory}/"), 30);
     }
     user.run("delete --prefix /t/ --expect 210 --dry-run");
-    for folder in ["a09", "a10", "b", "x", "x-y", "y"] {
-        let landmark = format!("/t/{folder}/namespaces/kube-system");
+    for directory in ["a09", "a10", "b", "x", "x-y", "y"] {
+        let landmark = format!("/t/{directory}/namespaces/kube-system");
         put_value(user.0, &landmark, b"x");
         user.fail("delete --prefix /t/ --expect 211", "kubernetes_key");
         user.0.run_etcdctl(&["del", &landmark]);

@@ -7,7 +7,7 @@ mod week;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use etcdsh_core::change::judge::FindingCode;
+use etcdsh_core::change::diagnosis::FindingCode;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
 use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};
@@ -25,7 +25,7 @@ const STEADY_FINDINGS: [&str; 9] = [
     "revision_lost",
     "clock_off",
 ];
-const DUTY_LEASE: &str = "6574636473686d74";
+const MAINTENANCE_LEASE: &str = "6574636473686d74";
 
 fn list_unsteady_findings() -> Vec<&'static str> {
     FindingCode::list_all().map(FindingCode::word).filter(|code| !STEADY_FINDINGS.contains(code)).collect()
@@ -97,7 +97,7 @@ fn of_two_runs_one_works_and_a_killed_one_blocks_nobody() {
     let mut holder = start_run(&slow);
     wait_until("it has the lock", || {
         let leases = cluster.run_etcdctl(&["lease", "list"]);
-        if leases.contains(DUTY_LEASE) { Ok(()) } else { Err(leases) }
+        if leases.contains(MAINTENANCE_LEASE) { Ok(()) } else { Err(leases) }
     });
     for machine in [&slow, &other] {
         let report = run_line(machine, "maintain --profile prod -o json").parse_json();
@@ -109,7 +109,7 @@ fn of_two_runs_one_works_and_a_killed_one_blocks_nobody() {
     let report = ProgramOutput::wait_with_timeout(start_run(&other), Duration::from_secs(120)).parse_json();
     assert_eq!(list_steps(&report), ["backup done", "doctor done", "defrag skipped", "verify done"], "{report}");
     assert!(report["steps"][3]["detail"].as_str().unwrap().contains("no drill"), "{report}");
-    assert!(!cluster.run_etcdctl(&["lease", "list"]).contains(DUTY_LEASE), "the lock is released");
+    assert!(!cluster.run_etcdctl(&["lease", "list"]).contains(MAINTENANCE_LEASE), "the lock is released");
     assert_eq!(read_revision(), revision, "the lock has written no key");
     std::fs::remove_dir_all(other.path().join("backups")).unwrap();
     let report = parse_report(&run_line(&other, "maintain --profile prod -o json"));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcdsh_tests::{SilentServer, TestCluster, TestHome};
+use etcdsh_tests::{TestCluster, TestHome, UnresponsiveServer};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -103,7 +103,7 @@ fn files_complete_for_paths_only() {
 
 #[test]
 fn completion_does_not_wait_for_frozen_cluster() {
-    let (home, silent) = (TestHome::new(), SilentServer::new());
+    let (home, silent) = (TestHome::new(), UnresponsiveServer::new());
     let line = format!("etcd member remove --endpoints {} ", silent.endpoint);
     let begin = Instant::now();
     assert_eq!(list_values(&complete_line(&home, "", &line)), Vec::<&str>::new());
@@ -114,7 +114,7 @@ fn completion_does_not_wait_for_frozen_cluster() {
 
 #[test]
 fn members_of_another_cluster_do_not_complete() {
-    let silent = SilentServer::new();
+    let silent = UnresponsiveServer::new();
     let before = format!("let x = '{}'; $env.ETCDCTL_ENDPOINTS = $x", silent.endpoint);
     assert_eq!(
         list_values(&complete_line(&TestHome::new(), &before, "etcd member remove --endpoints $x ")),

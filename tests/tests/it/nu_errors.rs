@@ -1,6 +1,6 @@
 //! Errors in Nushell scripts. `$e.details.code` is an interface.
 
-use etcdsh_tests::{SilentServer, TestHome};
+use etcdsh_tests::{TestHome, UnresponsiveServer};
 use rstest::rstest;
 
 #[rstest]
@@ -58,7 +58,7 @@ fn invalid_setting_is_named_with_its_source() {
 
 #[test]
 fn frozen_server_times_out() {
-    let silent = SilentServer::new();
+    let silent = UnresponsiveServer::new();
     let script = format!("etcd member list --endpoints {} --timeout 300ms", silent.endpoint);
     let caught = TestHome::new().catch_nu_error(&script);
     assert_eq!(caught.code, "etcd::timeout", "{caught:#?}");

@@ -35,7 +35,7 @@ fn every_operation_is_a_command_in_category_etcd() {
     let script = "help commands | where category == etcd | get name | to json --raw";
     let listed = TestHome::new().run_nu(script).parse_json();
     for entry in CATALOGUE {
-        let name = format!("etcd {}", entry.card.name);
+        let name = format!("etcd {}", entry.spec.name);
         assert!(listed.as_array().unwrap().contains(&json!(name)), "{name}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_client::AlarmType;
 use etcdsh_core::error::{CallInterrupted, Error};
-use etcdsh_tests::{ProgramOutput, SilentServer, TestCluster, TestHome, wait_until};
+use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, UnresponsiveServer, wait_until};
 use rstest::rstest;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -27,7 +27,7 @@ fn send_ctrl_c(child: &Child) {
 #[case("etcd keys")]
 #[case("etcd member remove infra1")]
 fn ctrl_c_ends_call_to_frozen_cluster(#[case] command: &str) {
-    let (home, silent) = (TestHome::new(), SilentServer::new());
+    let (home, silent) = (TestHome::new(), UnresponsiveServer::new());
     let call = format!("{command} --endpoints {} --timeout 5min --connect-timeout 5min", silent.endpoint);
     let child = spawn_nu(&home, "nu_plugin_etcd", &format!("{call} | to json"));
     silent.wait_for_client();
@@ -96,13 +96,13 @@ fn ctrl_c_during_a_change_reports_its_steps() {
 #[test]
 fn calls_run_in_parallel() {
     let home = TestHome::new();
-    let servers: Vec<_> = (0..4).map(|_| SilentServer::new()).collect();
+    let servers: Vec<_> = (0..4).map(|_| UnresponsiveServer::new()).collect();
     let endpoints: Vec<_> = servers.iter().map(|server| server.endpoint.as_str()).collect();
     let call = "etcd member list --endpoints $endpoint --timeout 5min --connect-timeout 5min";
     let script = format!("[{}] | par-each --threads 4 {{|endpoint| {call} }}", endpoints.join(" "));
     let child = spawn_nu(&home, "nu_plugin_etcd", &script);
     // Sequential calls would not connect to the second server before the first call has ended.
-    servers.iter().for_each(SilentServer::wait_for_client);
+    servers.iter().for_each(UnresponsiveServer::wait_for_client);
     send_ctrl_c(&child);
     ProgramOutput::wait_with_timeout(child, SOON);
 }

@@ -91,7 +91,7 @@ fn invalid_configuration_is_an_error() {
 }
 
 #[test]
-fn relative_path_starts_in_the_current_folder() {
+fn relative_path_starts_in_the_current_directory() {
     let cluster = start_one_member();
     let home = &cluster;
     std::fs::create_dir(home.path().join("sub")).unwrap();

@@ -209,8 +209,8 @@ fn check_diff(cluster: &TestCluster, file: &Path) {
 /// Reads the data dir and the WAL of a member, which works after the member has stopped.
 fn check_data_dir(cluster: &TestCluster) {
     let member = cluster.sandbox.members().unwrap().remove(0);
-    let folder = member.data_dir();
-    let error = cluster.caller.call_on_file(&folder, "keys", json!({})).unwrap_err();
+    let directory = member.data_dir();
+    let error = cluster.caller.call_on_file(&directory, "keys", json!({})).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("file_in_use", Some("db")), "{}", error_text(&error));
     let keys = cluster.call("keys", json!({})).unwrap();
     let ids = cluster.call("member list", json!({})).unwrap();
@@ -221,18 +221,18 @@ fn check_data_dir(cluster: &TestCluster) {
     );
     cluster.kill(&[member.name()]);
     // The newest entries are in the WAL. The database may lack them.
-    let at_rest = cluster.caller.call_on_file(&folder, "keys", json!({ "prefix": "/k/1" })).unwrap();
+    let at_rest = cluster.caller.call_on_file(&directory, "keys", json!({ "prefix": "/k/1" })).unwrap();
     assert_eq!(at_rest.as_array().unwrap().len(), 10, "{keys} {at_rest}");
-    let verified = cluster.call("snapshot verify", json!({ "file": folder })).unwrap();
+    let verified = cluster.call("snapshot verify", json!({ "file": directory })).unwrap();
     assert_eq!((&verified["ok"], &verified["verdict"]), (&json!(true), &json!("usable")), "{verified}");
     let codes = text_column(&verified["findings"], "code");
     assert!(
         codes.iter().all(|code| ["sha256_missing", "log_torn", "compaction_unfinished"].contains(&code.as_str())),
         "{verified}"
     );
-    let wal = std::fs::read_dir(folder.join("member/wal")).unwrap().map(|file| file.unwrap().path());
+    let wal = std::fs::read_dir(directory.join("member/wal")).unwrap().map(|file| file.unwrap().path());
     let wal = wal.filter(|path| path.extension().is_some_and(|end| end == "wal")).max().unwrap();
-    let [is_file, is_missing] = [&wal, &folder.join("nothere")].map(|path| {
+    let [is_file, is_missing] = [&wal, &directory.join("nothere")].map(|path| {
         let error = cluster.call("wal list", json!({ "folder": path })).unwrap_err();
         assert_eq!(error_fields(&error), "not_a_folder, argument folder", "{}", error_text(&error));
         let message = error.to_string();
@@ -240,11 +240,11 @@ fn check_data_dir(cluster: &TestCluster) {
         problem.to_owned()
     });
     assert_ne!(is_file, is_missing, "a file and a missing folder have different messages");
-    let log = cluster.call("wal list", json!({ "folder": folder })).unwrap();
+    let log = cluster.call("wal list", json!({ "folder": directory })).unwrap();
     assert_eq!(log["member_id"], ids[0]["member_id"], "{log}");
     assert!(text_column(&log["entries"], "kind").contains(&"put".to_owned()) && log["first_index"] == 1, "{log}");
     std::fs::write(&wal, b"").unwrap();
-    let log = cluster.call("wal list", json!({ "folder": folder })).unwrap();
+    let log = cluster.call("wal list", json!({ "folder": directory })).unwrap();
     let place = (&log["broken"]["code"], &log["broken"]["offset"]);
     assert_eq!(place, (&json!("log_damaged"), &json!(0)), "{log}");
 }
@@ -309,7 +309,7 @@ fn wal_entries_that_the_database_lacks_are_reported() {
             cluster.run_etcdctl(&["put", "/k", &round.to_string()]);
         }
         cluster.kill(&["infra1"]);
-        let folder = cluster.member("infra1").data_dir();
+        let directory = cluster.member("infra1").data_dir();
         let warned = |name: &str, args: Json| {
             let warnings = std::cell::RefCell::new(Vec::new());
             let events = |event: &OperationEvent| {
@@ -328,9 +328,11 @@ fn wal_entries_that_the_database_lacks_are_reported() {
             let report = cluster.call("snapshot verify", json!({ "file": file })).unwrap();
             text_column(&report["findings"], "code").contains(&"log_ahead".to_owned())
         };
-        let db = folder.join("member/snap/db");
-        assert!(codes(&folder) && codes(&db) && !codes(&file));
-        assert!(warned("snapshot restore", restored(&folder, "a")) && warned("snapshot restore", restored(&db, "b")));
+        let db = directory.join("member/snap/db");
+        assert!(codes(&directory) && codes(&db) && !codes(&file));
+        assert!(
+            warned("snapshot restore", restored(&directory, "a")) && warned("snapshot restore", restored(&db, "b"))
+        );
         assert!(!warned("snapshot restore", restored(&file, "c")));
         // The report has a SHA-256 only if it was checked.
         let sum = |args: Json| cluster.call("snapshot restore", args).unwrap()["sha256"].clone();
@@ -340,7 +342,7 @@ fn wal_entries_that_the_database_lacks_are_reported() {
         // Start and stop the member once, as the finding advises.
         cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
         cluster.call("sandbox stop", json!({ "keep": true })).unwrap();
-        assert!(!codes(&folder));
+        assert!(!codes(&directory));
     });
 }
 

@@ -44,10 +44,10 @@ fn parse_names(json: &str) -> Vec<String> {
 #[test]
 fn nushell_has_every_operation_and_nothing_else() {
     let bound = parse_names(&run_nushell("help commands | where category == etcd | get name | to json -r"));
-    let mut expected: Vec<String> = CATALOGUE.iter().map(|entry| format!("etcd {}", entry.card.name)).collect();
+    let mut expected: Vec<String> = CATALOGUE.iter().map(|entry| format!("etcd {}", entry.spec.name)).collect();
     // The first word of a longer command is a command that shows help.
     let parents =
-        CATALOGUE.iter().filter_map(|entry| entry.card.name.split_once(' ')).map(|(word, _)| format!("etcd {word}"));
+        CATALOGUE.iter().filter_map(|entry| entry.spec.name.split_once(' ')).map(|(word, _)| format!("etcd {word}"));
     expected.extend(parents.chain(list_hand_written("nu")));
     expected.sort();
     expected.dedup();
@@ -60,11 +60,11 @@ fn rhai_has_every_operation() {
     let functions = metadata["functions"].as_array().unwrap();
     let bound: Vec<&str> = functions.iter().filter_map(|function| function["name"].as_str()).collect();
     for entry in CATALOGUE {
-        let name = entry.card.to_identifier();
+        let name = entry.spec.to_identifier();
         assert!(bound.contains(&name.as_str()), "{name} is missing");
         let function = functions.iter().find(|f| f["name"] == name.as_str()).unwrap();
         // A command in backticks differs between the languages.
-        let summary = entry.card.summary.split('`').next().unwrap();
+        let summary = entry.spec.summary.split('`').next().unwrap();
         assert!(function["docComments"].to_string().contains(summary), "{name} has no summary: {function}");
     }
     for name in list_hand_written("rhai") {
@@ -77,11 +77,11 @@ fn nushell_has_every_parameter() {
     let help = run_nushell("help commands | where category == etcd | select name params | to json -r");
     let commands: Vec<Value> = serde_json::from_str(&help).unwrap();
     for entry in CATALOGUE {
-        let command = commands.iter().find(|c| c["name"] == format!("etcd {}", entry.card.name)).unwrap();
+        let command = commands.iter().find(|c| c["name"] == format!("etcd {}", entry.spec.name)).unwrap();
         let shown = command["params"].to_string();
         for param in entry.all_params() {
             let flag = param.name.replace('_', "-");
-            assert!(shown.contains(&flag), "{}: {flag} is missing in {shown}", entry.card.name);
+            assert!(shown.contains(&flag), "{}: {flag} is missing in {shown}", entry.spec.name);
         }
     }
 }

@@ -166,8 +166,8 @@ fn check_extracted_files(user: &PastUser<'_>, good: &GoodSecond) {
 }
 
 /// Lists the files with an ending, in the order of their names.
-fn list_files(folder: &Path, end: &str) -> Vec<PathBuf> {
-    let paths = folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
+fn list_files(directory: &Path, end: &str) -> Vec<PathBuf> {
+    let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = paths.filter(|path| path.to_string_lossy().ends_with(end)).collect();
     paths.sort();
     paths

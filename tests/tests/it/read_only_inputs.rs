@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use etcdsh_core::card::OperationTarget;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_core::spec::OperationTarget;
 use etcdsh_tests::{ProgramOutput, find_program};
 use serde_json::json;
 
@@ -33,14 +33,14 @@ fn read_content(paths: &[&Path]) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
 /// Returns a script with every operation on a snapshot and on the data dir of a stopped member. The catalogue lists the operations that
 /// read a file instead of a cluster.
 fn write_script(snapshot: &Path, data_dir: &Path, made: &Path) -> String {
-    let reading = CATALOGUE.iter().filter(|entry| entry.card.target == OperationTarget::ClusterOrFile);
+    let reading = CATALOGUE.iter().filter(|entry| entry.spec.target == OperationTarget::ClusterOrFile);
     let reading = reading.map(|entry| {
-        let words = match entry.card.name {
+        let words = match entry.spec.name {
             "get" | "history" => r#""/k/07/x""#,
             "kube get" => r#""pod", "web""#,
             _ => "",
         };
-        format!("    all(db.{}({words}));\n", entry.card.name.replace(' ', "_"))
+        format!("    all(db.{}({words}));\n", entry.spec.name.replace(' ', "_"))
     });
     let reading: String = reading.collect();
     assert!(reading.lines().count() > 8, "{reading}");
@@ -86,7 +86,7 @@ fn input_files_are_only_read() {
         command.arg(find_program("etcdsh")).args(["eval", &write_script(&snapshot, &data_dir, &made)]),
     );
     assert_eq!(output.stdout, "done\n", "{output:?}");
-    cluster.call("snapshot drill", json!({ "file": snapshot, "etcd": cluster.tools.folder })).unwrap();
+    cluster.call("snapshot drill", json!({ "file": snapshot, "etcd": cluster.tools.directory })).unwrap();
     assert!(read_content(&[&snapshot, &data_dir]) == before, "a file was changed");
 
     let log = fs::read_to_string(&log).unwrap();

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use etcd_client::AlarmType;
-use etcdsh_core::card::OperationEffect;
-use etcdsh_core::change::judge::FindingCode;
+use etcdsh_core::change::diagnosis::FindingCode;
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::text_commands::TextCommand;
 use etcdsh_tests::proxy::FaultProxy;
 use etcdsh_tests::{
@@ -57,7 +57,7 @@ fn every_finding_has_a_tested_remedy_or_a_reason() {
 }
 
 /// Runs a plain command, on the sandbox unless it names endpoints.
-fn run_plain(cluster: &TestCluster, line: &str) -> ProgramOutput {
+fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     let mut etcdsh = cluster.command(find_program("etcdsh"));
     if !line.contains("--endpoints") {
         etcdsh.env("ETCDSH_PROFILE", "sandbox");
@@ -68,14 +68,14 @@ fn run_plain(cluster: &TestCluster, line: &str) -> ProgramOutput {
 /// Runs a plain command, checks its exit code, and returns its result.
 #[track_caller]
 fn expect_exit(cluster: &TestCluster, line: &str, code: i32) -> Json {
-    let output = run_plain(cluster, &format!("{line} -o json"));
+    let output = run_cli(cluster, &format!("{line} -o json"));
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {output:?}"))
 }
 
 /// Runs `doctor`, with the backups if the test has a folder for them.
 fn list_findings(cluster: &TestCluster, profile: &Profile) -> Vec<Json> {
-    let backups = Some(cluster.home().join("backups")).filter(|folder| folder.exists());
+    let backups = Some(cluster.home().join("backups")).filter(|directory| directory.exists());
     let rows = cluster.call_with_profile(profile, "doctor", json!({ "sample": "500ms", "backups": backups })).unwrap();
     rows.as_array().unwrap().clone()
 }
@@ -104,11 +104,11 @@ fn run_remedy(cluster: &TestCluster, code: &str, number: usize) -> Vec<Json> {
     });
     let remedy = find(&before, code)["remedy"].as_str().unwrap();
     let acts = |line: &&str| {
-        let card = &TextCommand::parse(line).unwrap().entry.unwrap().card;
-        card.effect != OperationEffect::Reads || card.name == "snapshot save"
+        let spec = &TextCommand::parse(line).unwrap().entry.unwrap().spec;
+        spec.effect != OperationEffect::Reads || spec.name == "snapshot save"
     };
     let line = remedy.split('`').skip(1).step_by(2).filter(acts).nth(number).unwrap_or_else(|| panic!("{remedy}"));
-    let output = run_plain(cluster, line);
+    let output = run_cli(cluster, line);
     assert!(output.status.success(), "{code}: {line}: {output:?}");
     before
 }
@@ -205,7 +205,7 @@ fn learners_and_peer_schemes_are_judged_alike() {
             &expect_exit(&cluster, &format!("{} --dry-run", add("infra5")), 4)["refusals"][0]["remedy"],
             &removal,
         );
-        assert_has(&json!(run_plain(&cluster, &add("infra5")).stderr), &removal);
+        assert_has(&json!(run_cli(&cluster, &add("infra5")).stderr), &removal);
         assert_eq!(expect_exit(&cluster, "quorum", 3)["verdict"], "degraded");
         expect_exit(&cluster, "health", 3);
         cluster
@@ -239,18 +239,18 @@ fn only_member_gets_space_an_address_and_its_data_back() {
 
         let closed = cluster.find_free_peer_url();
         assert_has(
-            &json!(run_plain(&cluster, &format!("member update infra1 --peer-urls {closed}")).stderr),
+            &json!(run_cli(&cluster, &format!("member update infra1 --peer-urls {closed}")).stderr),
             "nobody answers",
         );
         let can = expect_exit(&cluster, &format!("can add {}", cluster.find_free_peer_url()), 4);
         assert_eq!(get_column(&can["refusals"], "code"), ["peer_url_unreachable"]);
         prove_remedy(&cluster, "peer_url_unreachable", 0);
 
-        let folder = cluster.home().join("backups");
+        let directory = cluster.home().join("backups");
         let metrics = [("infra1".to_owned(), Endpoint::parse(&closed, false).unwrap())].into();
-        let rows = list_findings(&cluster, &Profile { backups: Some(folder.clone()), metrics, ..cluster.profile() });
+        let rows = list_findings(&cluster, &Profile { backups: Some(directory.clone()), metrics, ..cluster.profile() });
         assert_eq!(Vec::from_iter(list_faults(&rows)), ["backup_folder_missing", "metrics_unreadable"]);
-        std::fs::create_dir(folder).unwrap();
+        std::fs::create_dir(directory).unwrap();
         prove_remedy(&cluster, "backup_old", 0);
         cluster.kill(&["infra1"]);
         shared_runner().block_on(cluster.member("infra1").archive_data()).unwrap();
@@ -266,17 +266,17 @@ fn only_member_gets_space_an_address_and_its_data_back() {
 fn expired_peer_certificate_refuses_restarts_and_replacements() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         let cluster = start_cluster(setup.version, SandboxOptions::default());
-        let folder = cluster.sandbox.folder();
+        let directory = cluster.sandbox.directory();
         // The client port gets a certificate of its own, which expires later.
-        replace_certificate(folder, "front", 300, "127.0.0.1");
-        let mut state: Json = serde_json::from_slice(&std::fs::read(folder.join("state.json")).unwrap()).unwrap();
-        let file = folder.join("certs/front").display().to_string();
+        replace_certificate(directory, "front", 300, "127.0.0.1");
+        let mut state: Json = serde_json::from_slice(&std::fs::read(directory.join("state.json")).unwrap()).unwrap();
+        let file = directory.join("certs/front").display().to_string();
         state["members"][2]["flags"] = json!([format!("--cert-file={file}.crt"), format!("--key-file={file}.key")]);
-        std::fs::write(folder.join("state.json"), state.to_string()).unwrap();
+        std::fs::write(directory.join("state.json"), state.to_string()).unwrap();
         cluster.kill(&["infra3"]);
         shared_runner().block_on(cluster.member("infra3").restart(Duration::from_secs(60))).unwrap();
         for expired in ["infra3", "front"] {
-            replace_certificate(folder, expired, -1, "127.0.0.1");
+            replace_certificate(directory, expired, -1, "127.0.0.1");
             for line in ["can restart infra3", "can restart infra1", "rolling-restart --dry-run", "can replace infra3"]
             {
                 let refusals = expect_exit(&cluster, line, 4)["refusals"].to_string();
@@ -296,7 +296,7 @@ fn expired_peer_certificate_refuses_restarts_and_replacements() {
             if rows.contains("peer_cert_expiring") && !rows.contains("member replace") { Ok(()) } else { Err(rows) }
         });
         for renewed in ["infra3", "front"] {
-            replace_certificate(folder, renewed, 300, "127.0.0.1");
+            replace_certificate(directory, renewed, 300, "127.0.0.1");
         }
         wait_until_healthy(&cluster, 3);
         expect_exit(&cluster, "can restart infra3", 0);

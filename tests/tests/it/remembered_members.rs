@@ -84,11 +84,11 @@ fn remembered_members_never_lead_to_another_cluster() {
 
     // After a restore, the note has the same addresses and another cluster ID.
     let name = cluster.list_followers().remove(0);
-    let folder = cluster.dirs.state.join("members");
-    std::fs::remove_dir_all(&folder).unwrap();
+    let directory = cluster.dirs.state.join("members");
+    std::fs::remove_dir_all(&directory).unwrap();
     let direct = format!("--endpoints {} member list -o json", cluster.member(&name).client_url());
     assert_eq!(count(&direct), 3);
-    let file = std::fs::read_dir(&folder).unwrap().next().unwrap().unwrap().path();
+    let file = std::fs::read_dir(&directory).unwrap().next().unwrap().unwrap().path();
     let current = std::fs::read_to_string(&file).unwrap();
     let mut outdated: Value = serde_json::from_str(&current).unwrap();
     outdated["cluster_id"] = json!(read_id(&other));

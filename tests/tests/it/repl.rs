@@ -147,7 +147,7 @@ fn incomplete_input_continues_on_the_next_line() {
 #[test]
 fn tab_completes_operations_members_and_options() {
     let shell = ClusterShell::start(3);
-    let summary = find_entry("member list").unwrap().card.summary;
+    let summary = find_entry("member list").unwrap().spec.summary;
     shell.check_completion(&format!("etcd.member_{TAB}"), &["member_add", "member_remove", summary]);
     shell.check_completion(&format!("etcd.member_remove(\"{TAB}"), &["infra1", "infra2", "infra3"]);
     shell.check_completion(&format!("etcd.keys(\"\", #{{ {TAB}"), &["limit: ", "prefix: ", "keys_only: "]);
@@ -162,9 +162,9 @@ fn tab_completes_operations_members_and_options() {
     shell.check_completion(&format!("etcd.quorum().{TAB}"), &["healthy_voters", "tolerance", "verdict"]);
     shell.check_completion(&format!("other.health()[0].{TAB}"), &["linearizable", "verdict"]);
     // Paths complete. A file offers only the operations that work on files.
-    let folder = shell.cluster.home().join("saved");
-    std::fs::create_dir(&folder).unwrap();
-    ["one.db", "other.db"].iter().for_each(|name| std::fs::write(folder.join(name), b"").unwrap());
+    let directory = shell.cluster.home().join("saved");
+    std::fs::create_dir(&directory).unwrap();
+    ["one.db", "other.db"].iter().for_each(|name| std::fs::write(directory.join(name), b"").unwrap());
     shell.check_completion(&format!("etcd.snapshot_verify(\"saved/o{TAB}"), &["saved/one.db", "saved/other.db"]);
     shell.run("let db = open_db(\"saved/one.db\");");
     let screen = shell.check_completion(&format!("db.{TAB}"), &["kube_list", "usage"]);

@@ -20,7 +20,7 @@ const LOAD_CODES: [&str; 8] = [
     "proposals_failing",
 ];
 
-fn run_plain(cluster: &TestCluster, line: &str) -> ProgramOutput {
+fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(line.split(' ')))
 }
 
@@ -34,9 +34,9 @@ fn hide_free_space(plan: &str) -> String {
 fn compare_replay(cluster: &TestCluster, lines: &[String]) {
     let version = &cluster.tools.version;
     let recorded =
-        run_plain(cluster, "record r.json --sample 500ms --backups backups --profile sandbox -o json").parse_json();
+        run_cli(cluster, "record r.json --sample 500ms --backups backups --profile sandbox -o json").parse_json();
     assert_eq!(
-        run_plain(cluster, "doctor --all --replay r.json -o json --fail-on never").parse_json(),
+        run_cli(cluster, "doctor --all --replay r.json -o json --fail-on never").parse_json(),
         recorded["findings"],
         "{version}"
     );
@@ -45,11 +45,11 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
         rows.as_array().unwrap().iter().filter(is_stable).cloned().collect()
     };
     let real =
-        run_plain(cluster, "doctor --all --sample 500ms --backups backups --profile sandbox -o json --fail-on never");
+        run_cli(cluster, "doctor --all --sample 500ms --backups backups --profile sandbox -o json --fail-on never");
     assert_eq!(list_stable(real.parse_json()), list_stable(recorded["findings"].clone()), "{version}");
     for line in lines {
         let [real, replayed] = ["--profile sandbox", "--replay r.json"]
-            .map(|source| run_plain(cluster, &format!("{line} {source} -o json")));
+            .map(|source| run_cli(cluster, &format!("{line} {source} -o json")));
         assert!(real.stdout.starts_with(['{', '[']), "{version} {line}: {}", real.stderr);
         assert_eq!(
             (real.status.code(), hide_free_space(&real.stdout)),
@@ -70,7 +70,7 @@ fn replayed_doctor_and_dry_runs_equal_the_real_ones() {
         let Some(cluster) = TestCluster::start(setup.version, options) else { return };
         cluster.wait_for_storage_version();
         cluster.run_etcdctl(&["put", "/app/db/password", "value-of-the-test"]);
-        assert_eq!(run_plain(&cluster, "backup run backups --profile sandbox").status.code(), Some(0));
+        assert_eq!(run_cli(&cluster, "backup run backups --profile sandbox").status.code(), Some(0));
         let [one, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
         let lines = [
             format!("member replace {one} --dry-run"),
@@ -101,8 +101,8 @@ fn replay_changes_nothing_although_the_cluster_is_in_reach() {
         return;
     };
     std::fs::write(cluster.home().join("notes.txt"), "mine").unwrap();
-    assert_eq!(run_plain(&cluster, "record notes.txt --profile sandbox").status.code(), Some(2));
-    assert_eq!(run_plain(&cluster, "record r.json --sample 500ms --profile sandbox").status.code(), Some(0));
+    assert_eq!(run_cli(&cluster, "record notes.txt --profile sandbox").status.code(), Some(2));
+    assert_eq!(run_cli(&cluster, "record r.json --sample 500ms --profile sandbox").status.code(), Some(0));
     let recording = std::fs::read_to_string(cluster.home().join("r.json")).unwrap();
     assert!(!recording.contains(cluster.profile().user.unwrap().password.expose_secret()));
     let script = r#"
@@ -114,7 +114,7 @@ fn replay_changes_nothing_although_the_cluster_is_in_reach() {
         assert_throws("not_recorded", || etcd.put("a", "1"));
         assert_throws("not_recorded", || connect(#{ endpoints: [etcd.member_list()[0].client_urls[0]] }).health());"#;
     std::fs::write(cluster.home().join("s.rhai"), script).unwrap();
-    let output = run_plain(&cluster, "run --replay r.json --allow all s.rhai");
+    let output = run_cli(&cluster, "run --replay r.json --allow all s.rhai");
     assert_eq!(output.status.code(), Some(0), "{}", output.stderr);
     assert_eq!(cluster.observe().unwrap().healthy_voters(), 3);
     assert!(!cluster.dirs.state.join("changes").exists());
@@ -159,9 +159,9 @@ fn tests_on_a_recording_pass() {
     let (home, root) = (TestHome::new(), work_tree_root());
     let page = std::fs::read_to_string(root.join("docs/testing.md")).unwrap();
     home.write_file("care_test.rhai", page.split("```rhai").nth(1).unwrap().split("```").next().unwrap());
-    let folder = root.join("tests/replay");
+    let directory = root.join("tests/replay");
     let (code, shown) =
-        run_at_home(&home, &["test", "--replay", "prod.json", "care_test.rhai", folder.to_str().unwrap()]);
+        run_at_home(&home, &["test", "--replay", "prod.json", "care_test.rhai", directory.to_str().unwrap()]);
     assert!(code == 0 && shown.contains("care_test.rhai::test_") && shown.contains("faults.rhai::test_"), "{shown}");
     assert_eq!(run_at_home(&home, &["check", "care_test.rhai"]), (0, String::new()));
     assert!(!home.caller_dirs().state.exists());
@@ -223,8 +223,8 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
     let home = TestHome::new();
     let mut script = String::new();
     for entry in CATALOGUE {
-        for example in entry.card.examples {
-            use etcdsh_core::card::ExampleValue;
+        for example in entry.spec.examples {
+            use etcdsh_core::spec::ExampleValue;
             let format_argument = |(name, value): &(&str, ExampleValue)| match value {
                 ExampleValue::Text(text) => format!("{name:?}: {text:?}"),
                 ExampleValue::Int(number) => format!("{name:?}: {number}"),
@@ -235,7 +235,7 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
                 }
             };
             let (name, args) =
-                (entry.card.to_identifier(), example.args.iter().map(format_argument).collect::<Vec<_>>());
+                (entry.spec.to_identifier(), example.args.iter().map(format_argument).collect::<Vec<_>>());
             script += &format!(
                 "try {{ etcd.{name}(#{{ {} }}); print(\"{name} ok\"); }} catch (e) {{ print(`{name} ${{e.code}}`); }}\n",
                 args.join(", ")

@@ -148,9 +148,9 @@ fn restore_members(source: &Path, configs: &[MemberConfig], case: &RestoreCase) 
 fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCase) {
     let Some(tools) = find_etcd(case.target) else { return };
     let what = format!("{}, {} members, rewrite {}, bump {}", case.target, case.members, case.rewrite, case.bump);
-    let folder = home.join(&what);
-    std::fs::create_dir_all(&folder).unwrap();
-    let configs = MemberConfig::for_members(case.members, &folder, case.members > 1 && case.bump);
+    let directory = home.join(&what);
+    std::fs::create_dir_all(&directory).unwrap();
+    let configs = MemberConfig::for_members(case.members, &directory, case.members > 1 && case.bump);
     let restored = restore_members(source, &configs, case);
     let now = restored[0].revision;
     assert_eq!((restored[0].revision_before, now), (revision, if case.bump { revision + 1000 } else { revision }));
@@ -176,7 +176,7 @@ fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCa
     let printed = etcdctl(&cluster, &["get", "after", "-w", "json"]);
     let kv = serde_json::from_str::<Json>(&printed).unwrap()["kvs"][0]["mod_revision"].clone();
     assert_eq!(kv, Json::from(now + 1), "{what}");
-    let again = folder.join("again.db");
+    let again = directory.join("again.db");
     etcdctl(&cluster, &["snapshot", "save", &again.display().to_string()]);
     let checked = check_file(&BoltFile::open(&again).unwrap()).unwrap();
     assert!(checked.findings.is_empty(), "{what}: {:?}", checked.findings);
@@ -240,7 +240,7 @@ fn killed_restore_does_not_block_the_next_one() {
             }
             let checked = check_file(&BoltFile::open(&data.join("member/snap/db")).unwrap()).unwrap();
             assert!(
-                checked.is_sound() && checked.span.newest_revision() == revision,
+                checked.is_valid() && checked.span.newest_revision() == revision,
                 "{call} {at}: {:?}",
                 checked.findings
             );

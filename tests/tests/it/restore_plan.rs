@@ -167,8 +167,8 @@ fn killed_restore_on_hosts_can_be_resumed() {
     }
     assert!(kills >= 4, "it was killed {kills} times");
     // The next restore removes the temporary files of the killed one.
-    let names = |folder: &std::path::Path| {
-        let entries = std::fs::read_dir(folder).unwrap().flatten();
+    let names = |directory: &std::path::Path| {
+        let entries = std::fs::read_dir(directory).unwrap().flatten();
         entries.map(|entry| entry.file_name().into_string().unwrap()).collect::<Vec<_>>()
     };
     let mut left = names(&cluster.caller.dirs.state);
@@ -329,7 +329,7 @@ fn check_commands_and_refusals(
     assert!(["66", "1000000000", "1500"].iter().all(|number| reason.contains(number)), "{reason}");
     // With the command, etcdutl makes the same WAL, so the same member of the same cluster.
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", first["command"].as_str().unwrap()]).env("PATH", &cluster.tools.folder);
+    shell.args(["-c", first["command"].as_str().unwrap()]).env("PATH", &cluster.tools.directory);
     run_command(&mut shell, "").unwrap();
     let log = |data_dir: std::path::PathBuf| {
         std::fs::read(data_dir.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap()

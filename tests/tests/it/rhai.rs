@@ -18,14 +18,14 @@ fn start_cluster(members: usize) -> TestCluster {
 }
 
 /// A folder without a cluster.
-struct ScriptFolder(tempfile::TempDir);
+struct ScriptDir(tempfile::TempDir);
 
 #[fixture]
-fn folder() -> ScriptFolder {
-    ScriptFolder(tempfile::tempdir().unwrap())
+fn directory() -> ScriptDir {
+    ScriptDir(tempfile::tempdir().unwrap())
 }
 
-impl ScriptFolder {
+impl ScriptDir {
     fn etcdsh(&self, args: &[&str]) -> Command {
         let mut command = Command::new(find_program("etcdsh"));
         command.args(args).env_clear().env("HOME", self.0.path()).current_dir(self.0.path());
@@ -121,30 +121,33 @@ fn streams_are_read_in_parts() {
 }
 
 #[rstest]
-fn script_gets_its_arguments_and_sets_the_exit_code(folder: ScriptFolder) {
-    folder.write("a.rhai", "#!/usr/bin/env -S etcdsh run\nprint(args);\nprint(opts);\nprint(script_path);\nfn f() { args.len() }\nexit(f());\n");
+fn script_gets_its_arguments_and_sets_the_exit_code(directory: ScriptDir) {
+    directory.write("a.rhai", "#!/usr/bin/env -S etcdsh run\nprint(args);\nprint(opts);\nprint(script_path);\nfn f() { args.len() }\nexit(f());\n");
     let (code, out, err) =
-        run_to_end(&mut folder.etcdsh(&["run", "--set", "k=v=w", "a.rhai", "--timeout", "one", "--events"]));
+        run_to_end(&mut directory.etcdsh(&["run", "--set", "k=v=w", "a.rhai", "--timeout", "one", "--events"]));
     assert_eq!((code, err.as_str()), (3, ""));
     assert_eq!(out, "[\"--timeout\", \"one\", \"--events\"]\n#{\"k\": \"v=w\"}\na.rhai\n");
-    let (code, out, _) =
-        run_to_end(&mut folder.etcdsh(&["run", "--print-result", &folder.write("b.rhai", "40 + 2").to_string_lossy()]));
+    let (code, out, _) = run_to_end(&mut directory.etcdsh(&[
+        "run",
+        "--print-result",
+        &directory.write("b.rhai", "40 + 2").to_string_lossy(),
+    ]));
     assert_eq!((code, out.as_str()), (0, "42\n"));
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["run", "c.rhai"])).0, 2, "there is no such file");
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["eval", "throw 1"])).0, 1);
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["eval", "let"])).0, 2);
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["nonsense"])).0, 2);
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["eval", "exit(256)"])).0, 1);
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["run", "c.rhai"])).0, 2, "there is no such file");
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["eval", "throw 1"])).0, 1);
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["eval", "let"])).0, 2);
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["nonsense"])).0, 2);
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["eval", "exit(256)"])).0, 1);
 }
 
 #[rstest]
-fn piped_input_is_one_script(folder: ScriptFolder) {
-    let (code, out, err) = run_with_input(&mut folder.etcdsh(&[]), "let a = [1,\n2];\nprint(a.len());\n");
+fn piped_input_is_one_script(directory: ScriptDir) {
+    let (code, out, err) = run_with_input(&mut directory.etcdsh(&[]), "let a = [1,\n2];\nprint(a.len());\n");
     assert_eq!((code, out.as_str(), err.as_str()), (0, "2\n", ""), "no prompt, no greeting");
-    let (code, out, err) = run_with_input(&mut folder.etcdsh(&[]), "print(1);\nlet x = ;\n");
+    let (code, out, err) = run_with_input(&mut directory.etcdsh(&[]), "print(1);\nlet x = ;\n");
     assert_eq!((code, out.as_str()), (2, ""), "a script with a syntax error does not run at all");
     assert!(err.contains("stdin:2:9"), "{err}");
-    assert_eq!(run_with_input(&mut folder.etcdsh(&[]), "throw \"no\"").0, 1);
+    assert_eq!(run_with_input(&mut directory.etcdsh(&[]), "throw \"no\"").0, 1);
 }
 
 #[rstest]
@@ -157,19 +160,20 @@ fn piped_input_is_one_script(folder: ScriptFolder) {
 #[case("fn f() { 1 } f()", 0, "")]
 #[case("exit(3)", 3, "")]
 fn piped_expression_prints_its_value(
-    folder: ScriptFolder,
+    directory: ScriptDir,
     #[case] text: &str,
     #[case] code: i32,
     #[case] expected: &str,
 ) {
-    assert_eq!(run_with_input(&mut folder.etcdsh(&[]), text), (code, expected.to_owned(), String::new()));
+    assert_eq!(run_with_input(&mut directory.etcdsh(&[]), text), (code, expected.to_owned(), String::new()));
 }
 
 #[rstest]
-fn error_shows_its_position_and_the_calls(folder: ScriptFolder) {
-    folder.write("lib/deep.rhai", "fn boom(x) {\n    throw #{ message: `no ${x}`, hint: \"say yes\" };\n}\n");
-    folder.write("main.rhai", "import \"lib/deep\" as deep;\n\nfn inner(x) {\n    deep::boom(x)\n}\ninner(\"way\");\n");
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(&["run", "main.rhai"]));
+fn error_shows_its_position_and_the_calls(directory: ScriptDir) {
+    directory.write("lib/deep.rhai", "fn boom(x) {\n    throw #{ message: `no ${x}`, hint: \"say yes\" };\n}\n");
+    directory
+        .write("main.rhai", "import \"lib/deep\" as deep;\n\nfn inner(x) {\n    deep::boom(x)\n}\ninner(\"way\");\n");
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(&["run", "main.rhai"]));
     assert_eq!((code, out.as_str()), (1, ""));
     let expected = "\
 error: no way
@@ -201,13 +205,13 @@ error: no way
 #[case("etcd.keys(#{ limit: print })", None, "", "")]
 #[case("eval(\"1\")", None, "'eval' is disabled", "")]
 fn errors_name_the_mistake_and_a_correction(
-    folder: ScriptFolder,
+    directory: ScriptDir,
     #[case] script: &str,
     #[case] expected: Option<&str>,
     #[case] message: &str,
     #[case] help: &str,
 ) {
-    let (code, event) = failure_events::run_failing(&folder, &["eval", "--events", script]);
+    let (code, event) = failure_events::run_failing(&directory, &["eval", "--events", script]);
     assert_ne!(code, 0);
     let has = |field: &str, text: &str| event[field].as_str().unwrap_or_default().contains(text);
     assert!(has("message", message) && has("hint", help), "{event}");
@@ -215,7 +219,7 @@ fn errors_name_the_mistake_and_a_correction(
 }
 
 #[rstest]
-fn caught_error_is_a_map(folder: ScriptFolder) {
+fn caught_error_is_a_map(directory: ScriptDir) {
     let script = r#"
         try { connect(#{ endpoints: ["127.0.0.1:1"], timeout: "2s" }).member_list() } catch (error) {
             print(error.error); print(error.code); print(error.retryable); print(error.sent);
@@ -223,7 +227,7 @@ fn caught_error_is_a_map(folder: ScriptFolder) {
             throw;
         }
     "#;
-    let (code, out, err) = run_with_input(&mut folder.etcdsh(&["run", "-"]), script);
+    let (code, out, err) = run_with_input(&mut directory.etcdsh(&["run", "-"]), script);
     assert_eq!(code, 1);
     assert_eq!(out, "EtcdError\nunreachable\ntrue\nnever\n\narray\n2\n");
     assert!(err.contains("stdin:2:"), "a re-thrown error keeps its position: {err}");
@@ -254,7 +258,7 @@ fn script_needs_allow_for_changes() {
 }
 
 #[rstest]
-fn programs_are_run_without_a_shell(folder: ScriptFolder) {
+fn programs_are_run_without_a_shell(directory: ScriptDir) {
     let script = r#"
         let said = run(["printf", "%s|", "a b", "$HOME", "*"]);
         print(said.stdout); print(said.success);
@@ -263,24 +267,24 @@ fn programs_are_run_without_a_shell(folder: ScriptFolder) {
         try { run(["no-such-program"]) } catch (error) { print(error.code) }
         try { run(["sleep", "60"], #{ timeout: "100ms" }) } catch (error) { print(error.code) }
     "#;
-    let (code, out, err) = run_with_input(&mut folder.etcdsh(&["run", "--allow", "exec", "-"]), script);
+    let (code, out, err) = run_with_input(&mut directory.etcdsh(&["run", "--allow", "exec", "-"]), script);
     assert_eq!((code, err.as_str()), (0, ""));
     assert_eq!(out, "a b|$HOME|*|\ntrue\nfed\n3\ncommand_failed\ncommand_timeout\n");
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["run", "-"])).0, 0);
-    let (code, _, err) = run_with_input(&mut folder.etcdsh(&["run", "-"]), "run([\"true\"])");
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["run", "-"])).0, 0);
+    let (code, _, err) = run_with_input(&mut directory.etcdsh(&["run", "-"]), "run([\"true\"])");
     assert!(code == 1 && err.contains("--allow exec"), "{err}");
 }
 
 #[rstest]
-fn imports_outside_the_script_folder_are_refused(folder: ScriptFolder) {
-    folder.write("secret.rhai", "export let x = 1;");
-    folder.write("in/lib/b.rhai", "import \"c\" as c; fn f() { c::g() }");
-    folder.write("in/lib/c.rhai", "fn g() { 5 }");
-    folder.write("in/loop.rhai", "import \"loop\" as me;");
-    std::os::unix::fs::symlink("../secret.rhai", folder.0.path().join("in/link.rhai")).unwrap();
+fn imports_outside_the_script_directory_are_refused(directory: ScriptDir) {
+    directory.write("secret.rhai", "export let x = 1;");
+    directory.write("in/lib/b.rhai", "import \"c\" as c; fn f() { c::g() }");
+    directory.write("in/lib/c.rhai", "fn g() { 5 }");
+    directory.write("in/loop.rhai", "import \"loop\" as me;");
+    std::os::unix::fs::symlink("../secret.rhai", directory.0.path().join("in/link.rhai")).unwrap();
     let run = |text: &str| {
-        folder.write("in/main.rhai", text);
-        run_to_end(&mut folder.etcdsh(&["run", "in/main.rhai"]))
+        directory.write("in/main.rhai", text);
+        run_to_end(&mut directory.etcdsh(&["run", "in/main.rhai"]))
     };
     assert_eq!(run("import \"lib/b\" as b; print(b::f());").1, "5\n", "a path is relative to the importing file");
     for outside in ["../secret", "link", "/etc/hostname"] {
@@ -307,47 +311,47 @@ fn connect_ignores_flags_and_environment() {
 }
 
 #[rstest]
-fn printed_control_characters_are_escaped(folder: ScriptFolder) {
+fn printed_control_characters_are_escaped(directory: ScriptDir) {
     let (_, out, err) =
-        run_to_end(&mut folder.etcdsh(&["eval", "print(\"\\x1b[2J\"); debug(\"\\x1b[2J\"); throw \"\\x1b[2J\""]));
+        run_to_end(&mut directory.etcdsh(&["eval", "print(\"\\x1b[2J\"); debug(\"\\x1b[2J\"); throw \"\\x1b[2J\""]));
     assert!(!out.contains('\x1b') && !err.contains('\x1b'), "{out:?} {err:?}");
     assert!(out.contains("\\u{1b}[2J") && err.contains("error: \\u{1b}[2J"), "{out:?} {err:?}");
 }
 
 #[rstest]
-fn allow_is_an_option_of_scripts_only(folder: ScriptFolder) {
+fn allow_is_an_option_of_scripts_only(directory: ScriptDir) {
     let script = "print(run([\"true\"]).success)";
     for args in [&["run", "--allow", "exec", "-"][..], &["--allow", "exec", "run", "-"], &["--allow=exec"]] {
         assert_eq!(
-            run_with_input(&mut folder.etcdsh(args), script),
+            run_with_input(&mut directory.etcdsh(args), script),
             (0, "true\n".to_owned(), String::new()),
             "{args:?}"
         );
     }
     for args in [&["eval", "--allow", "exec", "1"][..], &["--allow", "exec", "eval", "1"], &["--allow", "exec", "docs"]]
     {
-        let (code, out, err) = run_to_end(&mut folder.etcdsh(args));
+        let (code, out, err) = run_to_end(&mut directory.etcdsh(args));
         assert!(code == 2 && out.is_empty() && err.contains("--allow"), "{args:?}: {err}");
     }
-    assert!(!run_to_end(&mut folder.etcdsh(&["eval", "--help"])).1.contains("--allow "));
-    let help = run_to_end(&mut folder.etcdsh(&["--help"])).1;
+    assert!(!run_to_end(&mut directory.etcdsh(&["eval", "--help"])).1.contains("--allow "));
+    let help = run_to_end(&mut directory.etcdsh(&["--help"])).1;
     assert!(help.contains("--profile") && !help.contains("Nushell"), "{help}");
 }
 
 #[rstest]
-fn script_or_operation_without_subcommand_suggests_the_command(folder: ScriptFolder) {
-    folder.write("own.rhai", "1");
+fn script_or_operation_without_subcommand_suggests_the_command(directory: ScriptDir) {
+    directory.write("own.rhai", "1");
     for (words, tip) in [(["own.rhai", "a"], "etcdsh run own.rhai"), (["endpoint", "status"], "etcdsh status")] {
-        let (code, _, err) = run_to_end(&mut folder.etcdsh(&words));
+        let (code, _, err) = run_to_end(&mut directory.etcdsh(&words));
         assert!(code == 2 && err.contains(tip), "{err}");
     }
 }
 
 #[rstest]
-fn skip_hash_check_needs_db(folder: ScriptFolder) {
-    let (code, _, err) = run_to_end(&mut folder.etcdsh(&["eval", "--skip-hash-check", "1"]));
+fn skip_hash_check_needs_db(directory: ScriptDir) {
+    let (code, _, err) = run_to_end(&mut directory.etcdsh(&["eval", "--skip-hash-check", "1"]));
     assert!(code == 2 && err.contains("--skip-hash-check") && err.contains("--db"), "{err}");
-    assert_eq!(run_to_end(&mut folder.etcdsh(&["eval", "--skip-hash-check", "--db", "a.db", "1"])).0, 0);
+    assert_eq!(run_to_end(&mut directory.etcdsh(&["eval", "--skip-hash-check", "--db", "a.db", "1"])).0, 0);
 }
 
 #[test]

@@ -16,9 +16,9 @@ use crate::kube::put_value;
 use crate::proxied_cluster::ProxiedCluster;
 
 /// Somebody who types plain commands, always with the same flags. Standard input has the password `pw`.
-pub(crate) struct PlainUser<'c>(pub(crate) &'c TestCluster, pub(crate) &'c str);
+pub(crate) struct CliUser<'c>(pub(crate) &'c TestCluster, pub(crate) &'c str);
 
-impl PlainUser<'_> {
+impl CliUser<'_> {
     pub(crate) fn type_line(&self, line: &str) -> ProgramOutput {
         let mut shell = self.0.command("sh".into());
         shell.env("ETCDSH_PROFILE", "sandbox").arg("-c").arg(format!("echo pw | \"$0\" {line} {} -o json", self.1));
@@ -89,7 +89,7 @@ fn own_keys_are_enough_for_every_operation_on_them() {
             put_value(cluster, key, br#"{"apiVersion":"v1","kind":"X","metadata":{"name":"b"}}"#);
         }
         let flags = format!("--endpoints {} --user app:pw", proxy.url);
-        let app = PlainUser(cluster, &flags);
+        let app = CliUser(cluster, &flags);
         check_own_keys(&app, "/app/1/");
         cluster.run_etcdctl(&["compact", "4"]);
         proxy.rules.lock().unwrap().methods = &["/Status"];
@@ -105,27 +105,27 @@ fn own_keys_are_enough_for_every_operation_on_them() {
     });
 }
 
-fn check_own_keys(app: &PlainUser<'_>, folder: &str) {
+fn check_own_keys(app: &CliUser<'_>, directory: &str) {
     let lease = grant_lease(app.0);
     let undo =
         |line: &str| app.run(&format!("change undo {}", run_id(&app.run(line))))["steps"][0]["result"]["keys"].clone();
-    let first = app.run(&format!("put {folder}a 1 --lease {lease}"))["steps"][0]["result"]["revision"].clone();
-    app.run(&format!("put /single {folder}"));
-    assert_eq!(undo(&format!("put {folder}a 2")), 1);
-    assert_eq!(undo(&format!("delete --prefix {folder}")), 1);
-    let list = app.run(&format!("delete --keys {folder}a --keys /single"));
+    let first = app.run(&format!("put {directory}a 1 --lease {lease}"))["steps"][0]["result"]["revision"].clone();
+    app.run(&format!("put /single {directory}"));
+    assert_eq!(undo(&format!("put {directory}a 2")), 1);
+    assert_eq!(undo(&format!("delete --prefix {directory}")), 1);
+    let list = app.run(&format!("delete --keys {directory}a --keys /single"));
     app.0.run_etcdctl(&["put", "/other", "1"]);
     assert_eq!(app.run(&format!("change undo {}", run_id(&list)))["steps"][0]["result"]["keys"], 2);
-    app.run(&format!("delete {folder}a"));
-    assert_eq!(app.read_column(&format!("history {folder}a --limit 2"), "cause"), json!([null, "client"]));
-    app.run(&format!("undelete --prefix {folder}"));
-    assert_eq!(app.read_column(&format!("keys --prefix {folder}"), "lease"), json!([lease]));
+    app.run(&format!("delete {directory}a"));
+    assert_eq!(app.read_column(&format!("history {directory}a --limit 2"), "cause"), json!([null, "client"]));
+    app.run(&format!("undelete --prefix {directory}"));
+    assert_eq!(app.read_column(&format!("keys --prefix {directory}"), "lease"), json!([lease]));
     app.run(&format!("lease revoke {lease}"));
-    let values = app.read_column(&format!("history --prefix {folder}"), "value");
+    let values = app.read_column(&format!("history --prefix {directory}"), "value");
     assert_eq!(values, json!(["1", "2", "1", null, "1", null, "1", null, "1", null]));
     assert_eq!(app.run("history /app/never"), json!([]));
     assert_eq!(
-        app.read_column(&format!("watch --prefix {folder} --revision {first} --limit 2"), "value"),
+        app.read_column(&format!("watch --prefix {directory} --revision {first} --limit 2"), "value"),
         json!(["1", "2"])
     );
     assert_eq!(app.read_column("kube list pods", "name"), json!(["b"]));
@@ -140,7 +140,7 @@ fn long_history_of_own_keys_is_complete() {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
         add_user(cluster, "app", &["readwrite /app/ --prefix"]);
         cluster.put_together(|n| vec![("/app/a".to_owned(), n.to_string())], |n| n < 2_100);
-        let app = PlainUser(cluster, "--user app:pw");
+        let app = CliUser(cluster, "--user app:pw");
         let last = app.run("get /app/a");
         cluster.run_etcdctl(&["del", "/app/a"]);
         cluster.run_etcdctl(&["put", "/other", "1"]);
@@ -153,7 +153,7 @@ fn long_history_of_own_keys_is_complete() {
 fn denial_names_the_grant_that_ends_it() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
-        let (root, mon) = (PlainUser(cluster, ""), PlainUser(cluster, "--user mon:pw"));
+        let (root, mon) = (CliUser(cluster, ""), CliUser(cluster, "--user mon:pw"));
         put_value(cluster, "/a b", b"1");
         put_value(cluster, "/registry/configmaps/a/x", b"{}");
         root.run("user add mon");
@@ -186,12 +186,12 @@ fn denial_names_the_grant_that_ends_it() {
 fn user_without_a_password_gets_none() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
-        let root = PlainUser(cluster, "");
+        let root = CliUser(cluster, "");
         for line in ["user add ann --no-password", "user grant ann root", "user add bob --no-password"] {
             root.run(line);
         }
         root.follow(&root.fail("user password ann", "user_without_password"));
-        PlainUser(cluster, "--user ann:pw").run("auth disable");
+        CliUser(cluster, "--user ann:pw").run("auth disable");
         root.fail("user password bob", "user_without_password");
         root.run("user password ann");
     });
@@ -201,7 +201,7 @@ fn user_without_a_password_gets_none() {
 fn api_servers_and_the_caller_keep_their_access() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { tls: true, ..build_options(&[]) }).unwrap();
-        let (root, by_certificate) = (PlainUser(cluster, "--user root:pw"), PlainUser(cluster, ""));
+        let (root, by_certificate) = (CliUser(cluster, "--user root:pw"), CliUser(cluster, ""));
         add_user(cluster, "root", &[]);
         put_value(cluster, "/registry/shop/instance-1", b"no object");
         by_certificate.fail("auth enable --allow login_unverified,own_access", "locked_out");
@@ -245,7 +245,7 @@ fn api_servers_and_the_caller_keep_their_access() {
 fn lost_root_password_costs_no_key() {
     let cluster = &TestCluster::start("3.6", SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
     cluster.run_etcdctl(&["put", "/a", "kept"]);
-    let user = PlainUser(cluster, "");
+    let user = CliUser(cluster, "");
     user.run("sandbox stop infra1");
     let old = cluster.member("infra1").data_dir().display().to_string();
     let configs = MemberConfig::for_members(1, &cluster.home().join("new"), false);
@@ -263,7 +263,7 @@ fn lost_root_password_costs_no_key() {
     assert_eq!(restored.run_etcdctl(&["get", "/a"]).unwrap(), "/a\nkept\n");
     user.run(&format!("snapshot restore plan {old} --skip-hash-check --scrub-auth --hosts"));
     let anyone = format!("--endpoints {} --user nobody:x", cluster.member("infra1").client_url());
-    assert_eq!(PlainUser(cluster, &anyone).run("get /a")["value"], "kept");
+    assert_eq!(CliUser(cluster, &anyone).run("get /a")["value"], "kept");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn lists_and_values_follow_the_limits_of_the_server() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let options = build_options(&["--max-txn-ops=100", "--max-request-bytes=2500000"]);
         let cluster = &TestCluster::start(setup.version, options).unwrap();
-        let user = PlainUser(cluster, "");
+        let user = CliUser(cluster, "");
         for size in [2, 3, 9] {
             cluster.write_file(&format!("{size}.bin"), &"x".repeat(size * 1_000_000));
         }
@@ -329,7 +329,7 @@ fn lists_and_values_follow_the_limits_of_the_server() {
     });
 }
 
-fn check_causes(user: &PlainUser<'_>) {
+fn check_causes(user: &CliUser<'_>) {
     let lease = grant_lease(user.0);
     for line in [
         "put /leader a",

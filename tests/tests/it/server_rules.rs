@@ -46,7 +46,7 @@ fn is_temporary(action: &ChangeAction, error: &str) -> bool {
 
 fn describe_state(view: &ClusterView) -> String {
     let one = |m: &MemberView| {
-        format!("{} {} {}", name_or_url(&m.member), view.member_role(m).word(), view.judge_member(m).word())
+        format!("{} {} {}", name_or_url(&m.member), view.member_role(m).word(), view.assess_member(m).word())
     };
     view.members.iter().map(one).collect::<Vec<_>>().join(", ")
 }

@@ -18,11 +18,11 @@ use crate::procedure_faults::{call_with_events, list_member_ids, list_process_id
 use etcdsh_tests::failures::error_text;
 
 /// Writes a program that runs etcd and delays one of its system calls. The tracer is a grandchild, so the process itself is etcd.
-fn write_slow_etcd(folder: &Path, etcd: &Path, call: &str, delay: Duration) -> PathBuf {
+fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap();
-    let mut found = std::env::split_paths(&path).map(|folder| folder.join("strace"));
+    let mut found = std::env::split_paths(&path).map(|directory| directory.join("strace"));
     let strace = found.find(|path| path.exists()).expect("strace is missing: run `cargo xtask setup`");
-    let (script, trace) = (folder.join("slow-etcd"), folder.join("trace"));
+    let (script, trace) = (directory.join("slow-etcd"), directory.join("trace"));
     let text = format!(
         "#!/bin/sh\ncase \"$1\" in --version) exec '{etcd}' --version;; esac\n\
          exec '{strace}' -D -f -qq -A -e signal=none -e trace={call} -e inject={call}:delay_enter={delay} -o '{trace}' '{etcd}' \"$@\"\n",
@@ -42,12 +42,12 @@ fn procedures_wait_for_a_slow_disk() {
 }
 
 /// Starts a cluster in which the disk of infra2 is slow. Also returns the file that lists the delays.
-fn start_with_slow_disk(setup: VersionSetup, folder: &Path, call: &str, delay: Duration) -> (TestCluster, PathBuf) {
+fn start_with_slow_disk(setup: VersionSetup, directory: &Path, call: &str, delay: Duration) -> (TestCluster, PathBuf) {
     let tools = etcdsh_tests::find_etcd(setup.version).unwrap();
-    let slow = write_slow_etcd(folder, &tools.program("etcd"), call, delay);
+    let slow = write_slow_etcd(directory, &tools.program("etcd"), call, delay);
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra2".to_owned(), only)]);
-    (start_cluster(setup.version, SandboxOptions { only, ..setup.options }), folder.join("trace"))
+    (start_cluster(setup.version, SandboxOptions { only, ..setup.options }), directory.join("trace"))
 }
 
 /// Counts the delayed system calls.
@@ -56,8 +56,8 @@ fn count_delays(trace: &Path) -> usize {
 }
 
 fn check_procedures(setup: VersionSetup) {
-    let folder = tempfile::tempdir().unwrap();
-    let (cluster, trace) = start_with_slow_disk(setup, folder.path(), "fdatasync", Duration::from_millis(200));
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, trace) = start_with_slow_disk(setup, directory.path(), "fdatasync", Duration::from_millis(200));
     wait_until_healthy(&cluster, 3);
     let before = (list_process_ids(&cluster), list_member_ids(&cluster));
     let calls = [
@@ -84,8 +84,8 @@ fn check_procedures(setup: VersionSetup) {
 #[test]
 fn doctor_finds_a_slow_disk() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let folder = tempfile::tempdir().unwrap();
-        let (cluster, _) = start_with_slow_disk(setup, folder.path(), "fdatasync", Duration::from_millis(200));
+        let directory = tempfile::tempdir().unwrap();
+        let (cluster, _) = start_with_slow_disk(setup, directory.path(), "fdatasync", Duration::from_millis(200));
         wait_until_healthy(&cluster, 3);
         let put = || drop(cluster.run_etcdctl_with_input(&["put", "a"], "b"));
         wait_during(put, "the slow disk is found", || {
@@ -115,8 +115,8 @@ fn defragmentation_completes_when_the_leader_dies() {
 
 /// A member does not serve while it copies its database. Without the leader there is no quorum until the copy is complete.
 fn defragment_without_leader(setup: VersionSetup) {
-    let (folder, version) = (tempfile::tempdir().unwrap(), setup.version);
-    let (cluster, trace) = start_with_slow_disk(setup, folder.path(), "pwrite64", Duration::from_millis(20));
+    let (directory, version) = (tempfile::tempdir().unwrap(), setup.version);
+    let (cluster, trace) = start_with_slow_disk(setup, directory.path(), "pwrite64", Duration::from_millis(20));
     wait_until_healthy(&cluster, 3);
     write_pages(&cluster);
     if cluster.wait_for_leader() == "infra2" {

@@ -18,8 +18,8 @@ fn save_snapshot(cluster: &TestCluster, args: Json) -> Result<Json, Error> {
 }
 
 /// Returns the names in a folder, including hidden files.
-fn list_names(folder: &Path) -> Vec<String> {
-    let names = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+fn list_names(directory: &Path) -> Vec<String> {
+    let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.collect();
     names.sort();
     names

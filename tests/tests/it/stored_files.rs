@@ -19,12 +19,12 @@ fn stored_path(name: &str) -> PathBuf {
     work_tree_root().join("tests/stored/b44ff70").join(name)
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().flatten() {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy_folder(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else {
             std::fs::copy(entry.path(), target).unwrap();
         }
@@ -34,8 +34,8 @@ fn copy_folder(from: &Path, to: &Path) {
 /// Returns a user whose home has these files.
 fn returning_user() -> TestCaller {
     let caller = TestCaller::new();
-    copy_folder(&stored_path("state"), &caller.dirs.state);
-    copy_folder(&stored_path("config"), &caller.dirs.config);
+    copy_dir(&stored_path("state"), &caller.dirs.state);
+    copy_dir(&stored_path("config"), &caller.dirs.config);
     caller
 }
 
@@ -92,10 +92,10 @@ fn sandbox_is_listed() {
 #[test]
 fn backups_are_found_and_a_restore_begins_above_what_clients_saw() {
     let user = returning_user();
-    let folder = user.home().join("backups");
-    copy_folder(&stored_path("backups"), &folder);
+    let directory = user.home().join("backups");
+    copy_dir(&stored_path("backups"), &directory);
     let nowhere = user.profile(&[("endpoints", "http://127.0.0.1:1")]).unwrap();
-    let listed = user.call(&nowhere, "backup list", json!({ "folder": folder, "check": true })).unwrap();
+    let listed = user.call(&nowhere, "backup list", json!({ "folder": directory, "check": true })).unwrap();
     let row = &listed[0];
     assert_eq!((&row["cluster_id"], &row["revision"]), (&json!(CLUSTER), &json!(4)), "{listed}");
     assert_eq!((&row["verified"], &row["error"]), (&json!(true), &json!(null)), "{listed}");
@@ -128,9 +128,9 @@ fn compact_to_an_age_knows_the_revisions_by_time() {
 #[test]
 fn files_of_10ea7a7_are_read() {
     let (stored, user) = (work_tree_root().join("tests/stored/10ea7a7"), TestCaller::new());
-    copy_folder(&stored.join("state"), &user.dirs.state);
-    copy_folder(&stored.join("config"), &user.dirs.config);
-    copy_folder(&stored.join("backups"), &user.home().join("backups"));
+    copy_dir(&stored.join("state"), &user.dirs.state);
+    copy_dir(&stored.join("config"), &user.dirs.config);
+    copy_dir(&stored.join("backups"), &user.home().join("backups"));
     let mut profile = user.profile(&[]).unwrap();
     profile.endpoints = vec![Endpoint::parse("http://127.0.0.1:1", false).unwrap()];
     let backups = user.call(&profile, "backup list", json!({ "check": true })).unwrap();

@@ -74,8 +74,8 @@ impl SurfaceList {
 
     fn add_operations(&mut self) {
         for entry in CATALOGUE {
-            let name = entry.card.name;
-            self.add(format!("operation {name} needs {}", entry.card.capability));
+            let name = entry.spec.name;
+            self.add(format!("operation {name} needs {}", entry.spec.capability));
             self.add_params(name, entry.all_params());
             self.add_columns(name, entry.shape.columns());
         }
@@ -106,7 +106,7 @@ impl SurfaceList {
             serde_json::from_str(&run(find_program("etcdsh"), &["docs", "--format", "json"])).unwrap();
         for function in metadata["functions"].as_array().unwrap() {
             let name = function["name"].as_str().unwrap();
-            let is_ours = CATALOGUE.iter().any(|entry| entry.card.to_identifier() == name)
+            let is_ours = CATALOGUE.iter().any(|entry| entry.spec.to_identifier() == name)
                 || HAND_WRITTEN.iter().any(|(known, _)| *known == format!("rhai: {name}"));
             if is_ours {
                 self.add(format!("rhai {name} with {} arguments", function["numParams"]));
@@ -291,7 +291,7 @@ fn find_breaking_changes(
     };
     let mut changes: Vec<String> = frozen.iter().filter(|line| !exists(line)).cloned().collect();
     for entry in CATALOGUE {
-        let name = entry.card.name;
+        let name = entry.spec.name;
         let is_frozen = frozen.iter().any(|line| line.starts_with(&format!("operation {name} needs ")));
         for param in entry.all_params().filter(|param| is_frozen && param.required) {
             if !frozen.iter().any(|line| line.starts_with(&format!("type {name}({}) ", param.name))) {

@@ -43,8 +43,8 @@ impl TestTerminal {
                 None => builder.env_remove(name),
             }
         }
-        if let Some(folder) = command.get_current_dir() {
-            builder.cwd(folder);
+        if let Some(directory) = command.get_current_dir() {
+            builder.cwd(directory);
         }
         let child = pair.slave.spawn_command(builder).unwrap();
         drop(pair.slave);

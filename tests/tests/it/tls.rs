@@ -76,7 +76,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
         ("a pin that is none", vec![("tls_pin", "12:34".into())]),
         ("a name that is none", vec![("server_name", "not a name".into())]),
     ];
-    let port = StubServer::start_silent();
+    let port = StubServer::start_unresponsive();
     let endpoint = format!("https://127.0.0.1:{}", port.port);
     // The data that these errors have besides the path of their file.
     let details = [
@@ -168,7 +168,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
 #[test]
 fn silent_tls_port_times_out() {
     let caller = TestCaller::new();
-    let port = StubServer::start_silent();
+    let port = StubServer::start_unresponsive();
     let profile = test_profile(&caller, &format!("https://127.0.0.1:{}", port.port), &[]);
     let error = expect_error(&caller, &profile, "member list", json!({}), CONNECT_TIMEOUT);
     assert!(port.accepted_count() > 0);
@@ -193,9 +193,9 @@ impl TlsServer {
     /// Replaces the server certificate, and returns the matching TLS settings.
     fn replace_certificate(&self, names: &[&str], good: CertValidity) -> TlsSettings {
         let files = self.authority.issue_server("server", names, good);
-        let folder = self.cluster.sandbox.folder().join("certs");
+        let directory = self.cluster.sandbox.directory().join("certs");
         for (from, to) in [(files.cert, "infra1.crt"), (files.key, "infra1.key")] {
-            std::fs::copy(from, folder.join(to)).unwrap();
+            std::fs::copy(from, directory.join(to)).unwrap();
         }
         TlsSettings { cacert: Some(self.authority.write_cacert()), ..self.cluster.profile().tls }
     }
@@ -298,8 +298,8 @@ fn rejected_certificates_have_their_own_codes() {
 #[test]
 fn self_signed_certificate_is_its_own_authority() {
     let server = TlsServer::start();
-    let folder = server.cluster.sandbox.folder().join("certs");
-    let (cert, key) = (folder.join("infra1.crt"), folder.join("infra1.key"));
+    let directory = server.cluster.sandbox.directory().join("certs");
+    let (cert, key) = (directory.join("infra1.crt"), directory.join("infra1.key"));
     let shows = |name: &str| {
         let name = format!("subjectAltName={name}");
         let mut openssl = std::process::Command::new("openssl");

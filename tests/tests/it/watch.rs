@@ -35,7 +35,7 @@ const END: &str = "load/end";
 /// Starts a watch. It returns once the watch sees all further changes.
 fn start_watch(cluster: &TestCluster, profile: Profile, args: Json) -> Result<ValueStream> {
     let answer = shared_runner().run_call(OperationCall {
-        subject: Some(DataSource::Cluster(profile)),
+        source: Some(DataSource::Cluster(profile)),
         ..OperationCall::new(find_entry("watch").unwrap(), json_to_record(args), &cluster.dirs)
     })?;
     match answer {

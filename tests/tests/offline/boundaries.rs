@@ -56,18 +56,18 @@ fn only_a_running_step_sends_changing_requests() {
 
 #[test]
 fn only_one_front_end_depends_on_each_language() {
-    let dependencies = |folder: &str| {
-        let manifest = std::fs::read_to_string(work_tree_root().join(folder).join("Cargo.toml")).unwrap();
+    let dependencies = |directory: &str| {
+        let manifest = std::fs::read_to_string(work_tree_root().join(directory).join("Cargo.toml")).unwrap();
         let lines = manifest.lines().map(|line| line.split(['.', ' ', '=']).next().unwrap_or_default().to_owned());
         lines.collect::<Vec<_>>()
     };
-    let count = |folder: &str, crates: &[&str]| {
-        dependencies(folder).into_iter().filter(|name| crates.contains(&name.as_str())).count()
+    let count = |directory: &str, crates: &[&str]| {
+        dependencies(directory).into_iter().filter(|name| crates.contains(&name.as_str())).count()
     };
     let (nu, rhai, grpc) = (["nu-plugin", "nu-protocol"], ["rhai", "reedline"], ["etcd-client", "tonic", "prost"]);
     assert_eq!((count("nu-plugin", &nu), count("rhai-bindings", &rhai), count("core/client", &grpc)), (2, 2, 3));
-    for folder in ["core", "core/base", "core/storage", "core/client"] {
-        assert_eq!((count(folder, &nu), count(folder, &rhai)), (0, 0), "in {folder}");
+    for directory in ["core", "core/base", "core/storage", "core/client"] {
+        assert_eq!((count(directory, &nu), count(directory, &rhai)), (0, 0), "in {directory}");
     }
     assert_eq!((count("nu-plugin", &rhai), count("nu-plugin", &grpc)), (0, 0));
     assert_eq!((count("rhai-bindings", &nu), count("rhai-bindings", &grpc)), (0, 0));

@@ -114,7 +114,7 @@ fn messages_page_is_current() {
 fn help_texts() -> Vec<&'static str> {
     let mut texts = Vec::new();
     for entry in CATALOGUE {
-        texts.extend([entry.card.summary, entry.card.details]);
+        texts.extend([entry.spec.summary, entry.spec.details]);
         texts.extend(entry.all_params().map(|param| param.doc));
         add_column_texts(entry.shape.columns(), &mut texts);
     }
@@ -146,7 +146,7 @@ fn fill_placeholders(text: &str) -> String {
 
 #[test]
 fn commands_in_texts_are_valid() {
-    let first_words: BTreeSet<&str> = CATALOGUE.iter().filter_map(|entry| entry.card.name.split(' ').next()).collect();
+    let first_words: BTreeSet<&str> = CATALOGUE.iter().filter_map(|entry| entry.spec.name.split(' ').next()).collect();
     let messages = messages();
     let texts = messages.lines().chain(help_texts());
     let quoted = texts.flat_map(|text| text.split('`').skip(1).step_by(2)).map(fill_placeholders);

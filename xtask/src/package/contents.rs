@@ -131,35 +131,35 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
 
 /// Unpacks a package, and returns the folder with its files.
 pub(super) fn unpack_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<PathBuf> {
-    let (package, folder) = (job.locate_package(format), job.create_scratch_dir("unpacked")?);
-    let extract = |archive: &Path, folder: &Path| {
-        process::read_output(Command::new("tar").arg("-xpf").arg(archive).current_dir(folder)).map(drop)
+    let (package, directory) = (job.locate_package(format), job.create_scratch_dir("unpacked")?);
+    let extract = |archive: &Path, directory: &Path| {
+        process::read_output(Command::new("tar").arg("-xpf").arg(archive).current_dir(directory)).map(drop)
     };
     match format {
-        PackageFormat::Archive => extract(&package, &folder)?,
+        PackageFormat::Archive => extract(&package, &directory)?,
         PackageFormat::Deb => {
-            drop(process::read_output(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&folder))?)
+            drop(process::read_output(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&directory))?)
         }
         PackageFormat::Rpm => {
             let archive = job.create_scratch_dir("rpm")?.join("files.tar");
             let input = File::open(&package).map_err(Error::io_error("read", &package))?;
             let output = File::create(&archive).map_err(Error::io_error("create", &archive))?;
             process::read_output(job.tools.rpm_command("rpm2archive").args(["-n", "-"]).stdin(input).stdout(output))?;
-            extract(&archive, &folder)?;
+            extract(&archive, &directory)?;
         }
         PackageFormat::Wheel => {
-            process::read_output(job.tools.wheel_command().arg("unpack").arg(&package).arg("--dest").arg(&folder))?;
-            return Ok(folder.join(format!("etcdsh-{VERSION}")));
+            process::read_output(job.tools.wheel_command().arg("unpack").arg(&package).arg("--dest").arg(&directory))?;
+            return Ok(directory.join(format!("etcdsh-{VERSION}")));
         }
         PackageFormat::Image => {
-            extract(&package, &folder)?;
+            extract(&package, &directory)?;
             let mut unpack = job.tools.umoci_command();
             unpack.args(["unpack", "--rootless", "--image", &format!(".:etcdsh:{VERSION}"), "bundle"]);
-            process::read_output(unpack.current_dir(&folder))?;
-            return Ok(folder.join("bundle/rootfs"));
+            process::read_output(unpack.current_dir(&directory))?;
+            return Ok(directory.join("bundle/rootfs"));
         }
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Checks that `text`, which is from `subject`, has all `parts`.

@@ -90,10 +90,10 @@ pub(super) fn collect_files(
 }
 
 /// Lists the paths below a folder, sorted. A folder's path ends with a slash. Links are not followed.
-pub(super) fn list_tree(folder: &Path) -> Result<Vec<String>> {
+pub(super) fn list_tree(directory: &Path) -> Result<Vec<String>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).map_err(Error::io_error("read", folder))? {
-        let entry = entry.map_err(Error::io_error("read", folder))?;
+    for entry in fs::read_dir(directory).map_err(Error::io_error("read", directory))? {
+        let entry = entry.map_err(Error::io_error("read", directory))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             paths.push(format!("{name}/"));
@@ -107,14 +107,14 @@ pub(super) fn list_tree(folder: &Path) -> Result<Vec<String>> {
 }
 
 /// Lists the paths below a folder, except those of folders.
-pub(super) fn list_files(folder: &Path) -> Result<Vec<String>> {
-    Ok(list_tree(folder)?.into_iter().filter(|path| !path.ends_with('/')).collect())
+pub(super) fn list_files(directory: &Path) -> Result<Vec<String>> {
+    Ok(list_tree(directory)?.into_iter().filter(|path| !path.ends_with('/')).collect())
 }
 
 /// Gives a folder and all below it one time, and modes that do not depend on the umask. Programs stay executable.
-pub(super) fn normalize_tree(folder: &Path, time: u64) -> Result<()> {
-    for name in list_tree(folder)?.iter().map(String::as_str).chain([""]) {
-        let path = folder.join(name);
+pub(super) fn normalize_tree(directory: &Path, time: u64) -> Result<()> {
+    for name in list_tree(directory)?.iter().map(String::as_str).chain([""]) {
+        let path = directory.join(name);
         let normalize = || {
             let file = File::open(&path)?;
             let is_executable = file.metadata()?.permissions().mode() & 0o100 != 0;

@@ -151,8 +151,8 @@ fn write_rpm(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     )?;
     let mut build = job.tools.rpm_command("rpmbuild");
     build.args(["-bb", "--buildroot"]).arg(tree).arg(&spec).env("SOURCE_DATE_EPOCH", job.time.to_string());
-    for (name, folder) in [("_topdir", &top), ("_dbpath", &top), ("_tmppath", &top), ("_rpmdir", &job.output)] {
-        build.arg(format!("--define={name} {}", folder.display()));
+    for (name, directory) in [("_topdir", &top), ("_dbpath", &top), ("_tmppath", &top), ("_rpmdir", &job.output)] {
+        build.arg(format!("--define={name} {}", directory.display()));
     }
     // RHEL 7 cannot read zstd.
     build.arg(format!("--define=_binary_payload {}", if job.is_quick { "w0.gzdio" } else { "w6.xzdio" }));

@@ -72,8 +72,8 @@ pub(super) fn write_image(job: &PackageJob<'_>, tree: &Path, package: &Path) -> 
 fn add_system_files(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     let base = job.tools.locate_image_base();
     let library_dir = format!("lib/{}-linux-gnu", job.cpu.linux);
-    let places = LIBRARIES.map(|name| format!("{library_dir}/{name}"));
-    for place in places.iter().map(String::as_str).chain([job.cpu.loader]) {
+    let dirs = LIBRARIES.map(|name| format!("{library_dir}/{name}"));
+    for place in dirs.iter().map(String::as_str).chain([job.cpu.loader]) {
         let path = format!("{library_dir}/{}", place.rsplit('/').next().unwrap_or(place));
         // Newer systems have their libraries below `usr`.
         let source = if base.join(&path).exists() { base.join(path) } else { base.join("usr").join(path) };
@@ -89,7 +89,7 @@ fn add_system_files(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     write_file(&tree.join("etc/passwd"), format!("root:x:0:0::/:\netcdsh:x:{USER}:{USER}::/var/lib/etcdsh:\n"))?;
     write_file(&tree.join("etc/group"), format!("root:x:0:\netcdsh:x:{USER}:\n"))?;
     write_file(&tree.join("etc/nsswitch.conf"), "hosts: files dns\n")?;
-    ["tmp", STATE_DIR].iter().try_for_each(|folder| create_dir(&tree.join(folder)))
+    ["tmp", STATE_DIR].iter().try_for_each(|directory| create_dir(&tree.join(directory)))
 }
 
 /// Writes the files in which OCI tools, and Docker before version 25, look for the image and its name.

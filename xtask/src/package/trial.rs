@@ -107,14 +107,14 @@ fn try_on_system(
     cluster: &TaskCluster<'_>,
     old_system: &Path,
 ) -> Result<Duration> {
-    let folder = job.create_scratch_dir("system")?;
-    process::read_output(Command::new("cp").arg("-aT").arg(old_system).arg(&folder))?;
+    let directory = job.create_scratch_dir("system")?;
+    process::read_output(Command::new("cp").arg("-aT").arg(old_system).arg(&directory))?;
     let prefix = &steps.prefix;
     let variables = [format!("PATH={prefix}/bin:/usr/sbin:/usr/bin:/sbin:/bin"), "HOME=/root".to_owned()];
-    let root = TrialRoot::prepare(folder, 0, &variables, cluster)?;
-    copy_file(&job.locate_package(format), &root.folder.join("mnt").join(format.name_file(job)))?;
-    copy_file(&setup::nu::program_path(job.settings), &root.folder.join("mnt/nu"))?;
-    let before = list_tree(&root.folder)?;
+    let root = TrialRoot::prepare(directory, 0, &variables, cluster)?;
+    copy_file(&job.locate_package(format), &root.directory.join("mnt").join(format.name_file(job)))?;
+    copy_file(&setup::nu::program_path(job.settings), &root.directory.join("mnt/nu"))?;
+    let before = list_tree(&root.directory)?;
 
     let started = Instant::now();
     root.run_shell(&steps.install)?;
@@ -131,17 +131,17 @@ fn try_on_system(
     }
 
     root.run_shell(&steps.remove)?;
-    check_no_trace(&before, &list_tree(&root.folder)?)?;
+    check_no_trace(&before, &list_tree(&root.directory)?)?;
     root.check_backup_exists().map(|()| took)
 }
 
 /// Checks the configuration and the units, and leaves a timer on for the removal.
 fn try_system_files(root: &TrialRoot, format: PackageFormat, steps: &InstallSteps) -> Result<()> {
-    if let Some(link) = list_tree(&root.folder.join("etc/systemd"))?.iter().find(|path| path.contains("etcdsh")) {
+    if let Some(link) = list_tree(&root.directory.join("etc/systemd"))?.iter().find(|path| path.contains("etcdsh")) {
         return Err(Error::new(format!("the install has turned on {link}")));
     }
     root.run_shell("systemctl enable etcdsh-maintain@prod.timer")?;
-    let config = root.folder.join(CONFIG_FILE);
+    let config = root.directory.join(CONFIG_FILE);
     let packed = read_text(&config)?;
     let tls = "cacert = '/mnt/ca.crt'\ncert = '/mnt/client.crt'\nkey = '/mnt/client.key'";
     write_file(&config, format!("{packed}[profiles.prod]\nendpoints = {:?}\n{tls}\n", root.urls))?;
@@ -166,8 +166,8 @@ fn check_no_trace(before: &[String], after: &[String]) -> Result<()> {
 
 fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration> {
     let started = Instant::now();
-    let folder = unpack_package(job, PackageFormat::Image)?;
-    let root = TrialRoot::prepare(folder, image::USER, &image::VARIABLES.map(str::to_owned), cluster)?;
+    let directory = unpack_package(job, PackageFormat::Image)?;
+    let root = TrialRoot::prepare(directory, image::USER, &image::VARIABLES.map(str::to_owned), cluster)?;
     root.check_health(&[image::ENTRY_POINT])?;
     let took = started.elapsed();
     root.check_backup(image::ENTRY_POINT)?;
@@ -176,7 +176,7 @@ fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration
 
 /// A folder in which programs run as in a system of their own. It is read-only for users other than root, except `/mnt`.
 struct TrialRoot {
-    folder: PathBuf,
+    directory: PathBuf,
     user: u32,
     variables: Vec<String>,
     urls: Vec<String>,
@@ -184,30 +184,30 @@ struct TrialRoot {
 
 impl TrialRoot {
     /// Adds what a container engine would add, and the settings of the cluster.
-    fn prepare(folder: PathBuf, user: u32, variables: &[String], cluster: &TaskCluster<'_>) -> Result<Self> {
-        create_dir(&folder.join("proc"))?;
-        write_file(&folder.join("etc/hosts"), "127.0.0.1 localhost\n")?;
+    fn prepare(directory: PathBuf, user: u32, variables: &[String], cluster: &TaskCluster<'_>) -> Result<Self> {
+        create_dir(&directory.join("proc"))?;
+        write_file(&directory.join("etc/hosts"), "127.0.0.1 localhost\n")?;
         // A name, because glibc loads further libraries to resolve it.
         let urls: Vec<_> = cluster.urls.iter().map(|url| url.replace("127.0.0.1", "localhost")).collect();
         let mut variables = variables.to_vec();
         variables.push(format!("ETCDCTL_ENDPOINTS={}", urls.join(",")));
         for (variable, file) in cluster.list_tls_files() {
             let path = Path::new("mnt").join(file.file_name().unwrap_or_default());
-            copy_file(&file, &folder.join(&path))?;
-            set_mode(&folder.join(&path), 0o644)?;
+            copy_file(&file, &directory.join(&path))?;
+            set_mode(&directory.join(&path), 0o644)?;
             variables.push(format!("{variable}=/{}", path.display()));
         }
-        std::os::unix::fs::chown(folder.join("mnt"), Some(user), Some(user))
-            .map_err(Error::io_error("change", &folder))?;
-        Ok(Self { folder, user, variables, urls })
+        std::os::unix::fs::chown(directory.join("mnt"), Some(user), Some(user))
+            .map_err(Error::io_error("change", &directory))?;
+        Ok(Self { directory, user, variables, urls })
     }
 
     fn run_program(&self, words: &[&str]) -> Result<String> {
         let (user, mode) = (self.user, if self.user == 0 { "rw" } else { "ro" });
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", ENTER_ROOT, "sh"]).arg(&self.folder).args([mode, "env", "-i"]);
+        command.args(["--mount", "sh", "-c", ENTER_ROOT, "sh"]).arg(&self.directory).args([mode, "env", "-i"]);
         command.args(&self.variables).args(["/usr/sbin/chroot", &format!("--userspec={user}:{user}")]);
-        let output = command.arg(&self.folder).args(words).output();
+        let output = command.arg(&self.directory).args(words).output();
         let output = output.map_err(|error| process::start_error(&command, &error))?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         if !output.status.success() {
@@ -231,7 +231,11 @@ impl TrialRoot {
     }
 
     fn check_backup_exists(&self) -> Result<()> {
-        check_has("the folder of backups", &list_files(&self.folder.join("mnt/backups"))?.join("\n"), &[".db", ".json"])
+        check_has(
+            "the folder of backups",
+            &list_files(&self.directory.join("mnt/backups"))?.join("\n"),
+            &[".db", ".json"],
+        )
     }
 }
 

@@ -50,8 +50,8 @@ fn unpack_chosen(
     };
     let (apt, dpkg) = (tool("apt-get")?, tool("dpkg")?);
     let [packages, root] = ["packages", "root"].map(|name| stage.join(name));
-    for folder in [&packages, &root] {
-        fs::create_dir(folder).map_err(Error::io_error("create", folder))?;
+    for directory in [&packages, &root] {
+        fs::create_dir(directory).map_err(Error::io_error("create", directory))?;
     }
     if download_packages(&apt, &choose, &packages, &[]).is_err() {
         // The package lists of the machine may be empty or old. Updating them needs root, so use temporary lists.
@@ -85,8 +85,8 @@ fn download_packages(
 
 fn update_temporary_lists(apt: &Path, stage: &Path) -> Result<Vec<String>> {
     let [state, cache] = ["lists", "cache"].map(|name| stage.join(name));
-    for folder in [state.join("partial"), cache.join("archives/partial")] {
-        fs::create_dir_all(&folder).map_err(Error::io_error("create", &folder))?;
+    for directory in [state.join("partial"), cache.join("archives/partial")] {
+        fs::create_dir_all(&directory).map_err(Error::io_error("create", &directory))?;
     }
     let user = process::read_output(Command::new("id").arg("-un"))?;
     let options = vec![

@@ -38,14 +38,14 @@ struct EtcdRelease {
 #[derive(Debug)]
 struct ExistingEtcd {
     version: ProgramVersion,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// Ensures that there is one etcd: one on the machine, or else a built one.
 pub(super) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
     let on_path = || {
         let program = settings.find_on_path("etcd")?;
-        inspect_folder(program.parent()?)
+        inspect_dir(program.parent()?)
     };
     let newest = find_existing(settings)?.into_iter().max_by_key(|etcd| etcd.version);
     let usable = |etcd: &ExistingEtcd| etcd.version >= FROM_DEBIAN;
@@ -162,41 +162,42 @@ fn read_recent_reason(note: &Path) -> Option<String> {
 
 fn link_existing(cache: &LockedCache, etcd: &ExistingEtcd) -> Result<()> {
     report_existing(etcd);
-    cache.link_entry(&etcd.folder, &cache::etcd_dir(&cache.root, etcd.version))?;
+    cache.link_entry(&etcd.directory, &cache::etcd_dir(&cache.root, etcd.version))?;
     cache::remove_if_exists(&cache::unavailable_reason_path(&cache.root, etcd.version))
 }
 
 fn report_existing(etcd: &ExistingEtcd) {
     let piece = format!("etcd {}", etcd.version);
-    print_progress(&piece, &format!("from {}", etcd.folder.display()));
+    print_progress(&piece, &format!("from {}", etcd.directory.display()));
 }
 
 /// Finds etcd in the folders of `ETCDSH_ETCD_DIR` and in their direct subfolders. A folder without etcd is an error.
 fn find_existing(settings: &TaskSettings) -> Result<Vec<ExistingEtcd>> {
     let mut existing = Vec::new();
-    for folder in &settings.etcd_dirs {
-        let entries = fs::read_dir(folder).map_err(Error::io_error("read a folder of ETCDSH_ETCD_DIR:", folder))?;
+    for directory in &settings.etcd_dirs {
+        let entries =
+            fs::read_dir(directory).map_err(Error::io_error("read a folder of ETCDSH_ETCD_DIR:", directory))?;
         let mut below: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         below.sort();
         let before = existing.len();
-        existing.extend(inspect_folder(folder));
-        existing.extend(below.iter().filter_map(|folder| inspect_folder(folder)));
+        existing.extend(inspect_dir(directory));
+        existing.extend(below.iter().filter_map(|directory| inspect_dir(directory)));
         if existing.len() == before {
-            let folder = folder.display();
-            return Err(Error::new(format!("{folder} in ETCDSH_ETCD_DIR has no working etcd")));
+            let directory = directory.display();
+            return Err(Error::new(format!("{directory} in ETCDSH_ETCD_DIR has no working etcd")));
         }
     }
     Ok(existing)
 }
 
 /// Returns the etcd in a folder, if there is one that runs.
-fn inspect_folder(folder: &Path) -> Option<ExistingEtcd> {
-    let program = folder.join("etcd");
+fn inspect_dir(directory: &Path) -> Option<ExistingEtcd> {
+    let program = directory.join("etcd");
     if !settings::is_program(&program) {
         return None;
     }
     match process::read_version(&program) {
-        Ok(version) => Some(ExistingEtcd { version, folder: folder.to_owned() }),
+        Ok(version) => Some(ExistingEtcd { version, directory: directory.to_owned() }),
         Err(error) => {
             print_progress("etcd", &format!("skipped: {error}"));
             None
@@ -207,12 +208,12 @@ fn inspect_folder(folder: &Path) -> Option<ExistingEtcd> {
 /// Finds the first etcd of this version with all its programs in the same folder.
 fn find_complete(existing: &[ExistingEtcd], version: ProgramVersion) -> Option<&ExistingEtcd> {
     existing.iter().filter(|existing| existing.version == version).find(|existing| {
-        let missing = |name: &&&str| !settings::is_program(&existing.folder.join(name));
+        let missing = |name: &&&str| !settings::is_program(&existing.directory.join(name));
         let Some(missing) = program_names(version).iter().find(missing) else {
             return true;
         };
-        let folder = existing.folder.display();
-        print_progress(&format!("etcd {version}"), &format!("skipped {folder}: it has no {missing}"));
+        let directory = existing.directory.display();
+        print_progress(&format!("etcd {version}"), &format!("skipped {directory}: it has no {missing}"));
         false
     })
 }
@@ -223,8 +224,8 @@ fn program_names(version: ProgramVersion) -> &'static [&'static str] {
 }
 
 /// Checks that etcd in a folder runs and has the expected version.
-fn check_version(folder: &Path, version: ProgramVersion) -> Result<()> {
-    let actual = process::read_version(&folder.join("etcd"))?;
+fn check_version(directory: &Path, version: ProgramVersion) -> Result<()> {
+    let actual = process::read_version(&directory.join("etcd"))?;
     if actual != version {
         return Err(Error::new(format!("expected etcd {version}, but got {actual}")));
     }

@@ -23,8 +23,8 @@ pub(super) fn find_go(settings: &TaskSettings, versions: &[ProgramVersion]) -> R
 }
 
 /// Builds etcd, etcdctl and etcdutl from the Go module in `module`, and installs them in `folder`.
-pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, folder: &Path) -> Result<()> {
-    process::run(install_command(go).arg("tool").current_dir(module).env("GOBIN", folder)).map_err(|error| {
+pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, directory: &Path) -> Result<()> {
+    process::run(install_command(go).arg("tool").current_dir(module).env("GOBIN", directory)).map_err(|error| {
         let own = process::read_output(Command::new(go).arg("version")).unwrap_or_default();
         Error::new(format!(
             "cannot build etcd {version}: {error}; this is {}; if {}/go.mod requires a newer Go, run \
@@ -33,8 +33,8 @@ pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, fold
             module.display()
         ))
     })?;
-    let server = folder.join("server");
-    fs::rename(&server, folder.join("etcd")).map_err(Error::io_error("rename", &server))
+    let server = directory.join("server");
+    fs::rename(&server, directory.join("etcd")).map_err(Error::io_error("rename", &server))
 }
 
 /// Fetches the sources of `PACKAGE@VERSION`. A failure is left to the build, which tries again and reports it.
@@ -43,8 +43,10 @@ pub(super) fn download_sources(go: &Path, package: &str) {
 }
 
 /// Builds `PACKAGE@VERSION` into `folder`, in less time. The standard library, with its hashes and ciphers, stays optimized.
-pub(super) fn build_unoptimized(go: &Path, package: &str, folder: &Path) -> Result<()> {
-    process::run(install_command(go).args(["-gcflags=github.com/...=-N -l -dwarf=false", package]).env("GOBIN", folder))
+pub(super) fn build_unoptimized(go: &Path, package: &str, directory: &Path) -> Result<()> {
+    process::run(
+        install_command(go).args(["-gcflags=github.com/...=-N -l -dwarf=false", package]).env("GOBIN", directory),
+    )
 }
 
 fn install_command(go: &Path) -> Command {

@@ -24,7 +24,7 @@ pub(super) fn download(settings: &TaskSettings, cache: &LockedCache) -> Result<(
 
 /// Builds the S3 server. After etcd, Go has compiled its standard library already.
 pub(super) fn build(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    let folder = locate_s3_server(cache);
+    let directory = locate_s3_server(cache);
     if !has_s3_server(cache) {
         let missing = || Error::new(format!("cannot build {S3_SERVER}, the S3 server of the tests: Go is not on PATH"));
         let go = settings.find_on_path("go").ok_or_else(missing)?;
@@ -32,10 +32,10 @@ pub(super) fn build(settings: &TaskSettings, cache: &LockedCache) -> Result<()> 
         print_progress(S3_SERVER, "building with Go, which takes about a minute");
         let stage = cache.create_staging_dir(S3_SERVER)?;
         go::build_unoptimized(&go, &format_s3_server_package(), &stage)?;
-        cache.publish_entry(&stage, &folder)?;
+        cache.publish_entry(&stage, &directory)?;
         print_progress(S3_SERVER, &format!("built in {}", format_elapsed(started)));
     }
-    cache.link_entry(&folder.join(S3_SERVER), &locate_tool(cache, S3_SERVER))
+    cache.link_entry(&directory.join(S3_SERVER), &locate_tool(cache, S3_SERVER))
 }
 
 /// Links the programs from `PATH`, or else takes them from their Debian package.

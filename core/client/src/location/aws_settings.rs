@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use crate::caller_dirs::CallerDirs;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result};
-use crate::profile::{AddressingStyle, CredentialSource, SecretText, StoreSettings};
+use crate::profile::{AddressingStyle, CredentialSource, ObjectStorageSettings, SecretText};
 use crate::text_file::{decode_text, read_text};
 use crate::units::escape_word;
 
@@ -123,15 +123,19 @@ fn read_section(text: &str, names: &[&str], block: &str) -> AwsValues {
 }
 
 /// Returns the value of the first variable that is set.
-fn read_variable(places: &CallerDirs, names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| places.variables.read(name))
+fn read_variable(dirs: &CallerDirs, names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| dirs.variables.read(name))
 }
 
-pub(super) fn resolve_access(settings: &StoreSettings, bucket: &str, places: &CallerDirs) -> Result<BucketAccess> {
-    let variable = |names: &[&str]| read_variable(places, names);
+pub(super) fn resolve_access(
+    settings: &ObjectStorageSettings,
+    bucket: &str,
+    dirs: &CallerDirs,
+) -> Result<BucketAccess> {
+    let variable = |names: &[&str]| read_variable(dirs, names);
     let named = settings.aws_profile.clone().or_else(|| variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]));
     let files = [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")];
-    let files = files.map(|(name, default)| places.absolute_path(variable(&[name]).as_deref().unwrap_or(default)));
+    let files = files.map(|(name, default)| dirs.absolute_path(variable(&[name]).as_deref().unwrap_or(default)));
     let profile = AwsProfile { name: named.clone().unwrap_or_else(|| "default".to_owned()), files };
     let values = profile.read_values()?;
     if named.is_some_and(|name| name != "default") && values.is_empty() {
@@ -160,7 +164,7 @@ pub(super) fn resolve_access(settings: &StoreSettings, bucket: &str, places: &Ca
     };
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
     let endpoint = check_endpoint(&endpoint.unwrap_or_else(|| format!("s3.{region}.{domain}")), allows_http)?;
-    let cacert = choose(&None, &["AWS_CA_BUNDLE"], "ca_bundle").map(|path| places.absolute_path(&path));
+    let cacert = choose(&None, &["AWS_CA_BUNDLE"], "ca_bundle").map(|path| dirs.absolute_path(&path));
     Ok(BucketAccess {
         url: if is_virtual {
             endpoint.replacen("://", &format!("://{bucket}."), 1)
@@ -168,9 +172,9 @@ pub(super) fn resolve_access(settings: &StoreSettings, bucket: &str, places: &Ca
             format!("{endpoint}/{bucket}")
         },
         region,
-        credentials: find_credentials(settings, profile, allows_http, places)?,
+        credentials: find_credentials(settings, profile, allows_http, dirs)?,
         cacert: settings.cacert.clone().or(cacert),
-        proxies: find_proxies(settings, places),
+        proxies: find_proxies(settings, dirs),
         encryption: list_encryption_settings(settings)?,
         sends_checksum_header: !settings.skip_checksum_header,
         timeout: settings.timeout.to_duration(),
@@ -194,12 +198,12 @@ fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> 
 }
 
 fn find_credentials(
-    settings: &StoreSettings,
+    settings: &ObjectStorageSettings,
     profile: AwsProfile,
     allows_http: bool,
-    places: &CallerDirs,
+    dirs: &CallerDirs,
 ) -> Result<Credentials> {
-    let variable = |name: &str| places.variables.read(&name.to_ascii_uppercase());
+    let variable = |name: &str| dirs.variables.read(&name.to_ascii_uppercase());
     let read_all =
         |names: &[&'static str]| -> Vec<_> { names.iter().filter_map(|it| Some((*it, variable(it)?))).collect() };
     match settings.credentials {
@@ -238,8 +242,8 @@ fn find_credentials(
     }
 }
 
-fn find_proxies(settings: &StoreSettings, places: &CallerDirs) -> Matcher {
-    let variable = |name: &str| read_variable(places, &[&name.to_ascii_lowercase(), name]).unwrap_or_default();
+fn find_proxies(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Matcher {
+    let variable = |name: &str| read_variable(dirs, &[&name.to_ascii_lowercase(), name]).unwrap_or_default();
     // The metadata addresses mean the machine that asks.
     let direct = "169.254.0.0/16,fd00:ec2::/32";
     match &settings.proxy {
@@ -251,7 +255,7 @@ fn find_proxies(settings: &StoreSettings, places: &CallerDirs) -> Matcher {
     }
 }
 
-fn list_encryption_settings(settings: &StoreSettings) -> Result<Vec<(&'static str, SecretText)>, AccessError> {
+fn list_encryption_settings(settings: &ObjectStorageSettings) -> Result<Vec<(&'static str, SecretText)>, AccessError> {
     const KIND: &str = "aws_server_side_encryption";
     let kind = settings.sse.map(|kind| kind.word().to_owned());
     let list = match (kind, settings.sse_kms_key_id.clone(), &settings.sse_customer_key_file) {
@@ -327,7 +331,7 @@ enum AccessError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::find_store_settings;
+    use crate::profile::find_object_storage_settings;
 
     const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET_ACCESS_KEY", "SECRET")];
     const CONFIG: &str = "\u{feff}[default]\r\nregion = eu-west-1\r\n\r\n[profile  minio ] # ours\r\nsts =\r\n  endpoint_url = no\r\n\
@@ -346,10 +350,9 @@ mod tests {
             std::fs::write(home.path().join(path), text).unwrap();
         }
         let variables = BTreeMap::from_iter(variables.iter().copied());
-        let places =
-            CallerDirs::from_env("/".into(), |name| (name == "HOME").then(|| home.path().display().to_string()));
-        let places = places.with_variables(move |name| variables.get(name).map(|value| (*value).to_owned()));
-        let access = resolve_access(&find_store_settings("s3://etcd".as_ref(), None, &places)?, "etcd", &places);
+        let dirs = CallerDirs::from_env("/".into(), |name| (name == "HOME").then(|| home.path().display().to_string()));
+        let dirs = dirs.with_variables(move |name| variables.get(name).map(|value| (*value).to_owned()));
+        let access = resolve_access(&find_object_storage_settings("s3://etcd".as_ref(), None, &dirs)?, "etcd", &dirs);
         assert!(!format!("{access:?}").contains("SECRET\""), "{access:?}");
         access
     }

@@ -13,11 +13,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::caller_dirs::{CallerDirs, split_store_address};
+use crate::caller_dirs::{CallerDirs, split_bucket_url};
 use crate::codes;
 use crate::error::{Error, ErrorInfo, Result};
-use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_folder};
-use crate::profile::{Profile, find_store_settings};
+use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_dir};
+use crate::profile::{Profile, find_object_storage_settings};
 use crate::units::UtcTimestamp;
 use s3::{Bucket, BucketUpload};
 
@@ -43,7 +43,7 @@ pub struct StoredFile {
 #[derive(Debug, Default)]
 pub struct Listing {
     pub files: Vec<StoredFile>,
-    pub folders: Vec<String>,
+    pub directories: Vec<String>,
 }
 
 impl Location {
@@ -51,8 +51,8 @@ impl Location {
     ///
     /// # Errors
     /// The address or its settings are invalid, or there are no credentials.
-    pub fn open(address: &Path, profile: Option<&Profile>, places: &CallerDirs) -> Result<Self> {
-        let Some((scheme, bucket, prefix)) = split_store_address(address) else {
+    pub fn open(address: &Path, profile: Option<&Profile>, dirs: &CallerDirs) -> Result<Self> {
+        let Some((scheme, bucket, prefix)) = split_bucket_url(address) else {
             return Ok(Location { address: address.to_owned(), bucket: None });
         };
         let invalid = |problem| Err(LocationError::InvalidAddress { problem }.into());
@@ -65,8 +65,8 @@ impl Location {
         if !s3::is_valid_key(prefix) {
             return invalid("has more than 900 bytes, a control character, or a part that is empty, . or ..");
         }
-        let settings = find_store_settings(address, profile, places)?;
-        let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, places)?)?;
+        let settings = find_object_storage_settings(address, profile, dirs)?;
+        let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, dirs)?)?;
         let address = format!("s3://{bucket}/{prefix}").trim_end_matches('/').into();
         Ok(Location { address, bucket: Some(Arc::new(opened)) })
     }
@@ -89,7 +89,7 @@ impl Location {
 
     /// Returns the location above this one, unless it is a whole bucket.
     pub fn parent(&self) -> Option<Location> {
-        let is_top = split_store_address(&self.address).is_some_and(|(_, _, key)| key.is_empty());
+        let is_top = split_bucket_url(&self.address).is_some_and(|(_, _, key)| key.is_empty());
         Some(Location { address: self.address.parent().filter(|_| !is_top)?.to_owned(), bucket: self.bucket.clone() })
     }
 
@@ -97,10 +97,10 @@ impl Location {
     pub async fn list(&self) -> Result<Listing> {
         let mut listing = match &self.bucket {
             Some(bucket) => bucket.list(&self.address).await?,
-            None => on_disk("read", self.address.clone(), list_folder).await?,
+            None => on_disk("read", self.address.clone(), list_directory).await?,
         };
         listing.files.sort_by(|a, b| a.name.cmp(&b.name));
-        listing.folders.sort();
+        listing.directories.sort();
         Ok(listing)
     }
 
@@ -184,7 +184,7 @@ impl Location {
     }
 
     async fn start_file(&self, name: &str, replaces: bool) -> Result<NewFile> {
-        on_disk("create", self.address.clone(), create_folder).await?;
+        on_disk("create", self.address.clone(), create_directory).await?;
         let path = self.address.join(name);
         run_blocking(move || NewFile::create(&path, replaces)).await
     }
@@ -195,7 +195,7 @@ impl Location {
             Some(bucket) => UploadTarget::Bucket(BucketUpload::new(Arc::clone(bucket), self.address.join(name))),
             None => {
                 let file = Box::new(self.start_file(name, true).await?);
-                UploadTarget::Folder { _guard: file.part_file_guard(), file: Some(file), size: 0 }
+                UploadTarget::Directory { _guard: file.part_file_guard(), file: Some(file), size: 0 }
             }
         }))
     }
@@ -234,7 +234,7 @@ impl Location {
 pub struct Upload(UploadTarget);
 
 enum UploadTarget {
-    Folder { file: Option<Box<NewFile>>, size: u64, _guard: PartFileGuard },
+    Directory { file: Option<Box<NewFile>>, size: u64, _guard: PartFileGuard },
     Bucket(BucketUpload),
 }
 
@@ -243,7 +243,7 @@ impl Upload {
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
         match &mut self.0 {
             UploadTarget::Bucket(upload) => upload.write(bytes).await,
-            UploadTarget::Folder { file, size, .. } => {
+            UploadTarget::Directory { file, size, .. } => {
                 let (mut open, bytes) = (file.take().ok_or_else(report_broken_upload)?, bytes.to_vec());
                 *size += bytes.len() as u64;
                 *file = Some(run_blocking(move || open.write(&bytes).map(|()| open)).await?);
@@ -256,7 +256,7 @@ impl Upload {
     pub async fn finish(self) -> Result<u64> {
         match self.0 {
             UploadTarget::Bucket(upload) => upload.finish().await,
-            UploadTarget::Folder { file, size, _guard } => {
+            UploadTarget::Directory { file, size, _guard } => {
                 let mut file = file.ok_or_else(report_broken_upload)?;
                 run_blocking(move || file.finish().map(|()| size)).await
             }
@@ -293,15 +293,15 @@ fn unless_missing<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
 }
 
 /// Creates a folder and those above it, so that they survive a power failure.
-fn create_folder(folder: &Path) -> std::io::Result<()> {
-    let missing = folder.ancestors().take_while(|above| !above.is_dir()).count();
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    folder.ancestors().skip(1).take(missing).try_for_each(sync_folder)
+fn create_directory(directory: &Path) -> std::io::Result<()> {
+    let missing = directory.ancestors().take_while(|above| !above.is_dir()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    directory.ancestors().skip(1).take(missing).try_for_each(sync_dir)
 }
 
-fn list_folder(folder: &Path) -> std::io::Result<Listing> {
+fn list_directory(directory: &Path) -> std::io::Result<Listing> {
     let mut listing = Listing::default();
-    let entries = match std::fs::read_dir(folder) {
+    let entries = match std::fs::read_dir(directory) {
         // A backup folder may have a file with the name of a subfolder.
         Err(error) if error.kind() == ErrorKind::NotADirectory => None,
         entries => unless_missing(entries)?,
@@ -310,7 +310,7 @@ fn list_folder(folder: &Path) -> std::io::Result<Listing> {
         let path = entry?.path();
         match find_file(&path)? {
             Some(file) => listing.files.push(file),
-            None => listing.folders.extend(path.is_dir().then(|| file_name(&path))),
+            None => listing.directories.extend(path.is_dir().then(|| file_name(&path))),
         }
     }
     Ok(listing)
@@ -372,35 +372,35 @@ mod tests {
 
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-    async fn files_of_a_folder_appear_whole_and_once() {
+    async fn files_of_a_directory_appear_whole_and_once() {
         let home = tempfile::tempdir().unwrap();
         let top = Location::open(home.path(), None, &CallerDirs::from_env("/".into(), |_| None)).unwrap();
-        let folder = top.join("new");
-        assert!(folder.list().await.unwrap().files.is_empty());
+        let directory = top.join("new");
+        assert!(directory.list().await.unwrap().files.is_empty());
         let created =
-            [folder.create("a", "one").await, folder.create("a", "two!").await, folder.create("a", "1").await];
+            [directory.create("a", "one").await, directory.create("a", "two!").await, directory.create("a", "1").await];
         assert_eq!(created.map(Result::unwrap), [true, false, false]);
-        assert!(folder.create("a", "one").await.unwrap());
-        let mut upload = folder.start_upload("b").await.unwrap();
+        assert!(directory.create("a", "one").await.unwrap());
+        let mut upload = directory.start_upload("b").await.unwrap();
         upload.write(b"large").await.unwrap();
-        assert_eq!(folder.find("b").await.unwrap(), None);
+        assert_eq!(directory.find("b").await.unwrap(), None);
         assert_eq!(upload.finish().await.unwrap(), 5);
-        folder.start_upload("c").await.unwrap().abort().await;
-        assert_eq!(folder.read("b", 4).await.unwrap_err().code(), "too_large");
+        directory.start_upload("c").await.unwrap().abort().await;
+        assert_eq!(directory.read("b", 4).await.unwrap_err().code(), "too_large");
         for _ in 0..2 {
-            folder.delete("a").await.unwrap();
+            directory.delete("a").await.unwrap();
         }
-        assert!(folder.join("b").list().await.unwrap().files.is_empty());
-        let names: Vec<_> = folder.list().await.unwrap().files.into_iter().map(|file| file.name).collect();
-        assert_eq!((names, top.list().await.unwrap().folders), (vec!["b".to_owned()], vec!["new".to_owned()]));
+        assert!(directory.join("b").list().await.unwrap().files.is_empty());
+        let names: Vec<_> = directory.list().await.unwrap().files.into_iter().map(|file| file.name).collect();
+        assert_eq!((names, top.list().await.unwrap().directories), (vec!["b".to_owned()], vec!["new".to_owned()]));
     }
 
     #[test]
     fn invalid_addresses_are_refused_without_being_shown() {
-        let places = CallerDirs::from_env("/nowhere".into(), |_| None);
+        let dirs = CallerDirs::from_env("/nowhere".into(), |_| None);
         for address in ["s3://", "s3://id:SECRET@bucket/a", "s3://host:9000/a", "s3://b/../a", "s3://b/a//b", "gs://b"]
         {
-            let error = Location::open(address.as_ref(), None, &places).unwrap_err();
+            let error = Location::open(address.as_ref(), None, &dirs).unwrap_err();
             assert_eq!(error.code(), "invalid_argument", "{address}");
             assert!(!format!("{error:?}").contains("SECRET"));
         }

@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use super::aws_settings::{AccessKeys, AwsProfile, BucketAccess, Credentials};
 use super::transport::{Transport, describe_causes, has_cause, list_causes};
 use super::{Listing, LocationError, StoredFile, file_name, report_broken_upload};
-use crate::caller_dirs::split_store_address;
+use crate::caller_dirs::split_bucket_url;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{ABANDONED_AFTER, random_suffix};
 use crate::profile::SecretText;
@@ -60,7 +60,7 @@ pub(super) fn is_valid_key(prefix: &str) -> bool {
 }
 
 fn to_key(address: &Path) -> Result<Key> {
-    let key = split_store_address(address).and_then(|(_, _, key)| Key::parse(key).ok());
+    let key = split_bucket_url(address).and_then(|(_, _, key)| Key::parse(key).ok());
     key.ok_or_else(|| Error::internal("an object has an invalid name"))
 }
 
@@ -133,8 +133,8 @@ impl Bucket {
         // Some tools create an empty object for a folder.
         let files =
             listed.objects.iter().filter(|meta| meta.location != prefix).map(|meta| self.describe_file(meta)).collect();
-        let folders = listed.common_prefixes.iter().filter_map(|key| Some(key.filename()?.to_owned())).collect();
-        Ok(Listing { files, folders })
+        let directories = listed.common_prefixes.iter().filter_map(|key| Some(key.filename()?.to_owned())).collect();
+        Ok(Listing { files, directories })
     }
 
     pub(super) async fn read_clock(&self, address: &Path) -> Result<UtcTimestamp> {
@@ -606,10 +606,10 @@ impl HttpService for StoreLink {
         let (mut head, body) = match self.0.transport.send(request).await {
             Ok(response) => response.into_parts(),
             Err(error) => {
-                let is_silent = has_cause(&error, ErrorKind::TimedOut)
+                let is_unresponsive = has_cause(&error, ErrorKind::TimedOut)
                     && self.0.silences.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_SILENCES;
                 // The library repeats requests with the second kind of error, and gives up with the first.
-                let is_final = is_silent || error.is_connect() && has_cause(&error, ErrorKind::InvalidData);
+                let is_final = is_unresponsive || error.is_connect() && has_cause(&error, ErrorKind::InvalidData);
                 return Err(HttpError::new(
                     if is_final { HttpErrorKind::Unknown } else { HttpErrorKind::Request },
                     error,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::Profile;
 use super::layers::{LayerContext, SettingLayer, read_config_files};
 use crate::args::{Args, BadArgument, complete_args};
-use crate::caller_dirs::{CallerDirs, split_store_address};
+use crate::caller_dirs::{CallerDirs, split_bucket_url};
 use crate::error::Result;
 use crate::format::encryption::is_key;
 use crate::units::ElapsedTime;
@@ -56,7 +56,7 @@ crate::choice! {
 
 crate::args! {
     /// The way to an object store. It has no secret.
-    pub struct StoreSettings() {
+    pub struct ObjectStorageSettings() {
         /// URL of the store, unless it is AWS.
         endpoint: Option<String>,
         /// Region of the bucket.
@@ -86,11 +86,11 @@ crate::args! {
     }
 }
 
-fn read_store(table: &Value, places: &CallerDirs) -> Result<StoreSettings, BadArgument> {
+fn read_store(table: &Value, dirs: &CallerDirs) -> Result<ObjectStorageSettings, BadArgument> {
     let help = "write it as a table, with settings such as endpoint and region";
     let table = table.as_record().ok_or_else(|| BadArgument::invalid("store", "is not a table", help))?;
-    let whole = complete_args(&[StoreSettings::PARAMS], table.clone(), &|path| places.absolute_path(path))?;
-    let settings = StoreSettings::read(whole)?;
+    let whole = complete_args(&[ObjectStorageSettings::PARAMS], table.clone(), &|path| dirs.absolute_path(path))?;
+    let settings = ObjectStorageSettings::read(whole)?;
     for (name, url) in [("endpoint", &settings.endpoint), ("proxy", &settings.proxy)] {
         if url.as_ref().is_some_and(|url| url.contains('@')) {
             let help = "leave them out; a proxy with a password belongs in the variable HTTPS_PROXY";
@@ -104,12 +104,12 @@ fn read_store(table: &Value, places: &CallerDirs) -> Result<StoreSettings, BadAr
 }
 
 /// Takes the settings of this file out of a layer, checks them, and makes their paths absolute.
-pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, places: &CallerDirs) -> Result<Record> {
+pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Record> {
     let mut taken = Record::new();
     for name in CLUSTER_SETTINGS.into_iter().chain(INHERITED_SETTINGS) {
         let Some(value) = layer.remove(name).filter(|value| *value != Value::Null) else { continue };
         let invalid = |problem, help| BadArgument::invalid(name, problem, help).in_layer(which);
-        let absolute = |text: &str| Value::Text(places.absolute_path(text).to_string_lossy().into_owned());
+        let absolute = |text: &str| Value::Text(dirs.absolute_path(text).to_string_lossy().into_owned());
         let texts = || {
             let items = value.as_list().unwrap_or(std::slice::from_ref(&value)).iter();
             let texts: Option<Vec<_>> = items.map(|item| item.as_text().filter(|text| !text.is_empty())).collect();
@@ -120,7 +120,7 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, places:
             ("labels", _) => return Err(invalid("is not a table of texts", "write it as { env = \"prod\" }")),
             ("maintain", Value::Record(_)) => value,
             ("maintain", _) => return Err(invalid("is not a table", "write it as [profiles.NAME.maintain]")),
-            ("store", _) => read_store(&value, places).map(|_| value).map_err(|error| error.in_part(name, which))?,
+            ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
             ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
                 return Err(invalid("has a private key", "write the public key, which begins with age1"));
             }
@@ -167,9 +167,13 @@ fn list_profiles(file: &Record) -> impl Iterator<Item = (&str, &Record)> {
 ///
 /// # Errors
 /// A file or the settings are invalid.
-pub fn find_store_settings(address: &Path, profile: Option<&Profile>, places: &CallerDirs) -> Result<StoreSettings> {
-    let files = read_config_files(places)?;
-    let find_bucket = |address: &Path| split_store_address(address).map(|(_, bucket, _)| bucket.to_owned());
+pub fn find_object_storage_settings(
+    address: &Path,
+    profile: Option<&Profile>,
+    dirs: &CallerDirs,
+) -> Result<ObjectStorageSettings> {
+    let files = read_config_files(dirs)?;
+    let find_bucket = |address: &Path| split_bucket_url(address).map(|(_, bucket, _)| bucket.to_owned());
     let bucket = find_bucket(address);
     let mut found = Vec::new();
     for (path, file) in &files {
@@ -198,17 +202,17 @@ pub fn find_store_settings(address: &Path, profile: Option<&Profile>, places: &C
     }
     let best = found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank));
     let (_, table, layer) = best.unwrap_or(((0, 0), Value::Record(Record::new()), SettingLayer::Flags));
-    read_store(&table, places).map_err(|error| error.in_part("the settings of the store", layer))
+    read_store(&table, dirs).map_err(|error| error.in_part("the settings of the store", layer))
 }
 
 /// Returns the files of private keys that the settings name, and that exist on this machine.
 ///
 /// # Errors
 /// A file of settings is invalid.
-pub fn find_identity_files(profile: Option<&Profile>, places: &CallerDirs) -> Result<Vec<PathBuf>> {
-    let files = read_config_files(places)?;
+pub fn find_identity_files(profile: Option<&Profile>, dirs: &CallerDirs) -> Result<Vec<PathBuf>> {
+    let files = read_config_files(dirs)?;
     let tables = files.iter().flat_map(|(_, file)| list_profiles(file).map(|(_, settings)| settings).chain([file]));
-    let named = tables.filter_map(|table| Some(places.absolute_path(table.get("identity")?.as_text()?)));
+    let named = tables.filter_map(|table| Some(dirs.absolute_path(table.get("identity")?.as_text()?)));
     let mut paths: Vec<_> = profile.and_then(|profile| profile.identity.clone()).into_iter().chain(named).collect();
     paths.sort();
     paths.dedup();
@@ -241,27 +245,27 @@ mod tests {
     "#;
 
     fn write_files(home: &Path, user: &str) -> CallerDirs {
-        let places = CallerDirs::from_env(home.to_owned(), |_| None);
-        let places = CallerDirs { system_config: home.join("system.toml"), ..places };
-        std::fs::create_dir_all(&places.config).unwrap();
-        std::fs::write(places.config_file(), user).unwrap();
-        std::fs::write(&places.system_config, SYSTEM).unwrap();
-        places
+        let dirs = CallerDirs::from_env(home.to_owned(), |_| None);
+        let dirs = CallerDirs { system_config: home.join("system.toml"), ..dirs };
+        std::fs::create_dir_all(&dirs.config).unwrap();
+        std::fs::write(dirs.config_file(), user).unwrap();
+        std::fs::write(&dirs.system_config, SYSTEM).unwrap();
+        dirs
     }
 
-    fn resolve(name: Option<&str>, places: &CallerDirs) -> Result<Profile> {
+    fn resolve(name: Option<&str>, dirs: &CallerDirs) -> Result<Profile> {
         let flags = name.map(|name| ("profile", Value::from(name))).into_iter().collect();
-        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, places)
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, dirs)
     }
 
     #[test]
     fn file_of_the_system_is_the_lowest_layer() {
         let home = tempfile::tempdir().unwrap();
-        let places = write_files(home.path(), USER);
-        assert_eq!(profile_names(None, &places).unwrap(), ["both", "prod"]);
-        assert_eq!(resolve(None, &places).unwrap().timeout.as_secs(), 9);
-        assert!(resolve(Some("both"), &places).unwrap().endpoints[0].to_string().contains("user:1"));
-        let prod = resolve(Some("prod"), &places).unwrap();
+        let dirs = write_files(home.path(), USER);
+        assert_eq!(profile_names(None, &dirs).unwrap(), ["both", "prod"]);
+        assert_eq!(resolve(None, &dirs).unwrap().timeout.as_secs(), 9);
+        assert!(resolve(Some("both"), &dirs).unwrap().endpoints[0].to_string().contains("user:1"));
+        let prod = resolve(Some("prod"), &dirs).unwrap();
         assert_eq!(prod.backups.unwrap().to_str(), Some("s3://one/prod"));
         assert_eq!(prod.backups_also, [PathBuf::from("s3://two/prod"), home.path().join("copies")]);
         assert_eq!(prod.encrypt_to, [home.path().join("keys.txt").display().to_string()]);
@@ -272,10 +276,10 @@ mod tests {
     #[test]
     fn store_is_found_by_its_address() {
         let home = tempfile::tempdir().unwrap();
-        let places = write_files(home.path(), USER);
+        let dirs = write_files(home.path(), USER);
         let region = |address: &str, profile: Option<&str>| {
-            let profile = resolve(profile, &places).unwrap();
-            find_store_settings(address.as_ref(), Some(&profile), &places).unwrap().region.unwrap()
+            let profile = resolve(profile, &dirs).unwrap();
+            find_object_storage_settings(address.as_ref(), Some(&profile), &dirs).unwrap().region.unwrap()
         };
         assert_eq!(region("s3://one/prod/a.db", None), "prod");
         assert_eq!(region("s3://one/special/a.db", Some("prod")), "special");

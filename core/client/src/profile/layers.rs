@@ -17,7 +17,7 @@ use super::{
     UserCredentials, hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
-use crate::caller_dirs::{CallerDirs, is_store_address};
+use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::endpoint::{Endpoint, with_absolute_sockets};
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
 use crate::format::encryption::is_key;
@@ -42,15 +42,15 @@ pub struct SettingLayers<'a> {
 ///
 /// # Errors
 /// A setting is unknown or invalid, or the profile does not exist. The error names the layer.
-pub fn resolve_profile(layers: SettingLayers<'_>, places: &CallerDirs) -> Result<Profile> {
-    resolve_with_files(layers, &read_config_files(places)?, places)
+pub fn resolve_profile(layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Profile> {
+    resolve_with_files(layers, &read_config_files(dirs)?, dirs)
 }
 
 /// The profiles that a call can name. The files are read once for all of them.
 pub struct KnownProfiles<'a> {
     layers: SettingLayers<'a>,
     files: Vec<(PathBuf, Record)>,
-    places: &'a CallerDirs,
+    dirs: &'a CallerDirs,
     /// Their names, sorted.
     pub names: Vec<String>,
 }
@@ -60,16 +60,15 @@ impl<'a> KnownProfiles<'a> {
     ///
     /// # Errors
     /// `config.toml` cannot be read, or a flag is invalid.
-    pub fn load(layers: SettingLayers<'a>, places: &'a CallerDirs) -> Result<Self> {
-        normalize_layer(layers.flags.clone(), SettingLayer::Flags, places)?;
-        let names = profile_names(layers.shell.as_ref(), places)?;
-        Ok(KnownProfiles { layers, files: read_config_files(places)?, places, names })
+    pub fn load(layers: SettingLayers<'a>, dirs: &'a CallerDirs) -> Result<Self> {
+        normalize_layer(layers.flags.clone(), SettingLayer::Flags, dirs)?;
+        let names = profile_names(layers.shell.as_ref(), dirs)?;
+        Ok(KnownProfiles { layers, files: read_config_files(dirs)?, dirs, names })
     }
 
     /// Returns the labels of a profile, even if its other settings are invalid.
     pub fn find_labels(&self, name: &str) -> Option<BTreeMap<String, String>> {
-        let settings =
-            load_profile(name, self.layers.shell.as_ref().unwrap_or(&Record::new()), &self.files, self.places);
+        let settings = load_profile(name, self.layers.shell.as_ref().unwrap_or(&Record::new()), &self.files, self.dirs);
         let Some(labels) = settings.ok()?.remove("labels") else { return Some(BTreeMap::new()) };
         labels.as_record()?.iter().map(|(name, value)| Some((name.to_owned(), value.as_text()?.to_owned()))).collect()
     }
@@ -87,11 +86,11 @@ impl<'a> KnownProfiles<'a> {
         let own = Value::Record(own.map(|(known, settings)| (known.to_owned(), settings.clone())).collect());
         let mut shell = self.layers.shell.as_ref().map(|shell| select_settings(shell, |name| name != "profiles"));
         shell.iter_mut().for_each(|shell| shell.insert("profiles", own.clone()));
-        resolve_with_files(SettingLayers { flags, env: self.layers.env, shell }, &self.files, self.places)
+        resolve_with_files(SettingLayers { flags, env: self.layers.env, shell }, &self.files, self.dirs)
     }
 }
 
-fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], places: &CallerDirs) -> Result<Profile> {
+fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], dirs: &CallerDirs) -> Result<Profile> {
     let (mut merged, mut name, mut switches) = (Record::new(), None, TransportSwitches::default());
     let mut sources = SettingSources::default();
     let shell = layers.shell.unwrap_or_default();
@@ -109,13 +108,13 @@ fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], pl
             SettingLayer::Shell => select_settings(settings, |name| name != "profiles"),
             _ => select_settings(settings, |name| !["profiles", STORES].contains(&name)),
         };
-        let mut settings = normalize_layer(settings, layer, places)?;
+        let mut settings = normalize_layer(settings, layer, dirs)?;
         let chosen = settings.get("profile").and_then(Value::as_text).map(normalize_name);
         let own: Vec<String> = settings.iter().map(|(name, _)| name.to_owned()).collect();
         if let Some(chosen) = &chosen {
             fill_missing(
                 &mut settings,
-                normalize_layer(load_profile(chosen, &shell, files, places)?, SettingLayer::Profile(chosen), places)?,
+                normalize_layer(load_profile(chosen, &shell, files, dirs)?, SettingLayer::Profile(chosen), dirs)?,
             );
         }
         let overrides_endpoints = has_endpoints(&merged);
@@ -134,7 +133,7 @@ fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], pl
     }
     for (layer, settings) in stored {
         let inherited = select_settings(settings, |name| INHERITED_SETTINGS.contains(&name));
-        fill_missing(&mut merged, normalize_layer(inherited, layer, places)?);
+        fill_missing(&mut merged, normalize_layer(inherited, layer, dirs)?);
         sources.add_new(&merged, |name| layer.name_source(name));
     }
     apply_password_variable(&mut merged, (layers.env)(PASSWORD));
@@ -142,7 +141,7 @@ fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], pl
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
     profile.settings = complete_settings(settings, &profile);
-    profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles"), places);
+    profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles"), dirs);
     Ok(profile)
 }
 
@@ -169,17 +168,17 @@ fn fill_missing(settings: &mut Record, mut more: Record) {
 ///
 /// # Errors
 /// `config.toml` cannot be read.
-pub fn profile_names(shell: Option<&Record>, places: &CallerDirs) -> Result<Vec<String>> {
-    let files = read_config_files(places)?;
+pub fn profile_names(shell: Option<&Record>, dirs: &CallerDirs) -> Result<Vec<String>> {
+    let files = read_config_files(dirs)?;
     let mut names: Vec<String> = Vec::new();
     for layer in shell.into_iter().chain(files.iter().map(|(_, file)| file)) {
         if let Some(Value::Record(profiles)) = layer.get("profiles") {
             names.extend(profiles.iter().map(|(name, _)| normalize_name(name)));
         }
     }
-    if let Ok(folders) = std::fs::read_dir(places.sandbox_dir()) {
-        let with_profile = folders.flatten().filter(|folder| folder.path().join(SANDBOX_PROFILE).is_file());
-        names.extend(with_profile.map(|folder| folder.file_name().to_string_lossy().into_owned()));
+    if let Ok(directories) = std::fs::read_dir(dirs.sandbox_dir()) {
+        let with_profile = directories.flatten().filter(|directory| directory.path().join(SANDBOX_PROFILE).is_file());
+        names.extend(with_profile.map(|directory| directory.file_name().to_string_lossy().into_owned()));
     }
     names.sort();
     names.dedup();
@@ -225,7 +224,7 @@ pub fn normalize_name(name: &str) -> String {
 }
 
 /// Finds a profile by its normalized name.
-fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], places: &CallerDirs) -> Result<Record> {
+fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &CallerDirs) -> Result<Record> {
     for layer in std::iter::once(shell).chain(files.iter().map(|(_, file)| file)) {
         let profiles = layer.get("profiles").and_then(Value::as_record);
         let found = profiles.and_then(|profiles| profiles.iter().find(|(known, _)| normalize_name(known) == name));
@@ -239,14 +238,14 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], places:
     }
     // The name becomes part of a path, so it must be a valid sandbox name.
     if is_valid_sandbox_name(name) {
-        let path = places.sandbox_dir().join(name).join(SANDBOX_PROFILE);
+        let path = dirs.sandbox_dir().join(name).join(SANDBOX_PROFILE);
         if path.is_file() {
             return read_file(&path);
         }
     }
     // The profile may be in a file that this user cannot read.
-    read_file(&places.system_config)?;
-    let (known, file) = (profile_names(Some(shell), places)?, places.config_file());
+    read_file(&dirs.system_config)?;
+    let (known, file) = (profile_names(Some(shell), dirs)?, dirs.config_file());
     let suggestion = find_similar_name(name, &known.iter().map(String::as_str).collect::<Vec<_>>());
     Err(ProfileError::ProfileNotFound { name: name.to_owned(), suggestion, known: known.join(", "), file }.into())
 }
@@ -260,11 +259,11 @@ pub fn is_valid_sandbox_name(name: &str) -> bool {
 }
 
 /// Reads the file of the user, then that of the system. That one may be for root or a service only, and then does not count.
-pub fn read_config_files(places: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
+pub fn read_config_files(dirs: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
     let is_denied =
         |path: &Path| matches!(std::fs::File::open(path), Err(error) if error.kind() == ErrorKind::PermissionDenied);
-    let system = Some(places.system_config.clone()).filter(|path| !is_denied(path));
-    std::iter::once(places.config_file()).chain(system).map(|path| Ok((path.clone(), read_file(&path)?))).collect()
+    let system = Some(dirs.system_config.clone()).filter(|path| !is_denied(path));
+    std::iter::once(dirs.config_file()).chain(system).map(|path| Ok((path.clone(), read_file(&path)?))).collect()
 }
 
 pub(super) fn read_file(path: &Path) -> Result<Record> {
@@ -278,45 +277,47 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
         let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().lines().count().max(1));
         Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: error.message().to_owned() })
     })?;
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, folder))).collect())
+    let directory = path.parent().unwrap_or(Path::new("/"));
+    Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect())
 }
 
 /// Converts a TOML value. Paths are relative to the file's folder.
-fn from_toml(name: &str, value: toml::Value, folder: &Path) -> Value {
+fn from_toml(name: &str, value: toml::Value, directory: &Path) -> Value {
     let is_path = [BACKUPS, "backups_also", "encrypt_to", "identity", "sse_customer_key_file"].contains(&name)
         || ConnectionSettings::PARAMS.iter().any(|param| param.name == name && param.kind == crate::args::Kind::Path);
     match value {
         toml::Value::String(text)
-            if is_path && !text.starts_with('~') && !is_key(&text) && !is_store_address(text.as_ref()) =>
+            if is_path && !text.starts_with('~') && !is_key(&text) && !is_bucket_url(text.as_ref()) =>
         {
-            Value::Text(folder.join(text).to_string_lossy().into_owned())
+            Value::Text(directory.join(text).to_string_lossy().into_owned())
         }
         toml::Value::String(text) => Value::Text(text),
         toml::Value::Integer(number) => Value::Int(number),
         toml::Value::Float(number) => Value::Float(number),
         toml::Value::Boolean(flag) => Value::Bool(flag),
         toml::Value::Datetime(time) => Value::Text(time.to_string()),
-        toml::Value::Array(items) => Value::List(items.into_iter().map(|item| from_toml(name, item, folder)).collect()),
+        toml::Value::Array(items) => {
+            Value::List(items.into_iter().map(|item| from_toml(name, item, directory)).collect())
+        }
         // A label may have the name of a setting.
         toml::Value::Table(labels) if name == "labels" && labels.values().all(toml::Value::is_str) => {
-            Value::Record(labels.into_iter().map(|(name, text)| (name, from_toml("", text, folder))).collect())
+            Value::Record(labels.into_iter().map(|(name, text)| (name, from_toml("", text, directory))).collect())
         }
         toml::Value::Table(fields) => {
-            Value::Record(fields.into_iter().map(|(name, v)| (name.clone(), from_toml(&name, v, folder))).collect())
+            Value::Record(fields.into_iter().map(|(name, v)| (name.clone(), from_toml(&name, v, directory))).collect())
         }
     }
 }
 
 /// Checks one layer and makes its paths absolute. Errors name the layer.
-pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places: &CallerDirs) -> Result<Record> {
-    let upkeep = backups::take_settings(&mut layer, which, places)?;
+pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Record> {
+    let upkeep = backups::take_settings(&mut layer, which, dirs)?;
     let secrets = ["password", TOKEN].map(|name| (name, layer.remove(name)));
     let [hosts, backups, metrics] =
         ["hosts", BACKUPS, METRICS].map(|name| layer.remove(name).filter(|value| *value != Value::Null));
     let set_names: Vec<String> =
         layer.iter().filter(|(_, v)| **v != Value::Null).map(|(name, _)| name.to_owned()).collect();
-    let whole = complete_args(&[ConnectionSettings::PARAMS], layer, &|path| places.absolute_path(path))
+    let whole = complete_args(&[ConnectionSettings::PARAMS], layer, &|path| dirs.absolute_path(path))
         .map_err(|e| e.in_layer(which))?;
     let settings = ConnectionSettings::read(whole.clone()).map_err(|error| error.in_layer(which))?;
     check_settings(&settings).map_err(|error| error.in_layer(which))?;
@@ -331,7 +332,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places
     keep_one_password(&mut kept);
     if let Some(endpoints) = kept.get("endpoints") {
         let absolute = |entry: &Value| match entry {
-            Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| places.absolute_path(path))),
+            Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| dirs.absolute_path(path))),
             other => other.clone(),
         };
         let endpoints = match endpoints {
@@ -346,8 +347,8 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, places
         kept.insert("hosts", hosts);
     }
     if let Some(backups) = backups {
-        let folder = read_backups(&backups, &|path| places.absolute_path(path)).map_err(|e| e.in_layer(which))?;
-        kept.insert(BACKUPS, Value::Text(folder.to_string_lossy().into_owned()));
+        let directory = read_backups(&backups, &|path| dirs.absolute_path(path)).map_err(|e| e.in_layer(which))?;
+        kept.insert(BACKUPS, Value::Text(directory.to_string_lossy().into_owned()));
     }
     if let Some(metrics) = metrics {
         read_metrics(&metrics).map_err(|error| error.in_layer(which))?;
@@ -395,7 +396,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     let password = merged.remove("password");
     let token = read_token(merged.remove(TOKEN))?;
     let hosts = merged.remove("hosts");
-    let backups = merged.remove(BACKUPS).and_then(|folder| folder.as_text().map(PathBuf::from));
+    let backups = merged.remove(BACKUPS).and_then(|directory| directory.as_text().map(PathBuf::from));
     let metrics = merged.remove(METRICS).map(|metrics| read_metrics(&metrics)).transpose()?.unwrap_or_default();
     let whole = complete_args(&[ConnectionSettings::PARAMS], merged, &|path| PathBuf::from(path))?;
     let settings = ConnectionSettings::read(whole)?;

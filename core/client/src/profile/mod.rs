@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use backups::{AddressingStyle, CredentialSource, StoreSettings, find_identity_files, find_store_settings};
+pub use backups::{
+    AddressingStyle, CredentialSource, ObjectStorageSettings, find_identity_files, find_object_storage_settings,
+};
 pub use discovery::discover_endpoints;
 pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
 pub use layers::{

@@ -26,16 +26,17 @@ pub struct ProfileSummary {
 ///
 /// # Errors
 /// `config.toml` cannot be read.
-pub fn describe_profiles(shell: &[ProfileSummary], places: &CallerDirs) -> Result<Vec<ProfileSummary>> {
+pub fn describe_profiles(shell: &[ProfileSummary], dirs: &CallerDirs) -> Result<Vec<ProfileSummary>> {
     let mut found = shell.to_vec();
-    for (path, file) in read_config_files(places)? {
-        found.extend(summarize_layer(&file, &path.display().to_string(), places));
+    for (path, file) in read_config_files(dirs)? {
+        found.extend(summarize_layer(&file, &path.display().to_string(), dirs));
     }
-    for folder in std::fs::read_dir(places.sandbox_dir()).into_iter().flatten().flatten() {
-        let (path, name) = (folder.path().join(SANDBOX_PROFILE), folder.file_name().to_string_lossy().into_owned());
+    for directory in std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten() {
+        let (path, name) =
+            (directory.path().join(SANDBOX_PROFILE), directory.file_name().to_string_lossy().into_owned());
         if path.is_file() {
             let settings = read_file(&path).map(Value::Record);
-            found.push(summarize_profile(&name, settings, "sandbox", places));
+            found.push(summarize_profile(&name, settings, "sandbox", dirs));
         }
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -44,16 +45,16 @@ pub fn describe_profiles(shell: &[ProfileSummary], places: &CallerDirs) -> Resul
 }
 
 /// Describes the profiles of one layer.
-pub(super) fn summarize_layer(layer: &Record, source: &str, places: &CallerDirs) -> Vec<ProfileSummary> {
+pub(super) fn summarize_layer(layer: &Record, source: &str, dirs: &CallerDirs) -> Vec<ProfileSummary> {
     let profiles = layer.get("profiles").and_then(Value::as_record);
-    let summarize = |(name, settings): (&str, &Value)| summarize_profile(name, Ok(settings.clone()), source, places);
+    let summarize = |(name, settings): (&str, &Value)| summarize_profile(name, Ok(settings.clone()), source, dirs);
     profiles.into_iter().flat_map(Record::iter).map(summarize).collect()
 }
 
-fn summarize_profile(name: &str, settings: Result<Value>, source: &str, places: &CallerDirs) -> ProfileSummary {
+fn summarize_profile(name: &str, settings: Result<Value>, source: &str, dirs: &CallerDirs) -> ProfileSummary {
     let name = normalize_name(name);
     let read = settings.and_then(|settings| match settings {
-        Value::Record(settings) => normalize_layer(settings, SettingLayer::Profile(&name), places),
+        Value::Record(settings) => normalize_layer(settings, SettingLayer::Profile(&name), dirs),
         other => Err(super::ProfileError::NotARecord { name: name.clone(), found: other.type_name() }.into()),
     });
     let (endpoints, error) = match read {
@@ -158,7 +159,7 @@ mod tests {
     #[test]
     fn profiles_of_all_places_are_described() {
         let home = tempfile::tempdir().unwrap();
-        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let write = |path: &str, text: &str| {
             let path = home.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -167,7 +168,7 @@ mod tests {
         write(".config/etcdsh/config.toml", "[profiles.prod]\nendpoints = \"a:1,b:1\"\n[profiles.odd]\nendpoint = 1\n");
         write(".local/state/etcdsh/sandbox/test/profile.toml", "endpoints = [\"https://127.0.0.1:1\"]\n");
         let shell = ProfileSummary { name: "prod".into(), endpoints: vec![], source: "shell".into(), error: None };
-        let all = describe_profiles(&[shell], &places).unwrap();
+        let all = describe_profiles(&[shell], &dirs).unwrap();
         let rows: Vec<_> = all.iter().map(|p| (p.name.as_str(), p.endpoints.len(), p.error.is_some())).collect();
         assert_eq!(rows, [("odd", 0, true), ("prod", 0, false), ("test", 1, false)]);
     }

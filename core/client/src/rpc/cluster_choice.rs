@@ -224,12 +224,12 @@ impl ServerIdentity {
 
     /// Returns the member whose address is used by a server of another cluster.
     fn find_displaced(&self, other: &ServerIdentity) -> Option<&Member> {
-        let mut places: Vec<Endpoint> =
+        let mut dirs: Vec<Endpoint> =
             other.members.iter().filter(|member| member.id == other.member_id).flat_map(member_endpoints).collect();
         // Many servers advertise localhost. That identifies a member only if the server runs on this machine.
-        places.retain(|place| !place.is_loopback() || other.endpoint.is_loopback());
-        places.push(other.endpoint.clone());
-        self.members.iter().find(|member| member_endpoints(member).any(|address| places.contains(&address)))
+        dirs.retain(|place| !place.is_loopback() || other.endpoint.is_loopback());
+        dirs.push(other.endpoint.clone());
+        self.members.iter().find(|member| member_endpoints(member).any(|address| dirs.contains(&address)))
     }
 }
 

@@ -13,7 +13,7 @@ mod dial;
 mod error;
 mod event_stream;
 mod keys;
-mod member_note;
+mod member_cache;
 mod message_splitter;
 mod node;
 mod page;
@@ -45,7 +45,7 @@ use auth::SharedToken;
 use cluster_choice::ClusterIdentity;
 use dial::EndpointDialer;
 use error::RpcError;
-use member_note::{build_path, read_note, update_note};
+use member_cache::{build_path, read_note, update_note};
 pub(crate) use tls::HttpsSetup;
 use tls::{TlsSetup, check_endpoint};
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use crate::args::{Kind, Typed};
 use crate::change::access::{AccessView, observe_access};
 use crate::change::actions::{Action, ActionTraits};
-use crate::change::engine::{Executor, RunningStep, StepEffect, judge_shown};
+use crate::change::engine::{Executor, RunningStep, StepEffect, assess_shown};
 use crate::change::guard::RefusalCode;
 use crate::change::view::ClusterView;
 use crate::codes;
@@ -63,7 +63,7 @@ impl Action for AccessChange {
         // Only a cluster with authentication refuses a user.
         let may_lock_out = *self == AccessChange::EnableAuth && step.allows(RefusalCode::LoginUnverified);
         let lockout: &[&str] = if may_lock_out { &[codes::UNAUTHENTICATED, codes::PERMISSION_DENIED] } else { &[] };
-        let judge = |view: &ClusterView| Ok(judge_shown(view, self.find_done_reason(view).is_some()));
+        let judge = |view: &ClusterView| Ok(assess_shown(view, self.find_done_reason(view).is_some()));
         match step.wait_until_confirmed(step.timeout, lockout, judge).await {
             Err(source) if lockout.contains(&source.code()) => Err(CallerLockedOut { source }.into()),
             confirmed => confirmed,

@@ -4,9 +4,9 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
+use crate::change::diagnosis::checks::REACH_ALL;
 use crate::change::engine::{RunningStep, StepEffect};
 use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::judge::checks::REACH_ALL;
 use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::observe_keys::find_kubernetes_use;
 use crate::change::view::{ClusterView, MemberView};

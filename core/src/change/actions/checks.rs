@@ -14,7 +14,7 @@ use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
 use crate::id::{MemberId, Revision};
 use crate::kube::object::StoredObjectError;
-use crate::kube::stored_value::is_damaged;
+use crate::kube::stored_value::is_corrupt;
 use crate::rpc::{AlarmKind, ReadConsistency, find_reader};
 use crate::units::KeyBytes;
 use crate::value::to_value;
@@ -97,7 +97,7 @@ impl Action for AwaitHealthy {
                 // The alarm does not clear by itself.
                 return Err(MemberHasAlarm { member: member.member.display_name(), alarm: *alarm }.into());
             }
-            Ok(match view.judge_member(member) {
+            Ok(match view.assess_member(member) {
                 MemberVerdict::Healthy if view.confirmed => WaitStatus::Ready(view),
                 verdict => WaitStatus::NotYet(format!("it is {verdict}; {}", describe_health(&view))),
             })
@@ -142,7 +142,7 @@ impl Action for CheckObject {
         let deadline = step.cluster.call_deadline();
         let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
         let page = step.ctx.run_cancellable(node.read_range(&query, deadline)).await?;
-        if page.items.iter().any(|item| is_damaged(&item.value)) {
+        if page.items.iter().any(|item| is_corrupt(&item.value)) {
             return Err(StoredObjectError::NotAnObject.into());
         }
         Ok(StepEffect::with_detail(format!("`kubectl get {} --all-namespaces` has to work now", self.kind)))
@@ -198,7 +198,7 @@ mod tests {
 
         fn assert_harmless(&self, view: &ClusterView) {
             let member = self.who.find_member(view).unwrap();
-            assert_eq!(view.judge_member(member), MemberVerdict::Healthy, "{member:?}");
+            assert_eq!(view.assess_member(member), MemberVerdict::Healthy, "{member:?}");
         }
     }
 

@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits, MemberDowntime};
-use crate::change::engine::{Executor, RunningStep, StepEffect, judge_serving};
+use crate::change::diagnosis::checks::REACH_ALL;
+use crate::change::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::change::guard::{
     MAX_OTHERS_LAG, PlanRefused, RefusalCode, StepRefusal, check_no_version_change, check_others_available, refusal,
 };
 use crate::change::hosts::{find_driver, to_refusal};
-use crate::change::judge::checks::REACH_ALL;
 use crate::change::view::{ClusterView, MemberView};
 use crate::context::CallContext;
 use crate::error::{Error, Result};
@@ -136,7 +136,7 @@ impl Action for DefragmentMember {
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
-        step.wait_until_confirmed(step.timeout, &[], |view| Ok(judge_serving(view, view.get(self.id), |_| true))).await
+        step.wait_until_confirmed(step.timeout, &[], |view| Ok(assess_serving(view, view.get(self.id), |_| true))).await
     }
 }
 

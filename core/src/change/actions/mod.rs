@@ -34,7 +34,7 @@ use self::start_without_quorum::StartWithoutQuorum;
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
 use crate::change::actions::ChangeAction;
-use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, describe_health, judge_serving};
+use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, assess_serving, describe_health};
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::report::ChangeReport;
 use crate::change::view::{ClusterView, MemberView, PeerEvidence, quorum_of};

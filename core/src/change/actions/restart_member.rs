@@ -77,7 +77,7 @@ impl Action for RestartMember {
             host.check_defragmenting_start(ctx, flag).await?;
             check_room_to_defragment(ctx, view, self.id, allow).await?;
         }
-        host.rehearse_work(ctx, if self.defragment { HostWork::RestartWithSetting } else { HostWork::Restart }).await
+        host.precheck_work(ctx, if self.defragment { HostWork::RestartWithSetting } else { HostWork::Restart }).await
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -106,7 +106,7 @@ impl Action for RestartMember {
         view.get(self.id).is_some_and(|m| match view.process_state(&self.name) {
             Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
             // Without a driver, a closed port has to do. While nobody serves, a restart by mistake costs nothing.
-            None => !view.confirmed && view.healthy_voters() == 0 && view.judge_member(m) == MemberVerdict::Down,
+            None => !view.confirmed && view.healthy_voters() == 0 && view.assess_member(m) == MemberVerdict::Down,
         })
     }
 
@@ -151,7 +151,8 @@ impl Action for RestartMember {
             let (member, too_few) = (view.get(self.id), view.has_too_few_running());
             let follows =
                 |m: &MemberView| m.is_serving() && view.member_lag(m).is_some_and(|lag| lag <= MAX_OTHERS_LAG);
-            let serves = member.is_some_and(|m| follows(m) || (too_few && view.judge_member(m) != MemberVerdict::Down));
+            let serves =
+                member.is_some_and(|m| follows(m) || (too_few && view.assess_member(m) != MemberVerdict::Down));
             serving_since = serves.then(|| serving_since.unwrap_or_else(Instant::now));
             let left = serving_since.map(|since: Instant| settle.saturating_sub(since.elapsed()));
             if left == Some(Duration::ZERO) && (view.confirmed || too_few) {

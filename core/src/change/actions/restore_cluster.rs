@@ -196,8 +196,8 @@ impl RestoreMember {
     }
 
     /// Returns the path of its new data dir in a folder.
-    pub(crate) fn data_dir_in(&self, folder: &Path) -> PathBuf {
-        folder.join(self.spec.data_dir.file_name().unwrap_or_default())
+    pub(crate) fn data_dir_in(&self, directory: &Path) -> PathBuf {
+        directory.join(self.spec.data_dir.file_name().unwrap_or_default())
     }
 }
 
@@ -243,9 +243,9 @@ impl ClusterRestore {
 
     /// Creates the data dirs in a folder. The file is read once per member, so its hash is compared each time: members would differ
     /// if the file were replaced in between.
-    pub(crate) async fn create_data_dirs(&self, ctx: &CallContext<'_>, folder: &Path) -> Result<()> {
+    pub(crate) async fn create_data_dirs(&self, ctx: &CallContext<'_>, directory: &Path) -> Result<()> {
         let create = async |member: &RestoreMember| {
-            let spec = RestoreSpec { data_dir: member.data_dir_in(folder), ..member.spec.clone() };
+            let spec = RestoreSpec { data_dir: member.data_dir_in(directory), ..member.spec.clone() };
             let checked = self.sha256.clone();
             let write = move |image: &BoltFile| match restore_data_dir(image, &spec)?.sha256 == checked {
                 true => Ok(()),
@@ -263,9 +263,9 @@ impl ClusterRestore {
     }
 
     async fn copy_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {
-        let folder = self.staging_path()?;
+        let directory = self.staging_path()?;
         run_on_all(self.list_pending(), async |member| {
-            let copy = member.require_host()?.stage_data(step.ctx, &member.data_dir_in(&folder)).await?;
+            let copy = member.require_host()?.stage_data(step.ctx, &member.data_dir_in(&directory)).await?;
             Ok(member.copy.get_or_init(|| copy))
         })
         .await?;

@@ -150,9 +150,9 @@ pub(crate) async fn save_snapshot(
 ) -> Result<SavedSnapshot> {
     let start = Instant::now();
     let chosen = choose_member(view, None, except)?;
-    if let Some(folder) = path.parent().filter(|folder| folder.starts_with(&ctx.caller_dirs().state)) {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        made.map_err(|source| FileWriteError::from_io("create", folder, source))?;
+    if let Some(directory) = path.parent().filter(|directory| directory.starts_with(&ctx.caller_dirs().state)) {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     }
     save_to_file(ctx, NewFile::create(path, false)?, path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
 }
@@ -330,18 +330,18 @@ struct NoSnapshotSource;
 /// The number of snapshots that are kept for each cluster.
 const KEPT_SNAPSHOTS: usize = 5;
 
-fn snapshot_folder(state: &Path) -> PathBuf {
+fn snapshot_dir(state: &Path) -> PathBuf {
     state.join("snapshots")
 }
 
 /// Returns the path of a new snapshot. The random part separates runs that start within the same second.
 fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
-    snapshot_folder(state).join(format!("{cluster}-{}-{:04x}.db", format_file_time(), random_number() & 0xffff))
+    snapshot_dir(state).join(format!("{cluster}-{}-{:04x}.db", format_file_time(), random_number() & 0xffff))
 }
 
 /// Lists the saved snapshots of a cluster, each with its time in nanoseconds.
 pub(crate) fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
-    let files = std::fs::read_dir(snapshot_folder(state)).into_iter().flatten().flatten().map(|file| file.path());
+    let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten().map(|file| file.path());
     let parse_time = |path: &Path| {
         let name = path.file_name()?.to_str().filter(|name| has_generated_name(name, cluster))?;
         let time = name.strip_prefix(&format!("{cluster}-"))?.split('-').next()?;
@@ -353,7 +353,7 @@ pub(crate) fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64
 /// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who repeats a change instead
 /// of resuming it leaves one for each attempt.
 fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
-    let files = std::fs::read_dir(snapshot_folder(state)).into_iter().flatten().flatten();
+    let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten();
     let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
     // The names contain the time after the cluster ID, so they sort by age.
     let mut ours: Vec<String> = names.filter(|name| has_generated_name(name, cluster)).collect();
@@ -373,7 +373,7 @@ fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
         .collect();
     for name in ours.into_iter().filter(|name| !needed.iter().any(|path| Path::new(path).ends_with(name))) {
         // The next change tries again to delete it.
-        let _ = std::fs::remove_file(snapshot_folder(state).join(name));
+        let _ = std::fs::remove_file(snapshot_dir(state).join(name));
     }
 }
 
@@ -405,7 +405,7 @@ pub(crate) struct SnapshotFailed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::engine::journal::journal_folder;
+    use crate::change::engine::journal::journal_dir;
     use crate::change::exhaustive::ActionSamples;
     use crate::change::exhaustive::{TestMemberState, build_member, build_view};
     use crate::tests::summarize_errors;
@@ -441,23 +441,23 @@ mod tests {
     fn newest_and_needed_snapshots_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let (state, cluster) = (home.path(), ClusterId(0xa));
-        std::fs::create_dir_all(snapshot_folder(state)).unwrap();
+        std::fs::create_dir_all(snapshot_dir(state)).unwrap();
         let name = |day: u32| format!("a-202611{day:02}T031500Z-00ff.db");
         let others = ["a.db", "a-20261101T031500Z-00ff.db.mine", "a-before-0001.db", "ab-20261101T031500Z-00ff.db"];
-        let put = |name: &str| std::fs::write(snapshot_folder(state).join(name), "").unwrap();
+        let put = |name: &str| std::fs::write(snapshot_dir(state).join(name), "").unwrap();
         (1..=9).map(name).for_each(|name| put(&name));
         others.iter().for_each(|name| put(name));
         // The first run stopped, and the second one finished.
-        std::fs::create_dir_all(journal_folder(state)).unwrap();
+        std::fs::create_dir_all(journal_dir(state)).unwrap();
         for (day, end) in [(1, r#"{"entry":"end","ok":false,"code":"x"}"#), (2, r#"{"entry":"end","ok":true}"#)] {
-            let path = snapshot_folder(state).join(name(day));
+            let path = snapshot_dir(state).join(name(day));
             let again = format!(r#""again":{{"snapshot":{path:?}}}"#);
             let plan = format!(r#"{{"operation":"member replace","cluster_id":"a","steps":[],{again}}}"#);
             let text = format!("{{\"time\":\"t\",\"entry\":\"plan\",\"plan\":{plan}}}\n{end}\n");
-            std::fs::write(journal_folder(state).join(format!("{day}.jsonl")), text).unwrap();
+            std::fs::write(journal_dir(state).join(format!("{day}.jsonl")), text).unwrap();
         }
         delete_old_snapshots(state, cluster);
-        let left = std::fs::read_dir(snapshot_folder(state)).unwrap().map(|file| file.unwrap().file_name());
+        let left = std::fs::read_dir(snapshot_dir(state)).unwrap().map(|file| file.unwrap().file_name());
         let mut left: Vec<_> = left.map(|name| name.into_string().unwrap()).collect();
         let mut expected: Vec<_> = [1, 5, 6, 7, 8, 9].map(name).into_iter().chain(others.map(str::to_owned)).collect();
         left.sort();

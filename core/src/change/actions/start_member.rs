@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
-use crate::change::engine::{Executor, RunningStep, StepEffect, judge_serving};
+use crate::change::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::change::guard::{RefusalCode, StepRefusal, refusal};
 use crate::change::hosts::{call_host_closure, check_data_present, find_driver, find_foreign_data, require_driver};
 use crate::change::view::{ClusterView, MemberView};
@@ -55,7 +55,7 @@ impl Action for StartMember {
                 let size = view.find_leader().and_then(MemberView::known_status).map_or(0, |status| status.db_size);
                 host.check_free_space(ctx, size.unsigned_abs(), 2 * WAL_SIZE).await?;
             }
-            host.rehearse_work(ctx, HostWork::Replace).await
+            host.precheck_work(ctx, HostWork::Replace).await
         };
         let advise = |error: Error| {
             if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_MACHINE_ADVICE) } else { error }
@@ -128,7 +128,7 @@ impl Action for StartMember {
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
         // A new member serves only after it has copied all data.
         let confirmed = step.wait_until_confirmed(step.copy_timeout(), &[], |view| {
-            Ok(judge_serving(view, view.find_by_peer_urls(&self.peer_urls), |m| m.member.has_started()))
+            Ok(assess_serving(view, view.find_by_peer_urls(&self.peer_urls), |m| m.member.has_started()))
         });
         confirmed.await.map_err(|source| match step.closures.has_closure() && source.code() == WaitTimedOut::CODE {
             true => StartNotSeen { member: self.name.clone(), source }.into(),

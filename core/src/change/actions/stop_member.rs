@@ -46,7 +46,7 @@ impl Action for StopMember {
             && let Some(host) = find_driver(ctx, &self.name)?
         {
             host.check_profile_dirs(ctx).await?;
-            host.rehearse_work(ctx, HostWork::Stop).await?;
+            host.precheck_work(ctx, HostWork::Stop).await?;
         }
         Ok(())
     }

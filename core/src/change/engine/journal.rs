@@ -18,7 +18,7 @@ use crate::change::view::ClusterView;
 use crate::change::{ChangePlan, PlanStep};
 use crate::context::ResumeState;
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
-use crate::file::{LockedFile, sync_folder};
+use crate::file::{LockedFile, sync_dir};
 use crate::id::{ClusterId, MemberId};
 use crate::units::{UtcTimestamp, format_rfc3339};
 use crate::value::Value;
@@ -88,23 +88,23 @@ impl RunJournal {
     /// # Errors
     /// The file cannot be created; nothing has been changed then.
     pub fn create(state: &Path, operation: &str) -> Result<Self> {
-        let folder = journal_folder(state);
+        let directory = journal_dir(state);
         let failed = |path: &Path| {
             let path = path.to_owned();
             move |source| Error::from(JournalFailed { path, source })
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(failed(&folder))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed(&directory))?;
         let id = format!(
             "{}-{}-{:04x}",
             format_file_time(),
             operation.replace(' ', "-"),
             crate::random::random_number() & 0xffff
         );
-        let path = folder.join(format!("{id}.jsonl"));
+        let path = directory.join(format!("{id}.jsonl"));
         let mut options = OpenOptions::new();
         let file = options.append(true).create_new(true).mode(0o600).open(&path).map_err(failed(&path))?;
         // The name of the file must survive a crash too.
-        sync_folder(&folder).map_err(failed(&folder))?;
+        sync_dir(&directory).map_err(failed(&directory))?;
         // The lock shows readers that the run is active. No other process can hold it yet.
         file.lock().map_err(failed(&path))?;
         Ok(RunJournal { id, path, file: LockedFile(file) })
@@ -130,7 +130,7 @@ impl RunJournal {
 }
 
 /// Returns the folder of journals in a state folder.
-pub(in crate::change) fn journal_folder(state: &Path) -> PathBuf {
+pub(in crate::change) fn journal_dir(state: &Path) -> PathBuf {
     state.join("changes")
 }
 
@@ -320,7 +320,7 @@ fn is_locked(path: &Path) -> bool {
 }
 
 fn list_journals(state: &Path) -> impl Iterator<Item = PathBuf> {
-    let files = std::fs::read_dir(journal_folder(state)).into_iter().flatten().flatten();
+    let files = std::fs::read_dir(journal_dir(state)).into_iter().flatten().flatten();
     // Opening a named pipe would block.
     let is_journal = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "jsonl") && path.is_file();
     files.map(|file| file.path()).filter(is_journal)
@@ -421,8 +421,7 @@ impl ResumeState {
         let mut next = Some(run.clone());
         while let Some(run) = next {
             resume_state.steps.extend(run.steps.into_iter().rev().map(|step| (step.action, step.outcome)));
-            next =
-                run.resumes.and_then(|id| RunRecord::read_journal(&journal_folder(state).join(format!("{id}.jsonl"))));
+            next = run.resumes.and_then(|id| RunRecord::read_journal(&journal_dir(state).join(format!("{id}.jsonl"))));
         }
         resume_state
     }
@@ -476,14 +475,14 @@ mod tests {
 
     /// Writes a journal: the line of its plan, then these lines.
     fn journal(state: &Path, id: &str, resumes: &str, lines: &[&str]) {
-        std::fs::create_dir_all(journal_folder(state)).unwrap();
+        std::fs::create_dir_all(journal_dir(state)).unwrap();
         let steps = r#"[{"action":"stop_member","id":"b","name":"infra2","reason":"x"},{"action":"defragment","id":"b","reason":"x"}]"#;
         let plan = format!(r#""plan":{{"operation":"defrag","cluster_id":"a","steps":{steps},"again":{{"keep":1}}}}"#);
         let time = format!(r#""time":"2026-11-26T03:15:0{}Z""#, id.len() % 10);
         let resumes = if resumes.is_empty() { "null".to_owned() } else { format!("{resumes:?}") };
         let first = format!(r#"{{{time},"entry":"plan",{plan},"allow":["quorum_at_risk"],"resumes":{resumes}}}"#);
         let text = std::iter::once(first.as_str()).chain(lines.iter().copied()).collect::<Vec<_>>().join("\n");
-        std::fs::write(journal_folder(state).join(format!("{id}.jsonl")), text).unwrap();
+        std::fs::write(journal_dir(state).join(format!("{id}.jsonl")), text).unwrap();
     }
 
     const ALREADY: &str = r#"{"time":"t","entry":"outcome","number":1,"outcome":"already","detail":"it was"}"#;
@@ -500,16 +499,16 @@ mod tests {
         journal(state, "ccc", "", &[ALREADY, INTENT, DONE, r#"{"time":"t","entry":"end","ok":false}"#]);
         // The machine died while writing.
         journal(state, "dddd", "", &[ALREADY, INTENT, r#"{"time":"t","entry":"outcome","number":2,"detail":"ä"#]);
-        let cut = std::fs::read(journal_folder(state).join("dddd.jsonl")).unwrap();
-        std::fs::write(journal_folder(state).join("dddd.jsonl"), &cut[..cut.len() - 1]).unwrap();
+        let cut = std::fs::read(journal_dir(state).join("dddd.jsonl")).unwrap();
+        std::fs::write(journal_dir(state).join("dddd.jsonl"), &cut[..cut.len() - 1]).unwrap();
         journal(state, "eeeee", "a", &[r#"{"time":"t","entry":"end","ok":true}"#]);
-        std::fs::write(journal_folder(state).join("f.jsonl"), "no journal").unwrap();
+        std::fs::write(journal_dir(state).join("f.jsonl"), "no journal").unwrap();
         let runs: Vec<_> = list_runs(state)
             .iter()
             .map(|run| format!("{} {} {}", run.id, run.state, run.count_finished_steps()))
             .collect();
         assert_eq!(runs, ["eeeee done 0", "dddd interrupted 1", "ccc stopped 2", "bb done 2", "a resumed 1"]);
-        let held = std::fs::File::open(journal_folder(state).join("dddd.jsonl")).unwrap();
+        let held = std::fs::File::open(journal_dir(state).join("dddd.jsonl")).unwrap();
         held.lock().unwrap();
         assert_eq!(find_run(state, "dd").unwrap().state, RunState::Running);
         let run = find_run(state, "ccc").unwrap();
@@ -527,7 +526,7 @@ mod tests {
         journal(state, "dddd", "", &[]);
         let last = |id: &str| find_last_resume(state, find_run(state, id).unwrap()).id;
         assert_eq!(["a", "bb", "ccc", "dddd"].map(last), ["ccc", "ccc", "ccc", "dddd"]);
-        let held = std::fs::File::open(journal_folder(state).join("ccc.jsonl")).unwrap();
+        let held = std::fs::File::open(journal_dir(state).join("ccc.jsonl")).unwrap();
         held.lock().unwrap();
         let states = ["a", "bb", "ccc", "dddd"].map(|id| find_run(state, id).unwrap().state);
         assert_eq!(states, [RunState::Running, RunState::Running, RunState::Running, RunState::Interrupted]);
@@ -540,8 +539,8 @@ mod tests {
         journal(state, "20261126T031500Z-defrag-1111", "", &[]);
         journal(state, "20261126T031500Z-defrag-1222", "", &[]);
         assert_eq!(find_run(state, "20261126T031500Z-defrag-12").unwrap().id, "20261126T031500Z-defrag-1222");
-        std::fs::write(journal_folder(state).join("torn.jsonl"), "{\"time\"").unwrap();
-        std::fs::write(journal_folder(state).join("empty.jsonl"), "").unwrap();
+        std::fs::write(journal_dir(state).join("torn.jsonl"), "{\"time\"").unwrap();
+        std::fs::write(journal_dir(state).join("empty.jsonl"), "").unwrap();
         assert_eq!(list_unreadable(state), ["torn"]);
         let wrong = ["2026", "", "20261126T031500Z-defrag-1112", "torn"];
         let wrong = wrong.map(|wanted| find_run(state, wanted).map(drop).unwrap_err());
@@ -602,8 +601,8 @@ mod tests {
         let remember = |steps: &str| {
             let plan = format!(r#"{{"operation":"member remove","cluster_id":"a","steps":[{steps}]}}"#);
             let first = format!(r#"{{"time":"t","entry":"plan","plan":{plan},"allow":[],"resumes":null}}"#);
-            std::fs::create_dir_all(journal_folder(home.path())).unwrap();
-            std::fs::write(journal_folder(home.path()).join("a.jsonl"), first).unwrap();
+            std::fs::create_dir_all(journal_dir(home.path())).unwrap();
+            std::fs::write(journal_dir(home.path()).join("a.jsonl"), first).unwrap();
             ResumeState::load(home.path(), &find_run(home.path(), "a").unwrap())
         };
         let remove = r#"{"action":"remove_member","id":"b","reason":"it was asked for"}"#;

@@ -177,19 +177,19 @@ impl ChangeLock {
 }
 
 /// The ID of the lease that a run of `maintain` holds: "etcdshmt" in ASCII.
-const DUTY_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
+const MAINTENANCE_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
 /// Its lifetime after its holder has died, and the interval between its renewals.
-const DUTY_TTL: Duration = Duration::from_secs(15);
-const DUTY_RENEW_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_TTL: Duration = Duration::from_secs(15);
+const MAINTENANCE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to write, adds no
 /// revision, and leaves no key in the backup that its holder saves.
-pub(crate) struct DutyLock {
+pub(crate) struct MaintenanceLock {
     voters: LockEndpoints,
     renewing: JoinHandle<()>,
 }
 
-impl DutyLock {
+impl MaintenanceLock {
     /// Acquires the lock, or returns none if a living run has it. Only a living run renews or revokes its lease; that of a killed one
     /// is waited for.
     ///
@@ -198,12 +198,12 @@ impl DutyLock {
     pub(crate) async fn acquire(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<Self>> {
         let voters = LockEndpoints::from_view(ctx, view)?;
         let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
-        let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * DUTY_RENEW_INTERVAL);
+        let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * MAINTENANCE_RENEW_INTERVAL);
         let mut expiry: Option<Instant> = None;
         let is_acquired =
-            poll_until(ctx, "another run of maintain is seen to be alive or dead", 4 * DUTY_TTL, async || {
+            poll_until(ctx, "another run of maintain is seen to be alive or dead", 4 * MAINTENANCE_TTL, async || {
                 let asked = Instant::now();
-                let lease = node.lease_status(DUTY_LEASE, deadline()).await?;
+                let lease = node.lease_status(MAINTENANCE_LEASE, deadline()).await?;
                 let remaining = lease.map(|lease| Duration::from_secs(lease.remaining.unsigned_abs()));
                 match (remaining, expiry) {
                     (Some(left), Some(end)) if left > margin && asked + left > end + margin => {
@@ -211,42 +211,48 @@ impl DutyLock {
                     }
                     (None, Some(end)) if Instant::now() + margin < end => return Ok(WaitStatus::Ready(false)),
                     (Some(left), _) => drop(expiry.get_or_insert(Instant::now() + left)),
-                    (None, _) => match node.lease_lock().grant_lease_with_id(DUTY_LEASE, DUTY_TTL, deadline()).await {
+                    (None, _) => match node
+                        .lease_lock()
+                        .grant_lease_with_id(MAINTENANCE_LEASE, MAINTENANCE_TTL, deadline())
+                        .await
+                    {
                         Ok(_) => return Ok(WaitStatus::Ready(true)),
-                        Err(_) if node.has_lease(DUTY_LEASE, deadline()).await? => expiry = None,
+                        Err(_) if node.has_lease(MAINTENANCE_LEASE, deadline()).await? => expiry = None,
                         Err(error) => return Err(error),
                     },
                 }
                 Ok(WaitStatus::NotYet("it holds the lock".to_owned()))
             });
         let is_acquired = is_acquired.await?;
-        Ok(is_acquired.then(|| DutyLock { renewing: tokio::spawn(renew_duty_lease(voters.clone())), voters }))
+        Ok(is_acquired
+            .then(|| MaintenanceLock { renewing: tokio::spawn(renew_maintenance_lease(voters.clone())), voters }))
     }
 
     pub(crate) async fn release(self) {
         if !self.renewing.is_finished() {
-            revoke_lease(&self.voters, DUTY_LEASE).await;
+            revoke_lease(&self.voters, MAINTENANCE_LEASE).await;
         }
     }
 }
 
-impl Drop for DutyLock {
+impl Drop for MaintenanceLock {
     fn drop(&mut self) {
         self.renewing.abort();
     }
 }
 
 /// Renews the lease until it may have expired. From then on, a lease with this ID may be that of another run.
-async fn renew_duty_lease(voters: LockEndpoints) {
+async fn renew_maintenance_lease(voters: LockEndpoints) {
     let (mut renewed, mut failures) = (Instant::now(), 0);
     loop {
-        sleep(DUTY_RENEW_INTERVAL).await;
+        sleep(MAINTENANCE_RENEW_INTERVAL).await;
         let asked = Instant::now();
-        let Some(node) = voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < renewed + DUTY_TTL)
+        let Some(node) =
+            voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < renewed + MAINTENANCE_TTL)
         else {
             return;
         };
-        match node.lease_lock().renew_lease(DUTY_LEASE, asked + ENDPOINT_TIMEOUT).await {
+        match node.lease_lock().renew_lease(MAINTENANCE_LEASE, asked + ENDPOINT_TIMEOUT).await {
             Ok(()) => renewed = asked,
             Err(_) => failures += 1,
         }
@@ -271,7 +277,7 @@ impl MachineLock {
     }
 
     /// Excludes other runs of `maintain` with this name. Returns none if there is one.
-    pub(crate) fn for_duty(state: &Path, name: &str) -> Option<Self> {
+    pub(crate) fn for_maintenance(state: &Path, name: &str) -> Option<Self> {
         match MachineLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
             Ok(lock) => Some(lock),
             Err(error) if error.code() == RestoreInProgress::CODE => None,

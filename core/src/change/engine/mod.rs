@@ -33,7 +33,7 @@ use crate::rpc::Cluster;
 use crate::value::to_value;
 use crate::wait::sleep;
 
-pub(crate) use step::{OutcomeUnknown, WritePermit, describe_health, describe_wait, judge_serving, judge_shown};
+pub(crate) use step::{OutcomeUnknown, WritePermit, assess_serving, assess_shown, describe_health, describe_wait};
 pub use step::{RunningStep, StepEffect};
 
 /// The time for which a server may refuse a change because connections have not settled. Its own limit is five seconds.

@@ -305,7 +305,7 @@ impl RunningStep<'_> {
 
     /// Waits until a quorum confirms a cluster that shows the effect.
     pub(crate) async fn wait_until_shown(&self, is_shown: impl Fn(&ClusterView) -> bool) -> Result<String> {
-        self.wait_until_confirmed(self.timeout, &[], |view| Ok(judge_shown(view, is_shown(view)))).await
+        self.wait_until_confirmed(self.timeout, &[], |view| Ok(assess_shown(view, is_shown(view)))).await
     }
 
     /// Observes the cluster until `judge` is satisfied, and describes its health. A failed observation is tried again, unless it has one
@@ -345,12 +345,12 @@ impl RunningStep<'_> {
     }
 }
 
-pub(crate) fn judge_shown(view: &ClusterView, is_shown: bool) -> WaitStatus<()> {
+pub(crate) fn assess_shown(view: &ClusterView, is_shown: bool) -> WaitStatus<()> {
     if is_shown && view.confirmed { WaitStatus::Ready(()) } else { WaitStatus::NotYet(describe_health(view)) }
 }
 
 /// Judges a wait for a member that has to serve.
-pub(crate) fn judge_serving(
+pub(crate) fn assess_serving(
     view: &ClusterView,
     member: Option<&MemberView>,
     is_ready: impl Fn(&MemberView) -> bool,
@@ -360,7 +360,7 @@ pub(crate) fn judge_serving(
 }
 
 pub(crate) fn describe_wait(view: &ClusterView, member: Option<&MemberView>, remark: &str) -> String {
-    let state = member.map(|m| format!("{} is {}{remark}; ", m.member.display_name(), view.judge_member(m)));
+    let state = member.map(|m| format!("{} is {}{remark}; ", m.member.display_name(), view.assess_member(m)));
     format!("{}{}", state.unwrap_or_default(), describe_health(view))
 }
 

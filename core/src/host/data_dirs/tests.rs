@@ -91,7 +91,7 @@ fn archived_link_is_a_warning_about_the_wal_dir() {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-async fn late_move_leaves_a_new_folder_alone() {
+async fn late_move_leaves_a_new_directory_alone() {
     use std::os::unix::fs::MetadataExt;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name).to_string_lossy().into_owned();
@@ -118,10 +118,10 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
         std::fs::create_dir_all(disk.join(name)).unwrap();
     }
     std::os::unix::fs::symlink(&disk, &link).unwrap();
-    let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-    let ctx = CallContext::without_cluster(&places, &|_| {}, &crate::context::CancelToken::new());
+    let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+    let ctx = CallContext::without_cluster(&dirs, &|_| {}, &crate::context::CancelToken::new());
     let dirs = MemberDirs {
-        machine: HostMachine::new(&places, None),
+        machine: HostMachine::new(&dirs, None),
         data: link.display().to_string(),
         wal: None,
         inside: None,
@@ -139,9 +139,9 @@ async fn unreachable_machine_is_not_an_existing_path() {
     let ssh = home.path().join("ssh");
     std::fs::write(&ssh, "#!/bin/sh\nexit 255\n").unwrap();
     std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let mut places = CallerDirs::from_env(home.path().to_owned(), |_| None);
-    places.programs = vec![home.path().to_owned()];
-    let machine = HostMachine::new(&places, Some("member.test"));
+    let mut dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+    dirs.programs = vec![home.path().to_owned()];
+    let machine = HostMachine::new(&dirs, Some("member.test"));
     let copied = StagedData { machine, parts: vec![("/part".to_owned(), "/data/member".to_owned())] };
     let error = copied.move_into_place().await.unwrap_err();
     assert!(matches!(error, HostError::Unreachable { .. }), "{error}");

@@ -3,9 +3,9 @@
 use super::*;
 
 fn machine(host: Option<&str>, state: &str) -> HostMachine {
-    let mut places = CallerDirs::from_env(PathBuf::from("/"), |_| None);
-    places.state = state.into();
-    HostMachine::new(&places, host)
+    let mut dirs = CallerDirs::from_env(PathBuf::from("/"), |_| None);
+    dirs.state = state.into();
+    HostMachine::new(&dirs, host)
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::folder::{
-    BackupFile, BackupFileName, BackupFolderError, FolderContents, MAX_NOTE_SIZE, NoteError, UnnotedFile,
-    find_invalid_name, is_snapshot_name, judge_backup, note_path, parse_note,
+    BackupFile, BackupFileName, BackupFolderError, DirContents, MAX_METADATA_SIZE, MetadataError, UnnotedFile,
+    assess_backup, find_invalid_name, is_snapshot_name, note_path, parse_metadata,
 };
 use crate::file::ABANDONED_AFTER;
 use crate::location::{Location, StoredFile};
@@ -30,22 +30,22 @@ fn note_name(path: &Path) -> String {
 ///
 /// # Errors
 /// The listing or a note cannot be fetched. A part of the backups must not pass for all.
-pub(super) async fn read_bucket(ctx: &CallContext<'_>, address: &Path) -> Result<FolderContents> {
+pub(super) async fn read_bucket(ctx: &CallContext<'_>, address: &Path) -> Result<DirContents> {
     let location = ctx.open_location(address)?;
     let listing = location.list().await?;
     if listing.files.is_empty() && find_object(ctx, address).await?.is_some() {
-        return Err(BackupFolderError::NotAFolder { path: address.to_owned(), problem: "is a file" }.into());
+        return Err(BackupFolderError::NotADirectory { path: address.to_owned(), problem: "is a file" }.into());
     }
     let sizes: BTreeMap<&str, u64> = listing.files.iter().map(|file| (&*file.name, file.size)).collect();
     let snapshots = || listing.files.iter().filter(|file| is_snapshot_name(file.name.as_ref()));
     let (location, sizes) = (&location, &sizes);
     let fetch_note = |file| async move { Ok::<_, Error>((file, read_note_of(location, sizes, file).await?)) };
     let notes: Vec<_> = stream::iter(snapshots()).map(fetch_note).buffered(REQUESTS_AT_ONCE).try_collect().await?;
-    let (mut contents, mut clock) = (FolderContents::default(), None);
+    let (mut contents, mut clock) = (DirContents::default(), None);
     for (file, note) in notes {
         // Without a note to judge, another run has just deleted it.
         let (path, Some(note)) = (address.join(&file.name), note) else { continue };
-        if matches!(note, Err(NoteError::Missing))
+        if matches!(note, Err(MetadataError::Missing))
             && BackupFileName::parse(&file.name).is_some_and(|name| name.is_tagged)
         {
             let now = match clock {
@@ -58,7 +58,7 @@ pub(super) async fn read_bucket(ctx: &CallContext<'_>, address: &Path) -> Result
                 continue;
             }
         }
-        match judge_backup(&path, note, Ok(file.size)) {
+        match assess_backup(&path, note, Ok(file.size)) {
             Ok(backup) => contents.backups.extend(backup),
             Err(invalid) => contents.invalid.push(invalid),
         }
@@ -76,12 +76,12 @@ async fn read_note_of(
     location: &Location,
     sizes: &BTreeMap<&str, u64>,
     file: &StoredFile,
-) -> Result<Option<Result<super::folder::BackupNote, NoteError>>> {
+) -> Result<Option<Result<super::folder::BackupMetadata, MetadataError>>> {
     let name = note_name(file.name.as_ref());
     Ok(match sizes.get(&*name) {
-        None => Some(Err(NoteError::Missing)),
-        Some(size) if *size > MAX_NOTE_SIZE => Some(Err(NoteError::Invalid("it is too large".to_owned()))),
-        Some(_) => location.read(&name, MAX_NOTE_SIZE).await?.map(|bytes| parse_note(&bytes)),
+        None => Some(Err(MetadataError::Missing)),
+        Some(size) if *size > MAX_METADATA_SIZE => Some(Err(MetadataError::Invalid("it is too large".to_owned()))),
+        Some(_) => location.read(&name, MAX_METADATA_SIZE).await?.map(|bytes| parse_metadata(&bytes)),
     })
 }
 

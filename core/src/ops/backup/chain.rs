@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::change::judge::facts::RestorableTimes;
+use crate::change::diagnosis::facts::RecoveryWindow;
 use crate::codes;
 use crate::fetch::fetch_file;
 use crate::file::to_hex;
@@ -121,7 +121,7 @@ pub(crate) struct FollowerPause {
 
 /// The note of a sealed segment: one line of JSON. A joined segment has the lines of its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SegmentNote {
+pub(super) struct SegmentMetadata {
     pub(super) form: u32,
     #[serde(flatten)]
     pub(super) id: ChainId,
@@ -164,8 +164,8 @@ pub(crate) struct SegmentName {
 }
 
 impl SegmentName {
-    pub(super) fn for_note(note: &SegmentNote, hash: &str) -> Self {
-        let SegmentNote { id, from, to, after_revision, last_revision, size, encrypted, .. } = *note;
+    pub(super) fn for_note(note: &SegmentMetadata, hash: &str) -> Self {
+        let SegmentMetadata { id, from, to, after_revision, last_revision, size, encrypted, .. } = *note;
         let (previous, hash) = (shorten_hash(&note.previous).to_owned(), shorten_hash(hash).to_owned());
         SegmentName { id, from, to, after_revision, last_revision, previous, hash, size, encrypted }
     }
@@ -224,13 +224,13 @@ impl StoredSegment {
     }
 
     /// Reads the notes, each with its line, and checks them against each other and against the name.
-    pub(super) async fn read_notes(&self) -> Result<Vec<(SegmentNote, String)>> {
+    pub(super) async fn read_notes(&self) -> Result<Vec<(SegmentMetadata, String)>> {
         let bytes = self.location.read(&self.name.note_file(), MAX_NOTES_SIZE).await?;
         let bytes = bytes.ok_or_else(|| ChainError::Moved { path: self.location.address().to_owned() })?;
         let text = decode_text(&bytes).map_err(|error| self.report_broken(error.to_string()))?;
         let (mut notes, mut whole) = (Vec::new(), None::<(SegmentName, String)>);
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let note: SegmentNote = parse_stored(line).map_err(|problem| self.report_broken(problem))?;
+            let note: SegmentMetadata = parse_stored(line).map_err(|problem| self.report_broken(problem))?;
             let hash = hash_note(line);
             let part = SegmentName::for_note(&note, &hash);
             whole = Some(match whole {
@@ -252,9 +252,9 @@ impl StoredSegment {
         let check = move || {
             let Some(first) = fetched.files.first() else { return Ok(true) };
             let file = std::fs::File::open(&first.path)?;
-            fetched.files.iter().try_fold(true, |is_sound, part| {
+            fetched.files.iter().try_fold(true, |is_valid, part| {
                 let found = hash_bytes(std::io::Read::take(&file, part.length.unwrap_or_default()))?;
-                Ok::<_, std::io::Error>(is_sound && part.sha256 == Some(found))
+                Ok::<_, std::io::Error>(is_valid && part.sha256 == Some(found))
             })
         };
         match tokio::task::spawn_blocking(check).await.map_err(Error::internal)? {
@@ -390,10 +390,10 @@ impl ChainListing {
     /// # Errors
     /// The folder or store cannot be read.
     pub(crate) async fn read(location: &Location) -> Result<Self> {
-        Self::read_folders(location, &[]).await
+        Self::read_dirs(location, &[]).await
     }
 
-    pub(super) async fn read_folders(location: &Location, unsent: &[Location]) -> Result<Self> {
+    pub(super) async fn read_dirs(location: &Location, unsent: &[Location]) -> Result<Self> {
         let mut listing = ChainListing {
             address: location.address().to_owned(),
             segments: Vec::new(),
@@ -406,7 +406,7 @@ impl ChainListing {
         };
         // A follower moves segments from its disk to the store, so this order misses none.
         for folder in unsent.iter().chain([&location.join(CHAIN_FOLDER)]) {
-            listing.add_folder(folder).await?;
+            listing.add_dir(folder).await?;
         }
         if !listing.bases.is_empty() {
             let backups = location.list().await?.files;
@@ -420,7 +420,7 @@ impl ChainListing {
         Ok(listing)
     }
 
-    async fn add_folder(&mut self, folder: &Location) -> Result<()> {
+    async fn add_dir(&mut self, folder: &Location) -> Result<()> {
         let files = folder.list().await?.files;
         let sizes: HashMap<&str, u64> = files.iter().map(|file| (&*file.name, file.size)).collect();
         for file in &files {
@@ -447,7 +447,7 @@ impl ChainListing {
     pub(super) async fn drop_damaged(
         &mut self,
         ctx: &CallContext<'_>,
-        is_sound: impl Fn(&ChainBase) -> bool,
+        is_valid: impl Fn(&ChainBase) -> bool,
     ) -> Result<Vec<Error>> {
         let checks = stream::iter(&self.segments).map(|segment| segment.check_data(ctx));
         let results: Vec<Result<()>> = checks.buffered(PARALLEL_FETCHES).collect().await;
@@ -462,7 +462,7 @@ impl ChainListing {
                 result => result.map(|()| self.segments.push(segment))?,
             }
         }
-        self.bases.retain(is_sound);
+        self.bases.retain(is_valid);
         self.spans = self.compute_spans();
         Ok(damage)
     }
@@ -610,7 +610,7 @@ impl ChainListing {
     }
 
     /// Returns the restorable times of a cluster; none if no follower has written for it.
-    pub(crate) fn summarize_cluster(&self, cluster_id: ClusterId) -> Option<RestorableTimes> {
+    pub(crate) fn summarize_cluster(&self, cluster_id: ClusterId) -> Option<RecoveryWindow> {
         let head = self.heads.iter().find(|head| head.id.cluster_id == cluster_id);
         let mut spans: Vec<(UtcTimestamp, UtcTimestamp)> = Vec::new();
         for span in self.spans.iter().filter(|span| span.cluster_id == cluster_id) {
@@ -621,7 +621,7 @@ impl ChainListing {
         }
         let has_segments = self.segments.iter().any(|segment| segment.name.id.cluster_id == cluster_id);
         let times =
-            RestorableTimes { spans, was_stopped: head.is_some_and(|head| head.stopped), listed: UtcTimestamp::now() };
+            RecoveryWindow { spans, was_stopped: head.is_some_and(|head| head.stopped), listed: UtcTimestamp::now() };
         (has_segments || !times.spans.is_empty()).then_some(times)
     }
 
@@ -670,7 +670,7 @@ pub(crate) struct FetchedSegments {
     pub(crate) files: Vec<SegmentFile>,
     pub(crate) pauses: Vec<FollowerPause>,
     fetched: Vec<DatabaseFile>,
-    last_note: Option<(SegmentNote, String)>,
+    last_note: Option<(SegmentMetadata, String)>,
 }
 
 impl ChainRoute {

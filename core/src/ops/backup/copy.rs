@@ -4,7 +4,7 @@ use super::bucket::clear_uploads;
 use super::folder::{BackupFile, has_backup_name, note_path, read_backups, read_backups_if_any};
 use super::list::{BackupRow, SAVED_DAMAGED, build_row, is_backup_gone};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::codes;
 use crate::context::NotRecorded;
 use crate::fetch::fetch_file;
@@ -47,7 +47,7 @@ record! {
 pub(crate) struct BackupCopy;
 
 impl Operation for BackupCopy {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "backup copy",
         summary: "Copy the backups that another folder or store lacks.",
         details: "It copies the valid backups of all clusters, the newest first, and deletes none. Each copy is checked against the \
@@ -145,7 +145,7 @@ async fn copy_all(
     if let Some((path, source)) = failures.into_iter().next() {
         return Err(BackupCopyError::NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into());
     }
-    if is_store_address(to) {
+    if is_bucket_url(to) {
         clear_uploads(ctx, &ctx.open_location(to)?).await;
     }
     Ok(copied)

@@ -2,9 +2,9 @@
 
 use std::io::Read;
 
-use super::folder::choose_folder;
+use super::folder::choose_dir;
 use super::moment::{find_route, repeat_if_moved, write_route};
-use crate::data_source::split_moment;
+use crate::data_source::split_point_in_time;
 use crate::file::{FileWriteError, NewFile};
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::{PastCompaction, PastLimit};
@@ -65,7 +65,7 @@ record! {
 pub(crate) struct BackupExtract;
 
 impl Operation for BackupExtract {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "backup extract",
         summary: "Write a snapshot of any past second of a followed cluster.",
         details: "It applies the changes that `backup follow` has stored to the last base before that time. No etcd is started, and the \
@@ -142,15 +142,16 @@ impl Args {
         let missing =
             BadArgument::invalid("file", "is missing", "give the file to write, after the folder of the backups");
         let (address, file) = match (self.folder.clone(), self.file.clone()) {
-            (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_store_address(&file) => (None, file),
+            (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_bucket_url(&file) => (None, file),
             (_, None) => return Err(missing.into()),
             (address, Some(file)) => (address, file),
         };
-        if crate::caller_dirs::is_store_address(&file) {
+        if crate::caller_dirs::is_bucket_url(&file) {
             return Err(BadArgument::invalid("file", "is in an object store", "give a file on this machine").into());
         }
-        let address = choose_folder(ctx, address)?;
-        let (address, named) = split_moment(&address).map_or((address, None), |(address, time)| (address, Some(time)));
+        let address = choose_dir(ctx, address)?;
+        let (address, named) =
+            split_point_in_time(&address).map_or((address, None), |(address, time)| (address, Some(time)));
         let limit = match (self.at, named, self.revision) {
             (Some(time), None, None) | (None, Some(time), None) => PastLimit::Time(time),
             (None, None, Some(_)) => PastLimit::Revision(check_revision(self.revision)?),

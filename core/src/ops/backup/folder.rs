@@ -25,10 +25,10 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::args::BadArgument;
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result};
-use crate::file::{LockedFile, io_error_code, is_abandoned, sync_folder};
+use crate::file::{LockedFile, io_error_code, is_abandoned, sync_dir};
 use crate::format::history_digest::HistoryDigest;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::random::random_number;
@@ -51,7 +51,7 @@ pub(crate) struct InvalidBackup {
 
 /// The contents of a backup folder, newest backups first.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(crate) struct FolderContents {
+pub(crate) struct DirContents {
     pub(crate) backups: Vec<BackupFile>,
     pub(crate) invalid: Vec<InvalidBackup>,
     #[serde(skip)]
@@ -66,7 +66,7 @@ pub(super) struct UnnotedFile {
     pub(super) is_abandoned: bool,
 }
 
-impl FolderContents {
+impl DirContents {
     pub(super) fn sort(mut self) -> Self {
         let order = |backup: &BackupFile| (backup.note.time, backup_number(&backup.path));
         self.backups.sort_by(|a, b| (order(b), &b.path).cmp(&(order(a), &a.path)));
@@ -79,18 +79,18 @@ impl FolderContents {
 ///
 /// # Errors
 /// They cannot be listed.
-pub(crate) async fn read_backups(ctx: &CallContext<'_>, address: &Path) -> Result<FolderContents> {
-    if is_store_address(address) {
+pub(crate) async fn read_backups(ctx: &CallContext<'_>, address: &Path) -> Result<DirContents> {
+    if is_bucket_url(address) {
         super::bucket::read_bucket(ctx, address).await.map_err(|error| error.for_argument("folder"))
     } else {
-        read_folder(address)
+        read_directory(address)
     }
 }
 
 /// Like [`read_backups`], for a folder that may not exist yet.
-pub(super) async fn read_backups_if_any(ctx: &CallContext<'_>, address: &Path) -> Result<FolderContents> {
-    if !is_store_address(address) && is_gone(address) {
-        Ok(FolderContents::default())
+pub(super) async fn read_backups_if_any(ctx: &CallContext<'_>, address: &Path) -> Result<DirContents> {
+    if !is_bucket_url(address) && is_gone(address) {
+        Ok(DirContents::default())
     } else {
         read_backups(ctx, address).await
     }
@@ -109,10 +109,10 @@ fn strip_age(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// The folder cannot be read. It must not look empty then.
-pub(super) fn read_folder(folder: &Path) -> Result<FolderContents> {
-    let mut contents = FolderContents::default();
+pub(super) fn read_directory(folder: &Path) -> Result<DirContents> {
+    let mut contents = DirContents::default();
     let failed = |source| BackupFolderError::from_io("read", folder, source);
-    BackupFolderError::check_folder(folder)?;
+    BackupFolderError::check_dir(folder)?;
     for file in std::fs::read_dir(folder).map_err(failed)? {
         let path = file.map_err(failed)?.path();
         let end = path.extension().and_then(OsStr::to_str).unwrap_or_default();
@@ -125,7 +125,7 @@ pub(super) fn read_folder(folder: &Path) -> Result<FolderContents> {
         }
         match path.metadata() {
             Ok(meta) if meta.is_file() => {
-                match judge_backup(&path, read_note(&path), path.metadata().map(|meta| meta.len())) {
+                match assess_backup(&path, read_note(&path), path.metadata().map(|meta| meta.len())) {
                     Ok(backup) => contents.backups.extend(backup),
                     // Another run has just deleted it.
                     Err(_) if is_gone(&path) => {}
@@ -170,9 +170,9 @@ pub(super) fn is_gone(path: &Path) -> bool {
 }
 
 /// Holds a snapshot's name and size against its note. It returns none for a file of another tool.
-pub(super) fn judge_backup(
+pub(super) fn assess_backup(
     path: &Path,
-    note: Result<BackupNote, NoteError>,
+    note: Result<BackupMetadata, MetadataError>,
     size: io::Result<u64>,
 ) -> Result<Option<BackupFile>, InvalidBackup> {
     let is_encrypted = strip_age(path) != path;
@@ -186,13 +186,13 @@ pub(super) fn judge_backup(
             return Err(invalid("its note describes another file".to_owned()));
         }
         (Ok(note), _) => note,
-        (Err(NoteError::Newer(form)), _) => {
+        (Err(MetadataError::Newer(form)), _) => {
             return Err(invalid(format!("its note has format {form}, but this etcdsh supports only {}", NOTE_FORMAT)));
         }
         // The file belongs to another tool.
         (Err(_), None) => return Ok(None),
-        (Err(NoteError::Missing), Some(_)) => return Err(invalid("its note is missing".to_owned())),
-        (Err(NoteError::Invalid(reason)), Some(_)) => {
+        (Err(MetadataError::Missing), Some(_)) => return Err(invalid("its note is missing".to_owned())),
+        (Err(MetadataError::Invalid(reason)), Some(_)) => {
             return Err(invalid(format!("its note cannot be read: {reason}")));
         }
     };
@@ -325,7 +325,7 @@ impl BackupFolderLock {
     /// # Errors
     /// Another run holds the lock, or the folder cannot be created or written.
     pub(super) fn acquire(folder: &Path, cluster_id: ClusterId) -> Result<Self> {
-        BackupFolderError::check_folder(folder)?;
+        BackupFolderError::check_dir(folder)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.map_err(|source| BackupFolderError::from_io("create", folder, source))?;
         let path = folder.join(format!(".{cluster_id}.lock"));
@@ -436,8 +436,8 @@ impl BackupFolderLock {
     ///
     /// # Errors
     /// The disk reports an error.
-    fn flush_folder_entries(&self) -> Result<()> {
-        Ok(sync_folder(&self.folder).map_err(|source| BackupFolderError::from_io("flush", &self.folder, source))?)
+    fn flush_dir_entries(&self) -> Result<()> {
+        Ok(sync_dir(&self.folder).map_err(|source| BackupFolderError::from_io("flush", &self.folder, source))?)
     }
 }
 
@@ -476,10 +476,10 @@ impl PendingBackup {
     ///
     /// # Errors
     /// The disk is full or reports an error.
-    pub(super) fn commit(mut self, lock: &BackupFolderLock, note: BackupNote) -> Result<BackupFile> {
+    pub(super) fn commit(mut self, lock: &BackupFolderLock, note: BackupMetadata) -> Result<BackupFile> {
         let path = self.path.clone();
         write_note(&path, &note).map_err(|source| BackupFolderError::from_io("write", &note_path(&path), source))?;
-        lock.flush_folder_entries()?;
+        lock.flush_dir_entries()?;
         let renamed = match renameat_with(CWD, &self.unfinished, CWD, &path, RenameFlags::NOREPLACE) {
             // Some file systems do not support NOREPLACE. The name is reserved anyway.
             Err(rustix::io::Errno::INVAL) => std::fs::rename(&self.unfinished, &path),
@@ -487,7 +487,7 @@ impl PendingBackup {
         };
         renamed.map_err(|source| BackupFolderError::from_io("write", &path, source))?;
         self.done = true;
-        lock.flush_folder_entries()?;
+        lock.flush_dir_entries()?;
         Ok(BackupFile { path, note })
     }
 }
@@ -501,10 +501,10 @@ impl Drop for PendingBackup {
 
 pub(super) const NOTE_FORMAT: u32 = 1;
 /// The maximum size of a note. Usual ones have at most a few thousand bytes.
-pub(super) const MAX_NOTE_SIZE: u64 = 1 << 16;
+pub(super) const MAX_METADATA_SIZE: u64 = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupNote {
+pub(crate) struct BackupMetadata {
     pub(crate) form: u32,
     /// The time at which the snapshot was received. It has no newer data.
     #[serde(serialize_with = "write_time", deserialize_with = "read_time")]
@@ -539,12 +539,12 @@ pub(crate) struct BackupNote {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct BackupFile {
     pub(crate) path: PathBuf,
-    pub(crate) note: BackupNote,
+    pub(crate) note: BackupMetadata,
 }
 
 /// The reasons why a note cannot be used.
 #[derive(Debug)]
-pub(super) enum NoteError {
+pub(super) enum MetadataError {
     Missing,
     /// The file is damaged, or not a note.
     Invalid(String),
@@ -552,10 +552,10 @@ pub(super) enum NoteError {
     Newer(u32),
 }
 
-impl BackupNote {
+impl BackupMetadata {
     /// Returns an empty note for a planned backup.
     pub(crate) fn for_planned_backup(cluster_id: ClusterId, time: DateTime<Utc>) -> Self {
-        BackupNote {
+        BackupMetadata {
             form: NOTE_FORMAT,
             time,
             cluster_id,
@@ -604,7 +604,7 @@ fn partial_note_path(path: &Path) -> PathBuf {
 }
 
 /// Writes the note of a backup atomically.
-pub(super) fn write_note(path: &Path, note: &BackupNote) -> io::Result<()> {
+pub(super) fn write_note(path: &Path, note: &BackupMetadata) -> io::Result<()> {
     let part = partial_note_path(path);
     let text = note.to_text()?;
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
@@ -613,39 +613,39 @@ pub(super) fn write_note(path: &Path, note: &BackupNote) -> io::Result<()> {
     std::fs::rename(&part, note_path(path))
 }
 
-fn read_note(path: &Path) -> Result<BackupNote, NoteError> {
-    let to_invalid = |error: &dyn std::fmt::Display| NoteError::Invalid(error.to_string());
+fn read_note(path: &Path) -> Result<BackupMetadata, MetadataError> {
+    let to_invalid = |error: &dyn std::fmt::Display| MetadataError::Invalid(error.to_string());
     let mut text = Vec::new();
     // Opening a named pipe would wait for a writer.
     let file = match open(note_path(path), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
-        Err(Errno::NOENT) => return Err(NoteError::Missing),
+        Err(Errno::NOENT) => return Err(MetadataError::Missing),
         file => File::from(file.map_err(|error| to_invalid(&io::Error::from(error)))?),
     };
     if !file.metadata().is_ok_and(|meta| meta.is_file()) {
-        return Err(NoteError::Invalid("it is not a file".to_owned()));
+        return Err(MetadataError::Invalid("it is not a file".to_owned()));
     }
-    file.take(MAX_NOTE_SIZE).read_to_end(&mut text).map_err(|error| to_invalid(&error))?;
-    parse_note(&text)
+    file.take(MAX_METADATA_SIZE).read_to_end(&mut text).map_err(|error| to_invalid(&error))?;
+    parse_metadata(&text)
 }
 
-pub(super) fn parse_note(bytes: &[u8]) -> Result<BackupNote, NoteError> {
+pub(super) fn parse_metadata(bytes: &[u8]) -> Result<BackupMetadata, MetadataError> {
     #[derive(Deserialize)]
     struct NoteFormat {
         form: u32,
     }
-    let to_invalid = |error: &dyn std::fmt::Display| NoteError::Invalid(error.to_string());
+    let to_invalid = |error: &dyn std::fmt::Display| MetadataError::Invalid(error.to_string());
     let text = decode_text(bytes).map_err(|error| to_invalid(&error))?;
     match serde_json::from_str::<NoteFormat>(&text) {
-        Ok(NoteFormat { form }) if form > NOTE_FORMAT => Err(NoteError::Newer(form)),
+        Ok(NoteFormat { form }) if form > NOTE_FORMAT => Err(MetadataError::Newer(form)),
         Ok(_) => serde_json::from_str(&text).map_err(|error| to_invalid(&error)),
         Err(error) => Err(to_invalid(&error)),
     }
 }
 
 /// Returns the given folder, or the one in the profile.
-pub(crate) fn choose_folder(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
+pub(crate) fn choose_dir(ctx: &CallContext<'_>, given: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(replay) = ctx.replay() {
-        return replay.choose_backup_folder(given.as_deref());
+        return replay.choose_backup_dir(given.as_deref());
     }
     let missing =
         BadArgument::Missing { name: "folder", doc: "the folder of the backups; a profile can name it as backups" };
@@ -671,7 +671,7 @@ pub(super) enum BackupFolderError {
     #[error("{} {problem}, not a folder", path.display())]
     #[info(code = "not_a_folder", argument = "folder")]
     #[help("choose a folder. `backup run` creates it if it does not exist")]
-    NotAFolder { path: PathBuf, problem: &'static str },
+    NotADirectory { path: PathBuf, problem: &'static str },
     #[error("another `backup run` is saving a backup of this cluster in {}", path.display())]
     #[info(code = "backup_in_progress", argument = "folder", retryable)]
     #[help("wait until it has finished")]
@@ -681,7 +681,7 @@ pub(super) enum BackupFolderError {
     #[help(
         "run `snapshot verify` for details. Save a backup from another member with `--member`, and compare the members with `hash`"
     )]
-    SnapshotDamaged { path: PathBuf },
+    SnapshotCorrupt { path: PathBuf },
 }
 
 impl BackupFolderError {
@@ -690,8 +690,8 @@ impl BackupFolderError {
     }
 
     /// Checks that the path is a folder or does not exist.
-    pub(super) fn check_folder(path: &Path) -> std::result::Result<(), Self> {
-        let wrong = |problem| Err(BackupFolderError::NotAFolder { path: path.to_owned(), problem });
+    pub(super) fn check_dir(path: &Path) -> std::result::Result<(), Self> {
+        let wrong = |problem| Err(BackupFolderError::NotADirectory { path: path.to_owned(), problem });
         match (path.metadata(), path.symlink_metadata()) {
             (Ok(meta), _) if !meta.is_dir() => wrong("is a file"),
             // Other errors are reported when the folder is used.

@@ -6,9 +6,9 @@ use chrono::{DateTime, Utc};
 
 use super::bucket::{find_object, find_snapshot_objects};
 use super::chain::{ChainBase, ChainListing};
-use super::folder::{BackupFile, FolderContents, InvalidBackup, choose_folder, has_backup_name, is_gone, read_backups};
+use super::folder::{BackupFile, DirContents, InvalidBackup, choose_dir, has_backup_name, is_gone, read_backups};
 use super::retention::{warn_future_times, warn_lost_revisions};
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::codes;
 use crate::context::CallContext;
 use crate::context::NotRecorded;
@@ -83,7 +83,7 @@ record! {
 pub(crate) struct BackupList;
 
 impl Operation for BackupList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "backup list",
         summary: "List the backups in a folder or S3, newest first.",
         details: "The list comes from the notes that `backup run` saves with each backup. The backups themselves are read only with \
@@ -92,7 +92,7 @@ impl Operation for BackupList {
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
                   are listed too, from the folder and its direct subfolders. Without its key, an encrypted backup is checked by its \
                   SHA-256. If `backup follow` writes there, a line shows the times that can be restored, and their gaps.",
-        many: on_many(ClusterPace::FewAtOnceIf("check"), &["folder"]),
+        many: on_multiple_clusters(ClusterPace::FewAtOnceIf("check"), &["folder"]),
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
@@ -111,7 +111,7 @@ impl Operation for BackupList {
     type Report = Vec<BackupRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { folder, at, check, others }: Args) -> Result<Vec<BackupRow>> {
-        let folder = choose_folder(ctx, folder)?;
+        let folder = choose_dir(ctx, folder)?;
         if others && at.is_some() {
             let help = "leave out `--at`: copying may have changed the times of other snapshots";
             return Err(BadArgument::invalid("others", "cannot be combined with `--at`", help).into());
@@ -183,9 +183,9 @@ async fn add_chains(
     }
     let mut chains = ChainListing::read(&ctx.open_location(folder)?).await?;
     if check {
-        let is_sound =
+        let is_valid =
             |base: &ChainBase| rows.iter().any(|row| row.path.ends_with(&base.backup) && row.error.is_none());
-        for error in chains.drop_damaged(ctx, is_sound).await? {
+        for error in chains.drop_damaged(ctx, is_valid).await? {
             ctx.send_event(&OperationEvent::Warning { message: error.to_single_line() });
         }
     }
@@ -241,7 +241,7 @@ fn is_in_future(backup: &BackupFile, now: DateTime<Utc>) -> bool {
 
 /// Returns true if a backup no longer exists. After an error, it counts as existing.
 pub(super) async fn is_backup_gone(ctx: &CallContext<'_>, path: &Path) -> bool {
-    if is_store_address(path) {
+    if is_bucket_url(path) {
         matches!(ctx.run_cancellable(find_object(ctx, path)).await, Ok(None))
     } else {
         is_gone(path)
@@ -283,7 +283,7 @@ async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupF
         (figures.hash, figures.keys) == (note.hash, note.total_keys)
     };
     let wrong = match &checked.figures {
-        _ if !checked.is_sound() => Some("it is damaged; run `snapshot verify` for details"),
+        _ if !checked.is_valid() => Some("it is damaged; run `snapshot verify` for details"),
         Some(figures) if matches_note(figures) => None,
         _ => Some("it is valid, but does not match its note"),
     };
@@ -326,12 +326,12 @@ pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem }: &In
 async fn find_others(
     ctx: &CallContext<'_>,
     folder: &Path,
-    contents: &FolderContents,
+    contents: &DirContents,
     limit: usize,
 ) -> Result<Vec<BackupRow>> {
     let is_other =
         |path: &PathBuf| !has_backup_name(path) && contents.backups.iter().all(|backup| backup.path != *path);
-    if !is_store_address(folder) {
+    if !is_bucket_url(folder) {
         return Ok(find_snapshots(folder).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
     }
     let objects = find_snapshot_objects(ctx, folder).await?.into_iter().filter(|(path, _)| is_other(path));
@@ -346,7 +346,7 @@ async fn find_others(
 }
 
 /// Warns if a folder has only snapshots of other tools, with the name of the newest one.
-async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &FolderContents) {
+async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &DirContents) {
     if contents.backups.is_empty()
         && let Ok([snapshot]) = find_others(ctx, folder, contents, 1).await.as_deref()
     {
@@ -363,7 +363,7 @@ async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &Folde
 async fn list_others(
     ctx: &CallContext<'_>,
     folder: &Path,
-    contents: &FolderContents,
+    contents: &DirContents,
     checks: bool,
 ) -> Result<Vec<BackupRow>> {
     let mut rows = Vec::new();
@@ -393,7 +393,7 @@ fn build_unread_row(path: &Path) -> BackupRow {
 /// Builds a row from the parts of a file that are quick to read.
 async fn read_quick_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
     let path = Path::new(&unread.path);
-    if is_store_address(path) || ArchiveKind::detect_format(path).is_some() {
+    if is_bucket_url(path) || ArchiveKind::detect_format(path).is_some() {
         return Ok(unread);
     }
     let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
@@ -403,12 +403,12 @@ async fn read_quick_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Back
 
 async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
     let checked = file_source::read_file(ctx, "folder", unread.path.as_ref(), check_file).await?;
-    let is_sound = checked.is_sound();
+    let is_valid = checked.is_valid();
     let applied = &checked.records.applied;
     Ok(BackupRow {
         revision: Some(Revision(checked.span.newest_revision())),
-        verified: is_sound,
-        error: (!is_sound).then(|| "it is damaged; run `snapshot verify` for details".to_owned()),
+        verified: is_valid,
+        error: (!is_valid).then(|| "it is damaged; run `snapshot verify` for details".to_owned()),
         total_keys: checked.figures.as_ref().and_then(|figures| figures.keys.try_into().ok()),
         raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
         version: Some(escape_word(applied.detect_storage_version())),

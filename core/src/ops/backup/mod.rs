@@ -22,16 +22,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::caller_dirs::{CallerDirs, is_store_address};
+use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::change::actions::save_snapshot::list_saved_snapshots;
-use crate::change::judge::facts::{RestorableTimes, SoundBackup};
-use crate::context::{CallContext, PastMoment};
+use crate::change::diagnosis::facts::{RecoveryWindow, ValidBackup};
+use crate::context::{CallContext, PointInTime};
 use crate::error::{ErrorInfo, Result};
 use crate::event::OperationEvent;
 use crate::id::{ClusterId, Revision};
 use crate::line_file::LineFile;
 use crate::units::{ElapsedTime, UtcTimestamp};
-use folder::{BackupFile, FolderContents, has_backup_name, note_path, read_backups};
+use folder::{BackupFile, DirContents, has_backup_name, note_path, read_backups};
 
 /// The time for which a hint waits for a store.
 const HINT_TIME: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ const HINT_TIME: Duration = Duration::from_secs(3);
 const CHECK_TIME: Duration = Duration::from_secs(20);
 
 /// Reads the backups for a caller that has other work to do.
-async fn read_backups_within(ctx: &CallContext<'_>, address: &Path, time: Duration) -> Result<FolderContents> {
+async fn read_backups_within(ctx: &CallContext<'_>, address: &Path, time: Duration) -> Result<DirContents> {
     let read = tokio::time::timeout(time, ctx.run_cancellable(read_backups(ctx, address))).await;
     read.map_err(|_| ListingTimedOut { address: address.to_owned(), time: time.into() })?
 }
@@ -53,19 +53,19 @@ struct ListingTimedOut {
     time: ElapsedTime,
 }
 
-fn folders_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+fn dirs_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.backups.txt"))
 }
 
-fn read_folders(dirs: &CallerDirs, cluster: ClusterId) -> Vec<PathBuf> {
-    folders_file(dirs, cluster).read_lines(|line| Some(line.into()))
+fn read_dirs(dirs: &CallerDirs, cluster: ClusterId) -> Vec<PathBuf> {
+    dirs_file(dirs, cluster).read_lines(|line| Some(line.into()))
 }
 
 /// Records a folder with backups of a cluster. Write errors are ignored, because only messages need it.
-fn record_folder(dirs: &CallerDirs, cluster: ClusterId, folder: &Path) {
+fn record_dir(dirs: &CallerDirs, cluster: ClusterId, folder: &Path) {
     let Some(name) = folder.to_str().filter(|name| !name.contains('\n')) else { return };
-    if !read_folders(dirs, cluster).iter().any(|known| known == folder) {
-        folders_file(dirs, cluster).append_line(name);
+    if !read_dirs(dirs, cluster).iter().any(|known| known == folder) {
+        dirs_file(dirs, cluster).append_line(name);
     }
 }
 
@@ -92,7 +92,7 @@ fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<Pat
 
 /// Lists the valid backups of a cluster, each with its time.
 async fn list_backups(ctx: &CallContext<'_>, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
-    let (dirs, folders) = (ctx.caller_dirs(), read_folders(ctx.caller_dirs(), cluster));
+    let (dirs, folders) = (ctx.caller_dirs(), read_dirs(ctx.caller_dirs(), cluster));
     let backups = join_all(folders.iter().map(|folder| read_backups_within(ctx, folder, HINT_TIME)))
         .await
         .into_iter()
@@ -114,15 +114,14 @@ pub(crate) struct BackupLineage {
 
 /// Looks up a file by its note, and a past second by its chain. It returns none for files that `backup run` did not save.
 pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<BackupLineage> {
-    if let Some(PastMoment { cluster_id, time, newest: (revision, seen), .. }) = ctx.find_moment(file) {
+    if let Some(PointInTime { cluster_id, time, newest: (revision, seen), .. }) = ctx.find_point_in_time(file) {
         return Some(BackupLineage { cluster_id, time, newest: (file.to_owned(), seen, revision) });
     }
     // A link with another name, such as `latest.db`, has no note.
-    let file =
-        if has_backup_name(file) || is_store_address(file) { file.to_owned() } else { file.canonicalize().ok()? };
+    let file = if has_backup_name(file) || is_bucket_url(file) { file.to_owned() } else { file.canonicalize().ok()? };
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let all = ctx.run_cancellable(read_backups(ctx, folder)).await.inspect_err(|error| {
-        if is_store_address(folder) && !ctx.cancel_token().is_cancelled() {
+        if is_bucket_url(folder) && !ctx.cancel_token().is_cancelled() {
             let message = format!(
                 "the cluster and the newer backups of {} are unknown: {}",
                 file.display(),
@@ -151,11 +150,11 @@ fn find_lineage(all: &[BackupFile], file: &Path) -> Option<BackupLineage> {
 ///
 /// # Errors
 /// The folder cannot be read.
-pub(crate) async fn list_sound_backups(
+pub(crate) async fn list_valid_backups(
     ctx: &CallContext<'_>,
     folder: &Path,
     cluster: ClusterId,
-) -> Result<Vec<SoundBackup>> {
+) -> Result<Vec<ValidBackup>> {
     Ok(select_sound_backups(&read_backups_within(ctx, folder, CHECK_TIME).await?.backups, cluster, chrono::Utc::now()))
 }
 
@@ -163,17 +162,17 @@ pub(crate) async fn list_sound_backups(
 ///
 /// # Errors
 /// The folder cannot be read.
-pub(crate) async fn read_restorable_times(
+pub(crate) async fn read_recovery_window(
     ctx: &CallContext<'_>,
     folder: &Path,
     cluster: ClusterId,
-) -> Result<Option<RestorableTimes>> {
+) -> Result<Option<RecoveryWindow>> {
     let location = ctx.open_location(folder)?;
     let read = tokio::time::timeout(CHECK_TIME, ctx.run_cancellable(chain::ChainListing::read(&location))).await;
     let listing = read.map_err(|_| ListingTimedOut { address: folder.to_owned(), time: CHECK_TIME.into() })??;
     let times = listing.summarize_cluster(cluster);
     // A restored cluster has a new ID, so a follower that has not come back shows only by the chain of the old one.
-    let none = RestorableTimes { spans: Vec::new(), was_stopped: false, listed: UtcTimestamp::now() };
+    let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: UtcTimestamp::now() };
     let is_current = |other: &ClusterId| listing.summarize_cluster(*other).is_some_and(|times| times.is_current());
     let others = listing.list_clusters();
     Ok(times.or((!others.is_empty() && !others.iter().any(is_current)).then_some(none)))
@@ -183,14 +182,14 @@ fn select_sound_backups(
     all: &[BackupFile],
     cluster: ClusterId,
     now: chrono::DateTime<chrono::Utc>,
-) -> Vec<SoundBackup> {
+) -> Vec<ValidBackup> {
     // A backup with a time in the future comes from a wrong clock, so its age is unknown.
     let latest = now + chrono::Duration::minutes(1);
-    let is_sound = |note: &folder::BackupNote| note.verified && note.time <= latest;
-    let sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_sound(&backup.note));
+    let is_valid = |note: &folder::BackupMetadata| note.verified && note.time <= latest;
+    let sound = all.iter().filter(|backup| backup.note.cluster_id == cluster && is_valid(&backup.note));
     let describe = |backup: &folder::BackupFile| {
         let time = UtcTimestamp(backup.note.time.timestamp_nanos_opt()?);
-        Some(SoundBackup { path: backup.path.to_string_lossy().into_owned(), time, revision: backup.note.revision })
+        Some(ValidBackup { path: backup.path.to_string_lossy().into_owned(), time, revision: backup.note.revision })
     };
     sound.filter_map(describe).collect()
 }
@@ -200,7 +199,7 @@ mod tests {
     use chrono::Utc;
 
     use super::*;
-    use crate::ops::backup::folder::{BackupNote, write_note};
+    use crate::ops::backup::folder::{BackupMetadata, write_note};
 
     #[test]
     fn backup_from_before_the_time_is_preferred() {
@@ -211,13 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_recorded_once() {
+    fn dirs_are_recorded_once() {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         for folder in ["/a", "/b c", "/a"] {
-            record_folder(&dirs, ClusterId(1), folder.as_ref());
+            record_dir(&dirs, ClusterId(1), folder.as_ref());
         }
-        assert_eq!(read_folders(&dirs, ClusterId(1)), [PathBuf::from("/a"), PathBuf::from("/b c")]);
+        assert_eq!(read_dirs(&dirs, ClusterId(1)), [PathBuf::from("/a"), PathBuf::from("/b c")]);
     }
 
     #[tokio::test]
@@ -226,7 +225,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [file, latest] = ["abc-20261127T123001Z.db", "latest.db"].map(|name| folder.path().join(name));
         std::fs::write(&file, b"").unwrap();
-        write_note(&file, &BackupNote::for_planned_backup(ClusterId(0xabc), Utc::now())).unwrap();
+        write_note(&file, &BackupMetadata::for_planned_backup(ClusterId(0xabc), Utc::now())).unwrap();
         std::os::unix::fs::symlink(file.file_name().unwrap(), &latest).unwrap();
         let dirs = CallerDirs::from_env(folder.path().to_owned(), |_| None);
         let ctx = CallContext::without_cluster(&dirs, &|_| {}, &Default::default());

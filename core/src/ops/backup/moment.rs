@@ -8,11 +8,11 @@ use std::fs::File;
 
 use super::chain::{ChainListing, ChainRoute, FetchedSegments};
 use crate::args::from_value;
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::change::engine::journal::list_runs;
 use crate::codes;
-use crate::context::PastMoment;
-use crate::data_source::{DbFile, name_moment, split_moment};
+use crate::context::PointInTime;
+use crate::data_source::{DbFile, name_point_in_time, split_point_in_time};
 use crate::file::{FileWriteError, check_free_space};
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore};
@@ -54,7 +54,7 @@ pub(crate) async fn open_moments(
     ctx: &CallContext<'_>,
     args: &mut Record,
 ) -> Result<Option<DbFile>> {
-    let Some(first) = entry.card.read_at.first() else { return Ok(None) };
+    let Some(first) = entry.spec.read_at.first() else { return Ok(None) };
     if let Some(identity) = args.get("identity").and_then(Value::as_text).filter(|path| !path.is_empty()) {
         ctx.identity.get_or_init(|| ctx.caller_dirs().absolute_path(identity));
     }
@@ -62,7 +62,7 @@ pub(crate) async fn open_moments(
         "db" => Some((*name, ctx.file.as_ref()?.path.clone())),
         name => Some((name, ctx.caller_dirs().absolute_path(args.get(name)?.as_text()?))),
     };
-    let mut paths: Vec<_> = entry.card.read_at.iter().filter_map(find_path).collect();
+    let mut paths: Vec<_> = entry.spec.read_at.iter().filter_map(find_path).collect();
     let given = args.get(AT).filter(|at| **at != Value::Null).cloned();
     if let Some(given) = given {
         let time = from_value(given.clone()).map_err(|bad| bad.for_argument(AT))?;
@@ -70,14 +70,14 @@ pub(crate) async fn open_moments(
             // The operation refuses both.
             return Ok(None);
         }
-        let chosen = paths.iter().position(|(_, path)| is_folder(path)).unwrap_or(0);
+        let chosen = paths.iter().position(|(_, path)| is_directory(path)).unwrap_or(0);
         match paths.get_mut(chosen) {
-            Some((_, path)) if split_moment(path).is_some() => {
+            Some((_, path)) if split_point_in_time(path).is_some() => {
                 let problem = format!("cannot be combined with the time in {}", path.display());
                 return Err(BadArgument::invalid(AT, problem, "give the time once").into());
             }
             Some((_, path)) => {
-                *path = find_resumed(ctx, args, path, (time, &given)).unwrap_or_else(|| name_moment(path, time));
+                *path = find_resumed(ctx, args, path, (time, &given)).unwrap_or_else(|| name_point_in_time(path, time));
             }
             None => match open_from_profile(entry, ctx, time).await? {
                 Some(path) => paths.push((first, path)),
@@ -88,9 +88,9 @@ pub(crate) async fn open_moments(
     }
     let mut file = None;
     for (argument, path) in paths {
-        let Some((address, time)) = split_moment(&path) else { continue };
-        let name = name_moment(&address, time);
-        if ctx.find_moment(&name).is_none() {
+        let Some((address, time)) = split_point_in_time(&path) else { continue };
+        let name = name_point_in_time(&address, time);
+        if ctx.find_point_in_time(&name).is_none() {
             repeat_if_moved(async || {
                 let (chains, route) = find_route(ctx, &address, PastLimit::Time(time)).await?;
                 open_route(ctx, &chains, &route, (&name, time)).await
@@ -121,8 +121,8 @@ pub(super) async fn repeat_if_moved<T>(work: impl AsyncFn() -> Result<T>) -> Res
 }
 
 /// Tells a folder from a backup. In a store, only the name shows that.
-pub(crate) fn is_folder(address: &Path) -> bool {
-    match is_store_address(address) {
+pub(crate) fn is_directory(address: &Path) -> bool {
+    match is_bucket_url(address) {
         true => !address.extension().is_some_and(|end| ["db", "age", "gz", "zst", "zip"].iter().any(|it| end == *it)),
         false => address.is_dir(),
     }
@@ -140,7 +140,7 @@ fn find_resumed(
     let mut runs = list_runs(&ctx.caller_dirs().state).into_iter().map(|run| run.resume_args);
     let first = runs.find(|first| first.get("initial_cluster_token").and_then(|it| it.as_str()) == Some(token))?;
     let pinned = PathBuf::from(first.get("file")?.as_str()?);
-    let (base, before) = split_moment(&pinned)?;
+    let (base, before) = split_point_in_time(&pinned)?;
     let is_time_of_day = crate::value::parse_time(given).is_none() && time.0.saturating_sub(before.0) % DAY == 0;
     let is_same = before == time || is_time_of_day || parse_elapsed(given).is_some();
     (is_same && base.starts_with(address)).then_some(pinned)
@@ -176,15 +176,15 @@ async fn open_from_profile(
     time: UtcTimestamp,
 ) -> Result<Option<PathBuf>> {
     let has_own = entry.has_own_at();
-    let is_on_cluster = entry.card.target == OperationTarget::ClusterOrFile;
+    let is_on_cluster = entry.spec.target == OperationTarget::ClusterOrFile;
     // `hash` compares the members, which no backup can.
-    let chains = if entry.card.name == "hash" { None } else { list_profile_chains(ctx).await };
+    let chains = if entry.spec.name == "hash" { None } else { list_profile_chains(ctx).await };
     let Some((address, chains, cluster)) = chains else {
         let help = "pass the folder of `backup follow` as `--db`, or set `backups` in the profile";
         let refusal = BadArgument::invalid(AT, "needs the backups of a followed cluster", help);
         return if is_on_cluster && !has_own { Err(refusal.into()) } else { Ok(None) };
     };
-    let (name, limit) = (name_moment(&address, time), PastLimit::Time(time));
+    let (name, limit) = (name_point_in_time(&address, time), PastLimit::Time(time));
     let listed = std::cell::Cell::new(Some(chains));
     let open = async || {
         let chains = match listed.take() {
@@ -209,11 +209,11 @@ async fn open_from_profile(
 /// # Errors
 /// The folder or store cannot be read.
 async fn list_chains(ctx: &CallContext<'_>, address: &Path) -> Result<(ChainListing, Option<String>)> {
-    if !is_store_address(address) {
+    if !is_bucket_url(address) {
         let unreadable = |source| StorageError::new(FileLocation::for_file(address), StorageFileError::Read(source));
         address.metadata().map_err(unreadable)?;
     }
-    let Some((folder, name)) = address.parent().zip(address.file_name()).filter(|_| !is_folder(address)) else {
+    let Some((folder, name)) = address.parent().zip(address.file_name()).filter(|_| !is_directory(address)) else {
         return Ok((ChainListing::read_with_unsent(ctx, address).await?, None));
     };
     Ok((ChainListing::read_with_unsent(ctx, folder).await?, Some(name.to_string_lossy().into_owned())))
@@ -331,9 +331,9 @@ async fn open_route(
     // A cluster that was restored has another ID, and its clients are the same.
     let highest = chains.list_clusters().into_iter().filter_map(|cluster| chains.highest_revision(cluster)).max();
     let last_time = chains.spans.iter().map(|span| span.to).max();
-    ctx.unpacked.add_moment(PastMoment {
+    ctx.unpacked.add_point_in_time(PointInTime {
         file,
-        pinned: name_moment(&route.base_address, time),
+        pinned: name_point_in_time(&route.base_address, time),
         cluster_id: route.cluster_id,
         time,
         revision: Revision(snapshot.revision),
@@ -419,12 +419,13 @@ fn list_losses(snapshot: &PastSnapshot, base: &ClusterRecords, base_time: UtcTim
 
 /// Describes the second that a name stands for, in UTC and in local time.
 pub(crate) fn describe_moment(name: &Path) -> Option<String> {
-    split_moment(name).map(|(address, time)| format!("{} at {}", address.display(), format_with_local_time(time.0)))
+    split_point_in_time(name)
+        .map(|(address, time)| format!("{} at {}", address.display(), format_with_local_time(time.0)))
 }
 
 /// Says what a restore is about to lose, if its snapshot is a past second.
 pub(crate) fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) {
-    for message in ctx.find_moment(file).map(|moment| moment.losses).unwrap_or_default() {
+    for message in ctx.find_point_in_time(file).map(|moment| moment.losses).unwrap_or_default() {
         ctx.send_event(&OperationEvent::Warning { message });
     }
 }

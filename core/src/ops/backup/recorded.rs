@@ -2,9 +2,9 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::folder::{BackupFile, BackupNote, FolderContents, read_backups};
+use super::folder::{BackupFile, BackupMetadata, DirContents, read_backups};
 use super::select_sound_backups;
-use crate::change::judge::facts::BackupFacts;
+use crate::change::diagnosis::facts::BackupFacts;
 use crate::change::replay::{Recording, Replay};
 use crate::context::NotRecorded;
 use crate::ops::prelude::*;
@@ -20,7 +20,7 @@ pub(crate) async fn record_backups(ctx: &CallContext<'_>, recording: &mut Record
 
 impl Replay {
     /// Returns the folder that was recorded, unless another one is given.
-    pub(crate) fn choose_backup_folder(&self, given: Option<&Path>) -> Result<PathBuf> {
+    pub(crate) fn choose_backup_dir(&self, given: Option<&Path>) -> Result<PathBuf> {
         let help = "record the folder too: name it as `backups` in the profile, or use `record FILE --backups FOLDER`";
         let folder: PathBuf = self.recall(FOLDER).map_err(|error| error.with_help(help))?;
         match given.filter(|given| *given != folder) {
@@ -34,24 +34,24 @@ impl Replay {
     }
 
     /// Returns the backups, and the time of the replay.
-    pub(super) fn read_backups(&self) -> Result<(FolderContents, DateTime<Utc>)> {
+    pub(super) fn read_backups(&self) -> Result<(DirContents, DateTime<Utc>)> {
         Ok((self.recall(CONTENTS)?, DateTime::from_timestamp_nanos(self.now().0)))
     }
 
     /// Replaces the backups, also those that `doctor` sees.
-    pub(super) fn replace_backups(&self, folder: &Path, contents: &FolderContents, now: DateTime<Utc>) {
+    pub(super) fn replace_backups(&self, folder: &Path, contents: &DirContents, now: DateTime<Utc>) {
         let mut recording = self.lock();
         let sound = select_sound_backups(&contents.backups, recording.facts.view.cluster_id, now);
-        let restorable = recording.facts.backups.find_restorable().cloned();
+        let restorable = recording.facts.backups.find_recovery_window().cloned();
         recording.facts.backups =
-            BackupFacts::Listed { folder: folder.to_string_lossy().into_owned(), sound, restorable };
+            BackupFacts::Listed { location: folder.to_string_lossy().into_owned(), valid: sound, restorable };
         recording.store(CONTENTS, Ok(contents));
     }
 
     /// Returns a backup as the cluster would save it at a time.
     pub(super) fn predict_backup(&self, folder: &Path, time: DateTime<Utc>) -> BackupFile {
         let view = self.lock().facts.view.clone();
-        let mut note = BackupNote::for_planned_backup(view.cluster_id, time);
+        let mut note = BackupMetadata::for_planned_backup(view.cluster_id, time);
         if let Some((member, status)) = view.members.iter().find_map(|m| Some((&m.member, m.known_status()?))) {
             (note.member_id, note.member, note.etcd) = (member.id, member.name.clone(), status.version.clone());
             (note.revision, note.size) = (view.newest_revision().unwrap_or(status.revision), status.db_size);
@@ -67,7 +67,7 @@ impl Replay {
         if age.to_duration().as_secs() > 100 * 365 * 86_400 {
             return Err(BadArgument::invalid("age", "is over a century", "pass a time such as 3d").into());
         }
-        let (folder, (mut contents, now)) = (self.choose_backup_folder(None)?, self.read_backups()?);
+        let (folder, (mut contents, now)) = (self.choose_backup_dir(None)?, self.read_backups()?);
         let (cluster, wanted) = (self.lock().facts.view.cluster_id, now - TimeDelta::nanoseconds(age.0));
         let newest = select_sound_backups(&contents.backups, cluster, now).first().map(|backup| backup.time.0);
         let shift = newest.map(|time| wanted - DateTime::from_timestamp_nanos(time));

@@ -13,12 +13,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bucket::{self, REQUESTS_AT_ONCE, file_name};
 use super::folder::{
-    BackupFile, BackupFileName, BackupNote, FolderContents, InvalidBackup, has_backup_name, read_backups,
+    BackupFile, BackupFileName, BackupMetadata, DirContents, InvalidBackup, has_backup_name, read_backups,
     read_backups_if_any,
 };
 use super::list::is_backup_gone;
 use super::target::{BackupTarget, CheckedSnapshot};
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::codes;
 use crate::format::diff::{DiffOptions, compare_stores};
 use crate::format::store::open_store;
@@ -107,12 +107,12 @@ impl RetentionOutcome {
 async fn select_for_deletion(
     ctx: &CallContext<'_>,
     location: &Location,
-    contents: FolderContents,
+    contents: DirContents,
     newest: &BackupFile,
     rules: RetentionRules,
     protected: &BTreeSet<String>,
 ) -> Result<RetentionOutcome> {
-    let (FolderContents { backups: mut kept, mut invalid, mut unnoted }, now) = (contents, Utc::now());
+    let (DirContents { backups: mut kept, mut invalid, mut unnoted }, now) = (contents, Utc::now());
     let is_own = |cluster_id| cluster_id == Some(newest.note.cluster_id);
     kept.retain(|backup| is_own(Some(backup.note.cluster_id)));
     invalid.retain(|invalid| is_own(invalid.cluster_id));
@@ -206,7 +206,7 @@ pub(super) fn warn_lost_revisions<'b>(backups: impl Iterator<Item = &'b BackupFi
 
 /// Warns that a folder had no backup of the cluster: its disk or share may not be mounted.
 fn warn_first_backup(folder: &Path) -> OperationEvent {
-    let check = if is_store_address(folder) { "the address and the endpoint" } else { "that the disk is mounted" };
+    let check = if is_bucket_url(folder) { "the address and the endpoint" } else { "that the disk is mounted" };
     let message =
         format!("{} had no backup of this cluster before. If you expected some, check {check}", folder.display());
     OperationEvent::Warning { message }
@@ -264,7 +264,7 @@ impl RetentionRules {
         let mut kept: BTreeSet<usize> = verified().take(self.last).map(|(at, _)| at).collect();
         // Damaged backups do not count. The newest one is kept for analysis, while it is among the latest.
         kept.extend(past().take(self.last.max(1)).find(|(_, backup)| !backup.note.verified).map(|(at, _)| at));
-        let mut keep_periods = |count: usize, period: &dyn Fn(&BackupNote) -> (i32, u32)| {
+        let mut keep_periods = |count: usize, period: &dyn Fn(&BackupMetadata) -> (i32, u32)| {
             let mut highest = BTreeMap::new();
             for (at, BackupFile { note, .. }) in verified() {
                 let period = period(note);
@@ -322,7 +322,7 @@ const OTHER_HISTORY: &str = "its history differs from that of the new backup. It
 const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
 
 async fn has_diverged(ctx: &CallContext<'_>, new: &CheckedSnapshot, old: &BackupFile) -> Result<bool> {
-    let is_out_of_reach = old.note.is_encrypted() || is_store_address(&old.path);
+    let is_out_of_reach = old.note.is_encrypted() || is_bucket_url(&old.path);
     if let Some(history) = old.note.history.clone().filter(|_| is_out_of_reach) {
         return file_source::read_file(ctx, "folder", new.path(), move |new| Ok(!history.is_continued_by(new)?)).await;
     }
@@ -344,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_backup_in_a_folder_is_a_warning() {
+    fn first_backup_in_a_directory_is_a_warning() {
         assert!(warn_first_backup("/mnt/nas/etcd".as_ref()).to_line().starts_with("warning: /mnt/nas/etcd "));
     }
 
@@ -359,7 +359,7 @@ mod tests {
     fn backup(name: &str, time: DateTime<Utc>, verified: bool) -> BackupFile {
         BackupFile {
             path: format!("/b/{name}.db").into(),
-            note: BackupNote { verified, ..BackupNote::for_planned_backup(ClusterId(1), time) },
+            note: BackupMetadata { verified, ..BackupMetadata::for_planned_backup(ClusterId(1), time) },
         }
     }
 
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_from_before_a_data_loss_is_kept_without_growing_the_folder() {
+    fn backup_from_before_a_data_loss_is_kept_without_growing_the_directory() {
         let (last, daily) = (RetentionRules { last: 2, ..NONE }, RetentionRules { daily: 2, ..NONE });
         // The cluster is wiped after revision 5000, and starts again with the same ID.
         let wiped = |hours: i64| [4000, 5000].into_iter().chain((0..hours).map(|hour| hour * 10));

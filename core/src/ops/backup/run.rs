@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chrono::Utc;
 
 use super::attempts::record_attempt;
-use super::folder::{BackupFile, BackupFolderError, BackupNote, choose_folder, has_backup_name};
+use super::folder::{BackupFile, BackupFolderError, BackupMetadata, choose_dir, has_backup_name};
 use super::list::{BackupRow, build_invalid_row, build_row};
 use super::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
@@ -83,7 +83,7 @@ record! {
 pub(crate) struct BackupRun;
 
 impl Operation for BackupRun {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "backup run",
         summary: "Save a verified snapshot to a folder or S3 and delete expired ones.",
         details: "The file name has the cluster ID and the time. A JSON file with the same name describes the backup. Older backups are \
@@ -97,7 +97,7 @@ impl Operation for BackupRun {
                   backup counts when its JSON file is there; none is deleted under object lock, or while the clocks differ by over five \
                   minutes. If one place of several fails, the others get the backup, and the command fails.",
         search: &["snapshot", "retention", "prune", "rotate", "schedule", "cron", "s3", "bucket", "encrypt", "age"],
-        many: on_many(ClusterPace::FewAtOnce, &["folder", "also"]),
+        many: on_multiple_clusters(ClusterPace::FewAtOnce, &["folder", "also"]),
         examples: &[
             example!(
                 "Save a backup, and keep one for each of the last 7 days",
@@ -127,14 +127,14 @@ impl Operation for BackupRun {
             args.keep_weekly,
             args.keep_monthly,
         ])?;
-        let folder = choose_folder(ctx, args.folder.clone())?;
+        let folder = choose_dir(ctx, args.folder.clone())?;
         if let Some(replay) = ctx.replay() {
             let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
             return replay_run(replay, &folder, rules, args.dry_run);
         }
-        let (places, recipients) = (list_places(ctx, folder, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
-        let attempted = places.first().filter(|_| !args.dry_run);
+        let (dirs, recipients) = (list_places(ctx, folder, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let attempted = dirs.first().filter(|_| !args.dry_run);
         let record =
             |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it, error));
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
@@ -142,8 +142,8 @@ impl Operation for BackupRun {
         record_revision(ctx.caller_dirs(), &view);
         let job = BackupJob { view: &view, member: args.member.as_ref(), rules, recipients };
         let (saved, outcomes) = match args.dry_run {
-            true => (Vec::new(), job.plan(ctx, &places).await?),
-            false => job.save(ctx, &places).await.inspect_err(|error| record(Some(error)))?,
+            true => (Vec::new(), job.plan(ctx, &dirs).await?),
+            false => job.save(ctx, &dirs).await.inspect_err(|error| record(Some(error)))?,
         };
         record(None);
         let kept = outcomes
@@ -167,13 +167,13 @@ impl Operation for BackupRun {
 
 /// Returns the folder and the places of its copies, each once.
 fn list_places(ctx: &CallContext<'_>, folder: PathBuf, also: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut places = vec![folder];
+    let mut dirs = vec![folder];
     for place in if also.is_empty() { &ctx.require_settings()?.backups_also } else { also } {
-        if !places.contains(place) {
-            places.push(place.clone());
+        if !dirs.contains(place) {
+            dirs.push(place.clone());
         }
     }
-    Ok(places)
+    Ok(dirs)
 }
 
 /// The settings that all places of a run share.
@@ -192,9 +192,9 @@ struct SavedBackups {
 }
 
 impl BackupJob<'_> {
-    async fn plan(&self, ctx: &CallContext<'_>, places: &[PathBuf]) -> Result<Vec<RetentionOutcome>> {
+    async fn plan(&self, ctx: &CallContext<'_>, dirs: &[PathBuf]) -> Result<Vec<RetentionOutcome>> {
         let (planned, mut outcomes) = (plan_backup(self.view, self.member)?, Vec::new());
-        for place in places {
+        for place in dirs {
             let protected = ctx.run_cancellable(self.list_protected(ctx, place)).await?;
             outcomes.push(ctx.run_cancellable(plan_rules(ctx, place, &planned, self.rules, &protected)).await?);
         }
@@ -202,17 +202,13 @@ impl BackupJob<'_> {
     }
 
     /// Saves the backup in each place. A place that fails does not keep it from the others.
-    async fn save(
-        &self,
-        ctx: &CallContext<'_>,
-        places: &[PathBuf],
-    ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
-        if places.len() > 1 {
+    async fn save(&self, ctx: &CallContext<'_>, dirs: &[PathBuf]) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
+        if dirs.len() > 1 {
             // Otherwise each place would report that no member can send a snapshot.
             choose_member(self.view, self.member, None)?;
         }
         let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
-        for (number, place) in places.iter().enumerate() {
+        for (number, place) in dirs.iter().enumerate() {
             match self.save_in(ctx, place, &mut saved).await {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
@@ -255,7 +251,7 @@ impl BackupJob<'_> {
         if backup.note.verified {
             outcome
         } else {
-            Err(BackupFolderError::SnapshotDamaged { path: backup.path }.into())
+            Err(BackupFolderError::SnapshotCorrupt { path: backup.path }.into())
         }
     }
 
@@ -332,9 +328,9 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
         Some(member) => view.select_member(member)?.known_status().map(|status| status.revision),
         None => view.newest_revision(),
     };
-    let nothing = BackupNote::for_planned_backup(view.cluster_id, Utc::now());
+    let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
     Ok(BackupFile {
         path: PathBuf::new(),
-        note: BackupNote { revision: revision.unwrap_or(nothing.revision), ..nothing },
+        note: BackupMetadata { revision: revision.unwrap_or(nothing.revision), ..nothing },
     })
 }

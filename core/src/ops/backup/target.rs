@@ -15,7 +15,7 @@ use futures_util::future::{join, try_join};
 
 use super::bucket::file_name;
 use super::folder::{
-    BackupFile, BackupFileName, BackupFolderError, BackupFolderLock, BackupNote, PendingBackup, choose_tagged_name,
+    BackupFile, BackupFileName, BackupFolderError, BackupFolderLock, BackupMetadata, PendingBackup, choose_tagged_name,
     is_gone, note_path,
 };
 use crate::change::actions::save_snapshot::save_from_member;
@@ -101,7 +101,7 @@ pub(super) async fn read_in_little_memory<T: Send + 'static>(
 
 /// A local file with the note that describes it.
 pub(crate) struct CheckedSnapshot {
-    pub(crate) note: BackupNote,
+    pub(crate) note: BackupMetadata,
     path: PathBuf,
     /// The backup whose name its copies take, as far as they can.
     pub(super) origin: Option<PathBuf>,
@@ -113,7 +113,7 @@ impl CheckedSnapshot {
     ///
     /// # Errors
     /// The file cannot be read. Damage is no error: the note says it.
-    pub(crate) async fn check(ctx: &CallContext<'_>, path: &Path, origin: BackupNote) -> Result<Self> {
+    pub(crate) async fn check(ctx: &CallContext<'_>, path: &Path, origin: BackupMetadata) -> Result<Self> {
         let checked = read_in_little_memory(ctx, path, |image| Ok(check_file(image)?)).await?;
         let size = path.metadata().map_err(|source| BackupFolderError::from_io("read", path, source))?.len();
         let (revision, hash, total_keys) = match &checked.figures {
@@ -121,14 +121,14 @@ impl CheckedSnapshot {
             Some(figures) => (Revision(checked.span.newest_revision()), figures.hash, figures.keys),
             None => (origin.revision, 0, 0),
         };
-        let note = BackupNote {
+        let note = BackupMetadata {
             version: escape_word(checked.records.applied.detect_storage_version()),
             revision,
             raft_index: checked.records.applied.consistent_index,
             size: ByteSize::new(size).0,
             hash,
             total_keys,
-            verified: checked.is_sound() && checked.figures.is_some(),
+            verified: checked.is_valid() && checked.figures.is_some(),
             sha256: checked.file_sha256,
             plain_sha256: None,
             history: None,
@@ -180,12 +180,12 @@ impl BackupTarget {
     ) -> Result<Self> {
         crate::allocator::return_freed_memory();
         let location = ctx.open_location(address)?;
-        let lock = if location.is_remote() { None } else { Some(lock_folder(ctx, address, cluster_id)?) };
+        let lock = if location.is_remote() { None } else { Some(lock_dir(ctx, address, cluster_id)?) };
         Ok(BackupTarget { address: address.to_owned(), location, lock, cluster_id, recipients: recipients.clone() })
     }
 
     /// Returns the lock, if later runs can read the backups here in place.
-    fn find_plain_folder(&self) -> Option<&BackupFolderLock> {
+    fn find_plain_dir(&self) -> Option<&BackupFolderLock> {
         self.lock.as_ref().filter(|_| self.recipients.is_empty())
     }
 
@@ -199,11 +199,11 @@ impl BackupTarget {
         view: &ClusterView,
         member: Option<&MemberRef>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let (backup, snapshot) = match self.find_plain_folder() {
+        let (backup, snapshot) = match self.find_plain_dir() {
             Some(lock) => ctx.run_cancellable(save_in_place(ctx, view, member, lock)).await?,
             None => self.save_and_send(ctx, view, member).await?,
         };
-        super::record_folder(ctx.caller_dirs(), self.cluster_id, &self.address);
+        super::record_dir(ctx.caller_dirs(), self.cluster_id, &self.address);
         let origin = Some(backup.path.clone());
         Ok((backup, CheckedSnapshot { origin, ..snapshot }))
     }
@@ -223,8 +223,8 @@ impl BackupTarget {
             let _ = finished.send(());
             let (checked, history) = join(CheckedSnapshot::check(ctx, &path, origin), read_history(ctx, &path)).await;
             match checked?.note {
-                note if note.verified => Ok(BackupNote { history: Some(history?), ..note }),
-                note => Err(BackupTargetError::SnapshotDamaged { member: note.member }.into()),
+                note if note.verified => Ok(BackupMetadata { history: Some(history?), ..note }),
+                note => Err(BackupTargetError::SnapshotCorrupt { member: note.member }.into()),
             }
         };
         let name = self.reserve_name(Utc::now(), None, !self.recipients.is_empty())?;
@@ -239,7 +239,7 @@ impl BackupTarget {
     pub(crate) async fn add_snapshot(&self, ctx: &CallContext<'_>, snapshot: &CheckedSnapshot) -> Result<BackupFile> {
         let CheckedSnapshot { note, path, origin, .. } = snapshot;
         if !note.verified {
-            return Err(BackupTargetError::SnapshotDamaged { member: note.member.clone() }.into());
+            return Err(BackupTargetError::SnapshotCorrupt { member: note.member.clone() }.into());
         }
         let no_keys = Recipients::default();
         let recipients = if note.is_encrypted() { &no_keys } else { &self.recipients };
@@ -253,13 +253,13 @@ impl BackupTarget {
         let (finished, is_finished): (Sender<()>, _) = std::sync::mpsc::channel();
         let describe = async {
             let _ = finished.send(());
-            let lacks_history = note.history.is_none() && !note.is_encrypted() && self.find_plain_folder().is_none();
+            let lacks_history = note.history.is_none() && !note.is_encrypted() && self.find_plain_dir().is_none();
             // A file that cannot be read is reported by its SHA-256.
             let history = if lacks_history { read_history(ctx, path).await.ok() } else { note.history.clone() };
-            Ok(BackupNote { history, ..note.clone() })
+            Ok(BackupMetadata { history, ..note.clone() })
         };
         let (backup, _) = self.send(ctx, name, (path, is_finished), recipients, describe).await?;
-        super::record_folder(ctx.caller_dirs(), self.cluster_id, &self.address);
+        super::record_dir(ctx.caller_dirs(), self.cluster_id, &self.address);
         Ok(backup)
     }
 
@@ -299,8 +299,8 @@ impl BackupTarget {
         name: ReservedName,
         (path, is_finished): (&Path, Receiver<()>),
         recipients: &Recipients,
-        describe: impl Future<Output = Result<BackupNote>>,
-    ) -> Result<(BackupFile, BackupNote)> {
+        describe: impl Future<Output = Result<BackupMetadata>>,
+    ) -> Result<(BackupFile, BackupMetadata)> {
         let file = File::open(path).map_err(|source| BackupFolderError::from_io("read", path, source))?;
         let upload_name = match &name {
             ReservedName::Pending(pending) => file_name(pending.snapshot_path()),
@@ -322,8 +322,8 @@ impl BackupTarget {
         };
         let size = ByteSize::new(ctx.run_cancellable(upload.finish()).await?).0;
         let note = match sums.encrypted {
-            Some(sha256) => BackupNote { size, sha256, plain_sha256: Some(sums.read), ..local.clone() },
-            None => BackupNote { size, ..local.clone() },
+            Some(sha256) => BackupMetadata { size, sha256, plain_sha256: Some(sums.read), ..local.clone() },
+            None => BackupMetadata { size, ..local.clone() },
         };
         let backup = match (name, &self.lock) {
             (ReservedName::Pending(pending), Some(lock)) => pending.commit(lock, note)?,
@@ -333,7 +333,7 @@ impl BackupTarget {
     }
 
     /// Writes the note of a stored snapshot. After an error the note may be there, so the snapshot stays.
-    async fn write_note(&self, name: &str, note: BackupNote) -> Result<BackupFile> {
+    async fn write_note(&self, name: &str, note: BackupMetadata) -> Result<BackupFile> {
         let (path, text) = (self.address.join(name), note.to_text().map_err(Error::internal)?);
         if !self.location.create(&file_name(&note_path(&path)), text.into_bytes()).await? {
             return Err(BackupTargetError::NameTaken { path: note_path(&path) }.into());
@@ -347,7 +347,7 @@ impl BackupTarget {
 }
 
 /// Locks a folder, and removes what killed runs have left.
-fn lock_folder(ctx: &CallContext<'_>, folder: &Path, cluster_id: ClusterId) -> Result<BackupFolderLock> {
+fn lock_dir(ctx: &CallContext<'_>, folder: &Path, cluster_id: ClusterId) -> Result<BackupFolderLock> {
     let lock = BackupFolderLock::acquire(folder, cluster_id)?;
     let warn = |message: String| ctx.send_event(&OperationEvent::Warning { message });
     if !lock.is_locked() {
@@ -387,16 +387,16 @@ async fn receive_snapshot(
     view: &ClusterView,
     file: NewFile,
     member: Option<&MemberRef>,
-) -> Result<BackupNote> {
+) -> Result<BackupMetadata> {
     let saved = save_from_member(ctx, view, file, member).await?;
     let etcd = view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
-    Ok(BackupNote {
+    Ok(BackupMetadata {
         member_id: saved.member_id,
         member: saved.member,
         etcd: escape_word(&etcd.unwrap_or_default()),
         revision: saved.revision,
         // The snapshot may have writes from after the request. A restore to a point in time must not include later data.
-        ..BackupNote::for_planned_backup(view.cluster_id, Utc::now())
+        ..BackupMetadata::for_planned_backup(view.cluster_id, Utc::now())
     })
 }
 
@@ -509,7 +509,7 @@ pub(super) enum BackupTargetError {
     #[error("the snapshot of {member} is damaged, so it was not stored, and no backup was deleted")]
     #[info(code = "backup_unsound")]
     #[help("save a backup from another member with `--member`, and compare the members with `hash`")]
-    SnapshotDamaged { member: String },
+    SnapshotCorrupt { member: String },
     #[error("the file does not have the SHA-256 of its note")]
     #[info(code = "backup_changed")]
     #[help("it was not copied; `backup list --check` shows which backups are damaged")]

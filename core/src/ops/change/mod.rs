@@ -46,7 +46,7 @@ record! {
 pub(crate) struct ChangeList;
 
 impl Operation for ChangeList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "change list",
         summary: "List changes made from this machine, newest first.",
         details: "Every change writes a journal before its first step, and this command reads the journals. Other \
@@ -141,7 +141,7 @@ record! {
 pub(crate) struct ChangeShow;
 
 impl Operation for ChangeShow {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "change show",
         summary: "Show the steps of a change.",
         details: "A step without an outcome was in progress when the program or its machine crashed. Only the \
@@ -196,7 +196,7 @@ args! {
 pub(crate) struct ChangeResume<L>(PhantomData<L>);
 
 impl<L: OperationList> Operation for ChangeResume<L> {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "change resume",
         summary: "Resume an interrupted change.",
         details: "The change is planned again from the current state of the cluster, with its original arguments. \
@@ -237,7 +237,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
         resumed.run_cancellable(Box::pin(open_moments(entry, &resumed, &mut record))).await?;
         if is_restore(&run) {
-            let report = Box::pin(resume_restore(&resumed, entry.card.name, record)).await?;
+            let report = Box::pin(resume_restore(&resumed, entry.spec.name, record)).await?;
             return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));
         }
         match Box::pin(entry.run(&resumed, record)).await? {

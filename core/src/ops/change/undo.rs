@@ -25,7 +25,7 @@ args! {
 pub(crate) struct ChangeUndo;
 
 impl ClusterChange for ChangeUndo {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
         summary: "Restore the keys that a change overwrote or deleted.",
         details: "It reverts runs of `put` and `delete`. A key that another client changed since stays as it is. The \
@@ -59,7 +59,7 @@ impl ClusterChange for ChangeUndo {
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
-        let mut plan = ChangePlan::new(Self::CARD.name, view);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view);
         let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
         let keys = match &action {
             ChangeAction::PutKey(PutKey { key, .. }) => KeySelection::Key(key.clone()),

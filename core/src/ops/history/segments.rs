@@ -204,7 +204,7 @@ impl HistorySpan {
 ///
 /// # Errors
 /// Several clusters were followed at the same time.
-pub(super) fn check_folder_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &ChangeFilter) -> Result<()> {
+pub(super) fn check_dir_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &ChangeFilter) -> Result<()> {
     let overlaps = |span: &RestorableSpan| {
         spans.iter().any(|other| other.cluster_id != span.cluster_id && (other.from..other.to).contains(&span.from))
     };

@@ -44,7 +44,7 @@ type KeyedValue = (Vec<u8>, VersionedValue);
 pub(crate) struct KubeGet;
 
 impl Operation for KubeGet {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "kube get",
         summary: "Read a Kubernetes object as `kubectl get` shows it.",
         details: "It needs no API server. A missing object is not an error: the result is null. The object has the API \

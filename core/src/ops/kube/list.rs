@@ -132,7 +132,7 @@ fn clean_word(word: String) -> String {
 pub(crate) struct KubeList;
 
 impl Operation for KubeList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "kube list",
         summary: "List Kubernetes objects with their size and metadata, as a stream.",
         details: "The rows never have the content of an object, such as the data of a secret. Encrypted objects are \
@@ -296,7 +296,7 @@ record! {
 pub(crate) struct KubeUsage;
 
 impl Operation for KubeUsage {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "kube usage",
         summary: "Show disk usage by Kubernetes kind and namespace.",
         details: "The largest group comes first. Only keys are needed to group the objects, so encrypted ones count \
@@ -324,7 +324,7 @@ impl Operation for KubeUsage {
             ReadSource::File(path) => {
                 let measure = move |image: &_| {
                     let scope = request.find_in_file(image)?;
-                    let usage = measure_usage(image, group_by_folder(&scope))?;
+                    let usage = measure_usage(image, group_by_dir(&scope))?;
                     Ok((scope, usage))
                 };
                 let (scope, usage) = file_source::create_from_file(ctx, "db", path, measure).await?;
@@ -332,7 +332,7 @@ impl Operation for KubeUsage {
             }
             ReadSource::Cluster(cluster) => {
                 let scope = request.find_in_cluster(cluster).await?;
-                let mut sum = UsageSum(ClusterUsageCounter::new(group_by_folder(&scope)));
+                let mut sum = UsageSum(ClusterUsageCounter::new(group_by_dir(&scope)));
                 for query in scope.build_queries(None, &request) {
                     read_keys(cluster, query, None, &mut sum).await?;
                 }
@@ -340,9 +340,9 @@ impl Operation for KubeUsage {
             }
         };
         let mut groups = BTreeMap::<GroupName, GroupUsage>::new();
-        for folder in &usage.prefixes {
-            if let Some(name) = name_group(&scope, folder, by) {
-                groups.entry(name).or_default().add(folder);
+        for directory in &usage.prefixes {
+            if let Some(name) = name_group(&scope, directory, by) {
+                groups.entry(name).or_default().add(directory);
             }
         }
         add_remaining(&mut groups, &usage);
@@ -354,7 +354,7 @@ impl Operation for KubeUsage {
 }
 
 /// Groups keys by everything before the last slash: the resource and the namespace.
-fn group_by_folder(scope: &ObjectScope) -> KeyGrouping {
+fn group_by_dir(scope: &ObjectScope) -> KeyGrouping {
     let below = match scope.prefixes.as_slice() {
         [only] => format!("{only}/").into_bytes(),
         _ => Vec::new(),
@@ -372,22 +372,22 @@ struct GroupUsage {
 }
 
 impl GroupUsage {
-    fn add(&mut self, folder: &PrefixUsage) {
-        let (sum, more) = (&mut self.usage, &folder.usage);
+    fn add(&mut self, directory: &PrefixUsage) {
+        let (sum, more) = (&mut self.usage, &directory.usage);
         sum.live_keys += more.live_keys;
         sum.live_bytes += more.live_bytes;
         sum.old_rows += more.old_rows;
         sum.old_bytes += more.old_bytes;
         let size = |largest: &Option<LargeKey>| largest.as_ref().map(|largest| largest.size);
-        if size(&folder.largest) > size(&self.largest) {
-            self.largest.clone_from(&folder.largest);
+        if size(&directory.largest) > size(&self.largest) {
+            self.largest.clone_from(&directory.largest);
         }
     }
 }
 
 /// Returns the group of a folder, or none if it has no objects.
-fn name_group(scope: &ObjectScope, folder: &PrefixUsage, by: Option<ObjectGrouping>) -> Option<GroupName> {
-    let key = [&folder.prefix[..], b"x"].concat();
+fn name_group(scope: &ObjectScope, directory: &PrefixUsage, by: Option<ObjectGrouping>) -> Option<GroupName> {
+    let key = [&directory.prefix[..], b"x"].concat();
     let object = scope.prefixes.iter().find_map(|prefix| ObjectKey::parse_below(prefix, &key))?;
     let kind = || escape_word(&name_of_resource(object.resource));
     let namespace = || object.namespace.map(escape_word);
@@ -486,29 +486,29 @@ mod tests {
         assert_eq!(count(None, None, 2), 2);
     }
 
-    fn folder(prefix: &str, key: &str, size: u64) -> PrefixUsage {
+    fn directory(prefix: &str, key: &str, size: u64) -> PrefixUsage {
         let usage = KeyUsage { live_keys: 1, live_bytes: size, old_rows: 2, old_bytes: 3, ..KeyUsage::default() };
         let largest = Some(LargeKey { key: Some(format!("{prefix}{key}").into_bytes()), size });
         PrefixUsage { prefix: prefix.into(), usage, largest }
     }
 
     #[test]
-    fn folders_are_added_up_by_kind_or_namespace() {
+    fn directories_are_added_up_by_kind_or_namespace() {
         let scope = ObjectScope { prefixes: vec!["/registry".to_owned()], resource: None };
-        let folders = [
-            folder("/registry/pods/a/", "x", 10),
-            folder("/registry/pods/b/", "y", 20),
-            folder("/registry/services/specs/a/", "z", 5),
-            folder("/registry/example.com/databases/a/", "d", 7),
-            folder("/registry/minions/", "n1", 9),
-            folder("/registry/masterleases/", "10.0.0.1", 1),
-            folder("/other/", "k", 1000),
+        let directories = [
+            directory("/registry/pods/a/", "x", 10),
+            directory("/registry/pods/b/", "y", 20),
+            directory("/registry/services/specs/a/", "z", 5),
+            directory("/registry/example.com/databases/a/", "d", 7),
+            directory("/registry/minions/", "n1", 9),
+            directory("/registry/masterleases/", "10.0.0.1", 1),
+            directory("/other/", "k", 1000),
         ];
         let list = |by| {
             let mut groups = BTreeMap::<GroupName, GroupUsage>::new();
-            for folder in &folders {
-                if let Some(name) = name_group(&scope, folder, by) {
-                    groups.entry(name).or_default().add(folder);
+            for directory in &directories {
+                if let Some(name) = name_group(&scope, directory, by) {
+                    groups.entry(name).or_default().add(directory);
                 }
             }
             let rows = groups.into_iter().map(|(name, usage)| build_row(&scope, name, usage, true));

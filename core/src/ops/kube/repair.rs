@@ -7,7 +7,7 @@ use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
 use crate::codes;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
-use crate::kube::stored_value::{is_damaged, name_stored_form};
+use crate::kube::stored_value::{is_corrupt, name_stored_form};
 use crate::ops::prelude::*;
 
 args! {
@@ -23,7 +23,7 @@ args! {
 pub(crate) struct KubeRepair;
 
 impl ClusterChange for KubeRepair {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "kube repair",
         summary: "Restore or delete a Kubernetes object that no API server can read.",
         details: "Such an object breaks all lists of its kind, and can keep an API server from starting. Since \
@@ -47,7 +47,7 @@ impl ClusterChange for KubeRepair {
         args.prefix = Some(find_prefix_of_object(prefixes, &args.key)?);
         let (observed, current) = observe_keys(ctx, &keys).await?;
         match current {
-            Some(current) if is_damaged(&current.value) => {
+            Some(current) if is_corrupt(&current.value) => {
                 let readable = find_readable_version(ctx, &keys, &current).await?;
                 view.inputs.new_value = readable.map(|old| NewValue { value: old.value.into(), lease: old.lease });
                 view.inputs.keys = Some(observed);
@@ -64,7 +64,7 @@ impl ClusterChange for KubeRepair {
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
-        let plan = ChangePlan::new(Self::CARD.name, view);
+        let plan = ChangePlan::new(Self::SPEC.name, view);
         let Some(unchanged) = observed.mod_revision.filter(|_| observed.count > 0) else { return Ok(plan) };
         let prefix = args.prefix.as_deref().unwrap_or(DEFAULT_PREFIX);
         let kind = name_kind(prefix, &args.key).ok_or_else(|| Error::internal("the key is not that of an object"))?;
@@ -119,7 +119,7 @@ async fn find_readable_version(
             older => older?,
         };
         let Some(older) = older else { return Ok(None) };
-        if !is_damaged(&older.value) {
+        if !is_corrupt(&older.value) {
             return Ok(has_valid_lease(ctx, &older).await?.then_some(older));
         }
         (newer, version) = (older.mod_revision, older.version);
@@ -150,10 +150,10 @@ mod tests {
     use crate::change::exhaustive::{build_view, build_voters};
     use rstest::rstest;
 
-    fn plan(is_damaged: bool, old: Option<&'static [u8]>) -> Vec<&'static str> {
+    fn plan(is_corrupt: bool, old: Option<&'static [u8]>) -> Vec<&'static str> {
         let mut view = build_view(build_voters(3));
         let key = KeyBytes(b"/registry/pods/a/b".to_vec());
-        let (first, count) = (vec![key.clone()], i64::from(is_damaged));
+        let (first, count) = (vec![key.clone()], i64::from(is_corrupt));
         let mod_revision = Some(Revision(7));
         view.inputs.keys = Some(ObservedKeys { revision: Revision(9), count, first, mod_revision, kubernetes: None });
         view.inputs.new_value = old.map(|old| NewValue { value: old.into(), lease: None });

@@ -10,12 +10,12 @@ use tokio::process::Command;
 use super::install::{find_etcdsh, list_metrics_flags, refuse_install, try_command};
 use super::{Args, MaintainReport, MaintainRules, MaintainStep};
 use crate::args::{Args as _, Kind};
-use crate::caller_dirs::is_store_address;
+use crate::caller_dirs::is_bucket_url;
 use crate::endpoint::Endpoint;
 use crate::event::StepOutcome::Skipped;
 use crate::file::{FileWriteError, StagingDir};
 use crate::ops::prelude::*;
-use crate::profile::{ConnectionSettings, Profile, StoreSettings, read_config_files};
+use crate::profile::{ConnectionSettings, ObjectStorageSettings, Profile, read_config_files};
 use crate::units::escape_json;
 
 /// The settings of kubeadm on each node of the control plane.
@@ -28,7 +28,7 @@ const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
 /// The folder of the backups if none is named, and the rules for it. Without rules, it would fill the disk of the control plane.
 const DEFAULT_BACKUPS: &str = "/var/backups/etcdsh";
 const DEFAULT_KEEP_RULES: [(&str, i64); 2] = [("keep_hourly", 24), ("keep_daily", 7)];
-const STATE_FOLDER: &str = "/var/lib/etcdsh";
+const STATE_DIR: &str = "/var/lib/etcdsh";
 /// Kubernetes adds a suffix to the name of a CronJob, and allows 63 characters.
 const MAX_NAME_LENGTH: usize = 30;
 
@@ -37,7 +37,7 @@ const MAX_NAME_LENGTH: usize = 30;
 struct PodProfile {
     table: toml::Table,
     files: BTreeSet<PathBuf>,
-    folders: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
     /// Its addresses in object stores.
     stores: Vec<PathBuf>,
 }
@@ -51,7 +51,7 @@ pub(super) async fn print_cronjob(
     let schedule = format_schedule(rules.every)?;
     let name = profile.name.clone().unwrap_or_else(|| "kubernetes".to_owned());
     let mut pod = PodProfile::from_profile(&profile)?;
-    pod.folders.extend(args.metrics_file.as_deref().and_then(Path::parent).map(Path::to_owned));
+    pod.directories.extend(args.metrics_file.as_deref().and_then(Path::parent).map(Path::to_owned));
     let stores = pod.add_stores(&read_config_files(ctx.caller_dirs())?);
     let profiles = toml::Table::from_iter([(name.clone(), pod.table.clone().into())]);
     let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
@@ -139,9 +139,9 @@ impl PodProfile {
             pod.add_setting("endpoints", Vec::from_iter(profile.endpoints.iter().map(Endpoint::to_string)));
         }
         let backups = profile.backups.clone().unwrap_or_else(|| DEFAULT_BACKUPS.into());
-        let (stores, folders): (Vec<_>, Vec<_>) =
-            [&backups].into_iter().chain(&profile.backups_also).cloned().partition(|it| is_store_address(it));
-        (pod.folders, pod.stores) = (folders.into_iter().chain([STATE_FOLDER.into()]).collect(), stores);
+        let (stores, directories): (Vec<_>, Vec<_>) =
+            [&backups].into_iter().chain(&profile.backups_also).cloned().partition(|it| is_bucket_url(it));
+        (pod.directories, pod.stores) = (directories.into_iter().chain([STATE_DIR.into()]).collect(), stores);
         pod.add_setting("backups", backups.display().to_string());
         pod.add_setting("backups_also", Vec::from_iter(profile.backups_also.iter().map(|it| it.display().to_string())));
         pod.add_setting("encrypt_to", profile.encrypt_to.clone());
@@ -173,7 +173,7 @@ impl PodProfile {
     }
 
     fn add_store_files(&mut self, store: &Record) -> toml::Table {
-        let files = StoreSettings::PARAMS.iter().filter(|param| param.kind == Kind::Path);
+        let files = ObjectStorageSettings::PARAMS.iter().filter(|param| param.kind == Kind::Path);
         self.files.extend(files.filter_map(|param| store.get(param.name)?.as_text()).map(PathBuf::from));
         convert_table(store)
     }
@@ -202,7 +202,7 @@ impl PodProfile {
             .files
             .iter()
             .map(|path| (path, "File"))
-            .chain(self.folders.iter().map(|path| (path, "DirectoryOrCreate")));
+            .chain(self.directories.iter().map(|path| (path, "DirectoryOrCreate")));
         for (number, (path, kind)) in paths.clone().enumerate() {
             let (name, path) = (format!("node-{number}"), path.to_string_lossy());
             volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
@@ -331,7 +331,7 @@ mod tests {
         let pod = PodProfile::from_profile(&Profile { assumed: true, ..Profile::default() }).unwrap();
         assert_eq!(pod.table["endpoints"][0].as_str(), Some(KUBEADM_ENDPOINT));
         assert_eq!(pod.table["maintain"]["keep_daily"].as_integer(), Some(7));
-        assert_eq!((pod.files.len(), pod.folders.len()), (3, 2));
+        assert_eq!((pod.files.len(), pod.directories.len()), (3, 2));
         assert_eq!(name_object("prod-1"), "etcdsh-prod-1");
         assert_ne!(name_object("Prod 1"), name_object("prod_1"));
     }

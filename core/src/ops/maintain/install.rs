@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::{Args, MaintainReport, MaintainRules, MaintainStep, cronjob};
 use crate::args::Args as _;
-use crate::caller_dirs::{CallerDirs, is_store_address};
+use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::event::StepOutcome::{Done, Skipped};
 use crate::file::{FileWriteError, NewFile, StagingDir};
 use crate::ops::prelude::*;
@@ -19,7 +19,7 @@ const FOLLOWER: &str = include_str!("../../../../packaging/systemd/etcdsh-follow
 /// The first line of a written unit. A file without it is never replaced.
 const UNIT_MARK: &str =
     "# Written by `etcdsh maintain --install`, which replaces it. Add your own settings with `systemctl edit`.";
-const UNIT_FOLDER: &str = "/etc/systemd/system";
+const UNIT_DIR: &str = "/etc/systemd/system";
 /// The search path that systemd gives to services.
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The time limit of each check.
@@ -58,19 +58,19 @@ pub(super) fn check_options(args: &Args) -> Result<(), BadArgument> {
     }
 }
 
-pub(super) async fn install_duty(
+pub(super) async fn install_schedule(
     ctx: &CallContext<'_>,
     args: &Args,
     profile: Profile,
     rules: &MaintainRules,
 ) -> Result<MaintainReport> {
-    let has_own_folder = profile.backups.is_some();
+    let has_own_dir = profile.backups.is_some();
     let mut report = if args.cronjob {
         cronjob::print_cronjob(ctx, args, profile, rules).await?
     } else {
         install_units(ctx, args, &profile, rules).await?
     };
-    if rules.list_keep_rules().is_empty() && has_own_folder {
+    if rules.list_keep_rules().is_empty() && has_own_dir {
         let note = "no backup will ever be deleted: set rules such as keep_hourly = 24 and keep_daily = 7 in the table maintain";
         report.notes.push(note.to_owned());
     }
@@ -94,11 +94,11 @@ async fn install_units(
         check_systemd()?;
     }
     let (service, settings) = (ServiceSetup::new(dirs, args.run_as.clone())?, list_setting_flags(profile)?);
-    let backups = args.backups.iter().map(|folder| folder.display().to_string());
+    let backups = args.backups.iter().map(|directory| directory.display().to_string());
     let maintain: Vec<_> =
         settings.iter().cloned().chain(backups.clone().flat_map(|it| ["--backups".to_owned(), it])).collect();
     let mut steps = vec![try_command(ctx, service.build_command(dirs, &service.program)?, &maintain).await?];
-    steps.push(service.check_folders(ctx, profile, args.metrics_file.as_deref()).await?);
+    steps.push(service.check_dirs(ctx, profile, args.metrics_file.as_deref()).await?);
     let instance = escape_instance(&profile.display_name());
     let [unit, timer, follower] = [("maintain", "service"), ("maintain", "timer"), ("follow", "service")]
         .map(|(name, kind)| format!("etcdsh-{name}@{instance}.{kind}"));
@@ -113,9 +113,9 @@ async fn install_units(
         files.push((follower, service.fill_service(FOLLOWER, words)));
     }
     steps.push(verify_units(ctx, &files).await?);
-    let folder = args.units.clone().unwrap_or_else(|| UNIT_FOLDER.into());
+    let directory = args.units.clone().unwrap_or_else(|| UNIT_DIR.into());
     ctx.check_cancelled()?;
-    steps.extend(write_units(&folder, &files, args.dry_run)?);
+    steps.extend(write_units(&directory, &files, args.dry_run)?);
     let started: Vec<_> = files.iter().skip(1).map(|(name, _)| name.as_str()).collect();
     let summary = if is_live {
         steps.push(start_units(ctx, &started).await?);
@@ -123,7 +123,7 @@ async fn install_units(
     } else if args.dry_run {
         "dry run: all checks have passed, and nothing was installed".to_owned()
     } else {
-        format!("nothing was started; copy the units to {UNIT_FOLDER}, and enable {}", started.join(" and "))
+        format!("nothing was started; copy the units to {UNIT_DIR}, and enable {}", started.join(" and "))
     };
     Ok(MaintainReport::from_steps(summary, steps))
 }
@@ -137,7 +137,7 @@ fn check_systemd() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         let remedy =
             "put the profile into /etc/etcdsh/config.toml and use sudo, or write the files alone with `--units FOLDER`";
-        return Err(refuse_install(format!("only root may write units to {UNIT_FOLDER}"), remedy));
+        return Err(refuse_install(format!("only root may write units to {UNIT_DIR}"), remedy));
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ impl ServiceSetup {
         if !other_user.iter().all(is_name) {
             return Err(BadArgument::invalid("run_as", "is not the name of a user", "use a name such as etcd").into());
         }
-        let show_parent = |folder: &Path| folder.parent().unwrap_or(folder).display().to_string();
+        let show_parent = |directory: &Path| directory.parent().unwrap_or(directory).display().to_string();
         let state =
             other_user.as_ref().map_or_else(|| show_parent(&dirs.state), |user| format!("/var/lib/etcdsh-{user}"));
         let mut variables = vec![("XDG_STATE_HOME", state)];
@@ -207,12 +207,12 @@ impl ServiceSetup {
         }
         if other_user.is_none() {
             variables.extend(dirs.home.iter().map(|home| ("HOME", home.display().to_string())));
-            let has_etcd = |folder: &&PathBuf| {
-                folder.join("etcd").is_file() || (folder.is_dir() && !dirs.programs.contains(folder))
+            let has_etcd = |directory: &&PathBuf| {
+                directory.join("etcd").is_file() || (directory.is_dir() && !dirs.programs.contains(directory))
             };
-            let folders: Vec<_> =
-                dirs.etcd.iter().filter(has_etcd).map(|folder| folder.display().to_string()).collect();
-            variables.extend((!folders.is_empty()).then(|| ("ETCDSH_ETCD_DIR", folders.join(":"))));
+            let directories: Vec<_> =
+                dirs.etcd.iter().filter(has_etcd).map(|directory| directory.display().to_string()).collect();
+            variables.extend((!directories.is_empty()).then(|| ("ETCDSH_ETCD_DIR", directories.join(":"))));
         }
         Ok(ServiceSetup { program: find_etcdsh(dirs)?, other_user, variables })
     }
@@ -229,19 +229,19 @@ impl ServiceSetup {
     }
 
     /// Checks that the user may write where a dry run does not.
-    async fn check_folders(
+    async fn check_dirs(
         &self,
         ctx: &CallContext<'_>,
         profile: &Profile,
         metrics: Option<&Path>,
     ) -> Result<MaintainStep> {
         let (start, dirs) = (Instant::now(), ctx.caller_dirs());
-        let local = profile.backups.iter().chain(&profile.backups_also).filter(|folder| !is_store_address(folder));
-        let existing = local.filter_map(|folder| folder.ancestors().find(|folder| folder.exists()));
-        for folder in existing.chain(metrics.and_then(Path::parent)) {
+        let local = profile.backups.iter().chain(&profile.backups_also).filter(|directory| !is_bucket_url(directory));
+        let existing = local.filter_map(|directory| directory.ancestors().find(|directory| directory.exists()));
+        for directory in existing.chain(metrics.and_then(Path::parent)) {
             let mut command = self.build_command(dirs, &require_program(dirs, "test")?)?;
-            if !folder.is_dir() || !run_program(ctx, command.arg("-w").arg(folder)).await?.status.success() {
-                let problem = format!("the service could not write into {}", folder.display());
+            if !directory.is_dir() || !run_program(ctx, command.arg("-w").arg(directory)).await?.status.success() {
+                let problem = format!("the service could not write into {}", directory.display());
                 return Err(refuse_install(problem, "create the folder, and give it to the user of the service"));
             }
         }
@@ -299,8 +299,8 @@ fn escape_instance(name: &str) -> String {
 }
 
 fn find_program(dirs: &CallerDirs, name: &str) -> Option<PathBuf> {
-    let folders = dirs.programs.iter().cloned().chain(std::env::split_paths(SERVICE_PATH));
-    folders.map(|folder| folder.join(name)).find(|path| path.is_file())
+    let directories = dirs.programs.iter().cloned().chain(std::env::split_paths(SERVICE_PATH));
+    directories.map(|directory| directory.join(name)).find(|path| path.is_file())
 }
 
 fn require_program(dirs: &CallerDirs, name: &str) -> Result<PathBuf> {
@@ -372,16 +372,17 @@ async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Resu
     Ok(MaintainStep::new("verify", Done, "systemd-analyze accepts the units", start))
 }
 
-fn write_units(folder: &Path, files: &[(String, String)], is_dry: bool) -> Result<Vec<MaintainStep>> {
+fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Result<Vec<MaintainStep>> {
     let is_foreign = |path: &PathBuf| std::fs::read(path).is_ok_and(|text| !text.starts_with(UNIT_MARK.as_bytes()));
-    if let Some(path) = files.iter().map(|(name, _)| folder.join(name)).find(is_foreign) {
+    if let Some(path) = files.iter().map(|(name, _)| directory.join(name)).find(is_foreign) {
         let problem = format!("{} is masked, or was not written by etcdsh", path.display());
         return Err(refuse_install(problem, "move it away; nothing was installed"));
     }
     let write = |(name, text): &(String, String)| {
-        let (start, path) = (Instant::now(), folder.join(name));
+        let (start, path) = (Instant::now(), directory.join(name));
         if !is_dry {
-            std::fs::create_dir_all(folder).map_err(|source| FileWriteError::from_io("create", folder, source))?;
+            std::fs::create_dir_all(directory)
+                .map_err(|source| FileWriteError::from_io("create", directory, source))?;
             let mut file = NewFile::create(&path, true)?;
             file.allow_reading().and_then(|()| file.write(text.as_bytes())).and_then(|()| file.finish())?;
         }

@@ -7,10 +7,9 @@ mod problems;
 
 use crate::args::{Args as _, complete_args};
 use crate::caller_dirs::CallerDirs;
-use crate::card::ManyClusters;
-use crate::change::engine::lock::{DutyLock, MachineLock};
+use crate::change::diagnosis::FindingCode;
+use crate::change::engine::lock::{MachineLock, MaintenanceLock};
 use crate::change::guard::RefusalCode;
-use crate::change::judge::FindingCode;
 use crate::change::unreachable_cluster::find_other_members;
 use crate::event::StepOutcome;
 use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
@@ -19,8 +18,9 @@ use crate::profile::{Profile, ProfileError, discover_endpoints};
 use crate::reading::{ClusterReading, ReadingGauge, SkippedRun};
 use crate::releases::ReleaseSeverity;
 use crate::rule::Rule;
-use parts::DutyRun;
-use problems::{DutyMemory, MemoryFile, ProblemRow, ProblemState};
+use crate::spec::MultiCluster;
+use parts::MaintenanceRun;
+use problems::{MaintenanceState, MemoryFile, ProblemRow, ProblemState};
 
 args! {
     pub struct Args() {
@@ -46,7 +46,7 @@ args! {
 }
 
 args! {
-    /// The table `maintain` of a profile. `docs/duty.md` explains it.
+    /// The table `maintain` of a profile. `docs/scheduled-maintenance.md` explains it.
     pub struct MaintainRules() {
         every: ElapsedTime = "1h",
         keep_last: Option<i64>,
@@ -123,7 +123,7 @@ record! {
 pub(crate) struct MaintainOperation;
 
 impl Operation for MaintainOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "maintain",
         summary: "Back up, check and defragment a cluster, for a timer.",
         details: "It saves a backup, runs `doctor`, defragments where a rule says so, and once a week restores the new backup in a \
@@ -133,9 +133,9 @@ impl Operation for MaintainOperation {
                   defrag_allow, quota, drill_every, etcd, ignore, sample and follow. Without rules it deletes and defragments \
                   nothing. A problem is in the news when it begins, grows worse and ends; until then it decides the verdict. Of two \
                   runs at once, also on two machines, one does the work, and the other has the verdict busy.",
-        many: Some(ManyClusters {
+        many: Some(MultiCluster {
             pace: ClusterPace::FewAtOnce,
-            folders: &["backups"],
+            directories: &["backups"],
             single_switch: Some("install"),
         }),
         search: &["cron", "cronjob", "timer", "systemd", "schedule", "unattended", "upkeep", "prometheus"],
@@ -162,20 +162,21 @@ impl Operation for MaintainOperation {
         let rules = read_rules(&profile)?;
         install::check_options(&args)?;
         if args.install {
-            return Box::pin(install::install_duty(ctx, &args, profile, &rules)).await;
+            return Box::pin(install::install_schedule(ctx, &args, profile, &rules)).await;
         }
         let (name, dirs) = (profile.display_name(), ctx.caller_dirs());
         let file = MemoryFile::new(dirs, &name);
-        let machine_lock = if args.dry_run { None } else { MachineLock::for_duty(&dirs.state, &file.lock_name()) };
+        let machine_lock =
+            if args.dry_run { None } else { MachineLock::for_maintenance(&dirs.state, &file.lock_name()) };
         if machine_lock.is_none() && !args.dry_run {
             return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work on this machine"));
         }
         let settings = CallContext { settings: Some(Arc::new(profile.clone())), ..ctx.for_part() };
-        let mut run = DutyRun::new(&settings, &rules, args.dry_run, file.read_memory());
+        let mut run = MaintenanceRun::new(&settings, &rules, args.dry_run, file.read_memory());
         let cluster = ctx.run_cancellable(connect_cluster(ctx, profile)).await;
         let lock = match &cluster {
             Ok((cluster, view)) if !args.dry_run && view.accepts_writes() => {
-                match DutyLock::acquire(&ctx.with_cluster(Arc::clone(cluster)), view).await {
+                match MaintenanceLock::acquire(&ctx.with_cluster(Arc::clone(cluster)), view).await {
                     Ok(None) => return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work")),
                     Ok(lock) => lock,
                     Err(error) => run.note_missing_lock(&error.to_single_line()),
@@ -253,8 +254,8 @@ fn give_way(
 }
 
 /// Compares the problems with those of the last run, remembers them, and builds the report.
-fn finish_run(ctx: &CallContext<'_>, name: &str, run: DutyRun<'_>, file: Option<&MemoryFile>) -> MaintainReport {
-    let DutyRun { rules, steps, notes, found, mut memory, reading, .. } = run;
+fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: Option<&MemoryFile>) -> MaintainReport {
+    let MaintenanceRun { rules, steps, notes, found, mut memory, reading, .. } = run;
     let mut news = memory.update_problems(&found, UtcTimestamp::now());
     if let Some(Err(error)) = file.map(|file| file.write_memory(&memory)) {
         news.extend(memory.add_write_failure(&error));
@@ -281,7 +282,12 @@ fn finish_run(ctx: &CallContext<'_>, name: &str, run: DutyRun<'_>, file: Option<
     MaintainReport { summary, verdict, steps, news, open: memory.problems, notes: notes.into_inner(), manifest: None }
 }
 
-fn build_reading(name: &str, rules: &MaintainRules, memory: &DutyMemory, of_doctor: ClusterReading) -> ClusterReading {
+fn build_reading(
+    name: &str,
+    rules: &MaintainRules,
+    memory: &MaintenanceState,
+    of_doctor: ClusterReading,
+) -> ClusterReading {
     let result = describe_backup_result(!memory.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
     let mut gauges: Vec<_> = of_doctor.gauges.into_iter().filter(|gauge| gauge.name != result.name).collect();
     gauges.extend(memory.last_run.map(|_| result));

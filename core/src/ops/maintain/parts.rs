@@ -2,13 +2,13 @@
 
 use std::cell::RefCell;
 
-use super::problems::{BackupProof, DutyMemory, FoundProblems};
+use super::problems::{BackupProof, FoundProblems, MaintenanceState};
 use super::{MaintainRules, MaintainStep};
 use crate::args::{Args, complete_args};
 use crate::change::ChangeOperation;
-use crate::change::judge::FindingCode;
-use crate::change::judge::facts::{BackupFacts, ClusterFacts, SoundBackup};
-use crate::change::judge::finding::ClusterFinding;
+use crate::change::diagnosis::FindingCode;
+use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
+use crate::change::diagnosis::finding::ClusterFinding;
 use crate::codes;
 use crate::event::StepOutcome::{self, Done, Failed, Skipped};
 use crate::ops::backup::attempts::record_attempt;
@@ -45,7 +45,7 @@ const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
 type PartOutcome = (StepOutcome, String);
 
 /// One run of `maintain`.
-pub(super) struct DutyRun<'r> {
+pub(super) struct MaintenanceRun<'r> {
     /// A context with the settings of the cluster.
     ctx: &'r CallContext<'r>,
     is_dry: bool,
@@ -53,21 +53,21 @@ pub(super) struct DutyRun<'r> {
     pub(super) steps: Vec<MaintainStep>,
     pub(super) notes: RefCell<Vec<String>>,
     pub(super) found: FoundProblems,
-    pub(super) memory: DutyMemory,
+    pub(super) memory: MaintenanceState,
     /// The gauges and the reachability that `doctor` found.
     pub(super) reading: ClusterReading,
 }
 
-impl<'r> DutyRun<'r> {
+impl<'r> MaintenanceRun<'r> {
     pub(super) fn new(
         ctx: &'r CallContext<'r>,
         rules: &'r MaintainRules,
         is_dry: bool,
-        memory: Result<DutyMemory, String>,
+        memory: Result<MaintenanceState, String>,
     ) -> Self {
         let notes = RefCell::new(memory.as_ref().err().cloned().into_iter().collect());
         let (steps, found, reading) = Default::default();
-        DutyRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), reading }
+        MaintenanceRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), reading }
     }
 
     /// Notes that the run has no lock in the cluster. The worst that can follow is a second backup: changes have their own lock.
@@ -92,7 +92,7 @@ impl<'r> DutyRun<'r> {
         let mut exam = self.examine_cluster().await;
         // A backup also counts if only its copy has failed.
         let saved = saved.or_else(|| match &exam.as_ref().ok()?.facts.as_ref()?.backups {
-            BackupFacts::Listed { sound, .. } => sound.first().filter(|newest| newest.time >= begun).cloned(),
+            BackupFacts::Listed { valid: sound, .. } => sound.first().filter(|newest| newest.time >= begun).cloned(),
             _ => None,
         });
         let (took, start) = (start.elapsed().into(), self.begin_step()?);
@@ -112,8 +112,11 @@ impl<'r> DutyRun<'r> {
 
     /// Notes that the cluster could not be asked for a backup.
     fn fail_backup(&mut self, error: &Error) -> PartOutcome {
-        let folder = self.ctx.require_settings().ok().and_then(|profile| profile.backups.as_deref());
-        folder.iter().filter(|_| !self.is_dry).for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
+        let directory = self.ctx.require_settings().ok().and_then(|profile| profile.backups.as_deref());
+        directory
+            .iter()
+            .filter(|_| !self.is_dry)
+            .for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
         self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "no backup was saved", error)
     }
 
@@ -150,10 +153,10 @@ impl<'r> DutyRun<'r> {
         let params = [O::Args::PARAMS, O::Args::SHARED_PARAMS];
         let args = O::Args::read(complete_args(&params, given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
         let work = Box::pin(O::run(&ctx, args));
-        if O::CARD.effect == crate::card::OperationEffect::Reads { ctx.run_cancellable(work).await } else { work.await }
+        if O::SPEC.effect == crate::spec::OperationEffect::Reads { ctx.run_cancellable(work).await } else { work.await }
     }
 
-    async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<SoundBackup>) {
+    async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<ValidBackup>) {
         if cluster.profile().backups.is_none() {
             let remedy = "name a folder as `backups` in the profile, or pass `--backups`";
             let cause = "no folder for the backups is known";
@@ -203,7 +206,7 @@ impl<'r> DutyRun<'r> {
             );
         }
         self.memory.last_backup = saved.time;
-        let backup = saved.time.zip(saved.revision).map(|(time, revision)| SoundBackup {
+        let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
             path: saved.path.clone(),
             time,
             revision,
@@ -297,7 +300,7 @@ impl<'r> DutyRun<'r> {
     }
 
     /// Checks the new backup as it is stored, in the best way that this machine has. Returns that way too.
-    async fn prove_backup(&mut self, saved: Option<&SoundBackup>) -> (&'static str, PartOutcome) {
+    async fn prove_backup(&mut self, saved: Option<&ValidBackup>) -> (&'static str, PartOutcome) {
         let now = UtcTimestamp::now();
         let has_failed = self.memory.problems.iter().any(|problem| problem.code == DRILL_FAILED);
         // A time in the future comes from a wrong clock, and must not put drills off.
@@ -338,7 +341,7 @@ impl<'r> DutyRun<'r> {
     }
 
     /// Returns the method, and what it has shown: that the backup is good, or what is wrong with it.
-    async fn check_stored_backup(&self, saved: &SoundBackup) -> (&'static str, Result<Result<String, String>>) {
+    async fn check_stored_backup(&self, saved: &ValidBackup) -> (&'static str, Result<Result<String, String>>) {
         let file: Record = [("file", saved.path.as_str().into())].into_iter().collect();
         // The identities of other profiles are tried too.
         let has_identity = self.ctx.require_settings().is_ok_and(|profile| profile.identity.is_some());
@@ -376,7 +379,7 @@ impl<'r> DutyRun<'r> {
     }
 
     /// Reads a backup that this machine cannot decrypt.
-    async fn compare_checksum(&self, saved: &SoundBackup) -> Result<Result<String, String>> {
+    async fn compare_checksum(&self, saved: &ValidBackup) -> Result<Result<String, String>> {
         let args = [("check", true.into()), ("at", Value::Time(saved.time.0))];
         let rows = self.call_operation::<BackupList>(None, args.into_iter().collect()).await?;
         Ok(if rows.iter().any(|row| row.path == saved.path && row.error.is_none()) {
@@ -409,7 +412,7 @@ async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Opti
 
 /// Returns the quota for a rule, if the members tell it only in their metrics.
 fn find_quota(facts: &ClusterFacts) -> Option<i64> {
-    let is_silent = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
-    let silent = facts.each_member().filter(|(member, _)| is_silent(member));
+    let is_unresponsive = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
+    let silent = facts.each_member().filter(|(member, _)| is_unresponsive(member));
     silent.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min()
 }

@@ -8,9 +8,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::caller_dirs::CallerDirs;
-use crate::change::judge::FindingCode;
-use crate::change::judge::facts::ClusterFacts;
-use crate::change::judge::finding::ClusterFinding;
+use crate::change::diagnosis::FindingCode;
+use crate::change::diagnosis::facts::ClusterFacts;
+use crate::change::diagnosis::finding::ClusterFinding;
 use crate::file::{FileWriteError, NewFile, to_hex};
 use crate::ops::prelude::*;
 use crate::reading::ReadingFinding;
@@ -144,8 +144,8 @@ impl FoundProblems {
         let Some(code) = FindingCode::list_all().find(|code| code.word() == problem.code) else {
             return self.checked.contains(&problem.code.as_str());
         };
-        let lacks_folder = self.problems.iter().any(|found| found.code == FindingCode::BACKUP_FOLDER_MISSING.word());
-        let is_hidden = lacks_folder && [FindingCode::BACKUP_OLD, FindingCode::REVISION_LOST].contains(&code);
+        let lacks_dir = self.problems.iter().any(|found| found.code == FindingCode::BACKUP_FOLDER_MISSING.word());
+        let is_hidden = lacks_dir && [FindingCode::BACKUP_OLD, FindingCode::REVISION_LOST].contains(&code);
         let is_seen = |silent: &Vec<String>| problem.member.as_ref().is_none_or(|member| !silent.contains(member));
         let is_unmeasured = FROM_METRICS.contains(&code) && !is_seen(&self.unmeasured_members);
         !is_hidden && !is_unmeasured && self.silent_members.as_ref().is_some_and(is_seen)
@@ -161,7 +161,7 @@ pub(super) struct BackupProof {
 
 /// The state that a run leaves for the next one.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct DutyMemory {
+pub(super) struct MaintenanceState {
     form: u32,
     pub(super) last_run: Option<UtcTimestamp>,
     pub(super) last_backup: Option<UtcTimestamp>,
@@ -170,7 +170,7 @@ pub(super) struct DutyMemory {
     pub(super) problems: Vec<ProblemRow>,
 }
 
-impl DutyMemory {
+impl MaintenanceState {
     /// Replaces the problems by those of a run, and returns what has changed.
     pub(super) fn update_problems(&mut self, found: &FoundProblems, now: UtcTimestamp) -> Vec<ProblemRow> {
         let (earlier, mut ended) = (std::mem::take(&mut self.problems), Vec::new());
@@ -217,17 +217,17 @@ impl DutyMemory {
 
 /// The file with the memory of a cluster. It is named after the profile, because a silent cluster tells no ID.
 pub(super) struct MemoryFile {
-    folder: PathBuf,
+    directory: PathBuf,
     key: String,
 }
 
 impl MemoryFile {
     pub(super) fn new(dirs: &CallerDirs, cluster: &str) -> Self {
-        MemoryFile { folder: dirs.state.join("maintain"), key: to_hex(digest(&SHA256, cluster.as_bytes()).as_ref()) }
+        MemoryFile { directory: dirs.state.join("maintain"), key: to_hex(digest(&SHA256, cluster.as_bytes()).as_ref()) }
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.join(format!("{}.json", self.key))
+        self.directory.join(format!("{}.json", self.key))
     }
 
     /// Returns the name of its lock in the state folder.
@@ -236,13 +236,13 @@ impl MemoryFile {
     }
 
     /// Reads the memory. The error is a note for the report.
-    pub(super) fn read_memory(&self) -> Result<DutyMemory, String> {
+    pub(super) fn read_memory(&self) -> Result<MaintenanceState, String> {
         let read = match std::fs::read(self.path()) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(DutyMemory::default());
+                return Ok(MaintenanceState::default());
             }
             Err(error) => Err(error.to_string()),
-            Ok(bytes) => serde_json::from_slice::<DutyMemory>(&bytes).map_err(|error| error.to_string()),
+            Ok(bytes) => serde_json::from_slice::<MaintenanceState>(&bytes).map_err(|error| error.to_string()),
         };
         let known = read.and_then(|memory| match memory.form {
             MEMORY_FORMAT => Ok(memory),
@@ -254,13 +254,13 @@ impl MemoryFile {
     }
 
     /// Replaces the file in one step. On a full disk it is overwritten in place: that is when problems begin.
-    pub(super) fn write_memory(&self, memory: &DutyMemory) -> Result<()> {
+    pub(super) fn write_memory(&self, memory: &MaintenanceState) -> Result<()> {
         let (path, mut bytes) = (self.path(), serde_json::to_vec(memory).map_err(Error::internal)?);
         let (length, had) = (bytes.len(), path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0)));
         bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(had), b' ');
         let replace = || {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
-            created.map_err(|source| FileWriteError::from_io("create", &self.folder, source))?;
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
+            created.map_err(|source| FileWriteError::from_io("create", &self.directory, source))?;
             let mut file = NewFile::create(&path, true)?;
             file.write(&bytes)?;
             file.finish()
@@ -279,7 +279,11 @@ mod tests {
     use ReleaseSeverity::{Error as Grave, Warning};
 
     /// Returns the news of a run that finds these problems of infra1.
-    fn run_once(memory: &mut DutyMemory, problems: &[(ReleaseSeverity, &str)], silent: Option<&[&str]>) -> String {
+    fn run_once(
+        memory: &mut MaintenanceState,
+        problems: &[(ReleaseSeverity, &str)],
+        silent: Option<&[&str]>,
+    ) -> String {
         let silent_members = silent.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let mut found = FoundProblems { silent_members, ..FoundProblems::default() };
         problems.iter().for_each(|(severity, code)| found.add_problem(*severity, code, String::new(), ""));
@@ -290,7 +294,7 @@ mod tests {
 
     #[test]
     fn problem_ends_only_when_it_is_seen_to_be_gone() {
-        let (memory, slow) = (&mut DutyMemory::default(), "disk_slow");
+        let (memory, slow) = (&mut MaintenanceState::default(), "disk_slow");
         assert_eq!(run_once(memory, &[(Warning, slow), (Warning, slow)], Some(&[])), "new disk_slow");
         assert_eq!(run_once(memory, &[(Warning, slow)], Some(&[])), "");
         assert_eq!(run_once(memory, &[(Grave, slow)], Some(&[])), "worse disk_slow");

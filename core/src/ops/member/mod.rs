@@ -57,7 +57,7 @@ record! {
 pub(crate) struct MemberList;
 
 impl Operation for MemberList {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member list",
         summary: "List members.",
         details: "A quorum confirms the list. Without a quorum, it is the list that one member last knew; `quorum` \
@@ -127,7 +127,7 @@ args! {
 pub(crate) struct MemberAdd;
 
 impl ClusterChange for MemberAdd {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member add",
         summary: "Add a member as a learner.",
         details: "The command only adds the member to the membership list. Start the member next, with an empty data \
@@ -158,7 +158,7 @@ impl ClusterChange for MemberAdd {
             "a learner has no vote and cannot cost the cluster its quorum while it catches up"
         };
         let peer_urls = parse_peer_urls(&given)?;
-        Ok(ChangePlan::new(Self::CARD.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
     }
 }
 
@@ -172,7 +172,7 @@ args! {
 pub(crate) struct MemberPromote;
 
 impl ClusterChange for MemberPromote {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member promote",
         summary: "Promote a learner to a voter.",
         details: "The learner may be at most 100 raft entries behind. The command waits for that, for as long as \
@@ -192,7 +192,7 @@ impl ClusterChange for MemberPromote {
             let problem = format!("names {}, which is already a voter", target.member.display_name());
             return Err(BadArgument::invalid("member", problem, "run `member list` to find the learners").into());
         }
-        Ok(ChangePlan::new(Self::CARD.name, view)
+        Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", target.member.id.to_string())
             .with_step(PromoteMember { who: target.member.id.into() }, "requested"))
     }
@@ -208,7 +208,7 @@ args! {
 pub(crate) struct MemberRemove;
 
 impl ClusterChange for MemberRemove {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member remove",
         summary: "Remove a member.",
         details: "The member ID is never reused. To bring the machine back, add it as a new member with an empty \
@@ -227,7 +227,7 @@ impl ClusterChange for MemberRemove {
         // An interrupted run may have removed the member and left its alarms.
         let id = view.select_alarm_owner(&member)?;
         // The ID is stored, because another member may get the name.
-        let mut plan = ChangePlan::new(Self::CARD.name, view).with_resume_argument("member", id.to_string());
+        let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", id.to_string());
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
         if let Some(next) = view.choose_transferee().filter(|_| leads) {
             let reason = "transfer leadership before the leader is removed, which avoids an election";
@@ -252,7 +252,7 @@ args! {
 pub(crate) struct MemberUpdate;
 
 impl ClusterChange for MemberUpdate {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member update",
         summary: "Change a member's peer URLs.",
         details: "The member must also listen on the new URLs: change its own configuration too. The checks assume \
@@ -271,7 +271,7 @@ impl ClusterChange for MemberUpdate {
     fn plan(view: &ClusterView, MemberUpdateArgs { member, peer_urls: given }: MemberUpdateArgs) -> Result<ChangePlan> {
         let id = view.select_member(&member)?.member.id;
         let action = UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
-        Ok(ChangePlan::new(Self::CARD.name, view)
+        Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", id.to_string())
             .with_step(action, "requested"))
     }
@@ -296,8 +296,8 @@ mod tests {
         let meta = vec![row("confState", r#"{"voters":[1],"learners":[2]}"#)];
         let buckets = [("key", vec![]), ("members", members), ("meta", meta)];
         let file = write_temp_database(&fixture::with_hash(fixture::database_file(&buckets)));
-        let (places, cancel) = (CallerDirs::from_env("/".into(), |_| None), CancelToken::new());
-        let mut ctx = CallContext::without_cluster(&places, &|_| {}, &cancel);
+        let (dirs, cancel) = (CallerDirs::from_env("/".into(), |_| None), CancelToken::new());
+        let mut ctx = CallContext::without_cluster(&dirs, &|_| {}, &cancel);
         ctx.file = Some(DbFile { path: file.path.clone(), skip_hash_check: false });
         let rows = OperationRunner::new().unwrap().block_on(MemberList::run(&ctx, NoArgs {})).unwrap();
         let rows: Vec<_> = rows.iter().map(|row| (row.member_id.0, row.status, row.is_learner)).collect();

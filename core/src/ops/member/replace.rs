@@ -38,7 +38,7 @@ args! {
 pub(crate) struct MemberReplace;
 
 impl ClusterChange for MemberReplace {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "member replace",
         summary: "Replace a member and keep its old data dir.",
         details: "A snapshot is saved first. A member that is down is removed before the new one joins. A running \
@@ -196,7 +196,7 @@ impl<'v> MemberReplacement<'v> {
         // The snapshot comes from the old member only if no other voter serves.
         let has_other_voter = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
         let except = self.old.or(self.new).map(|m| m.member.id).filter(has_other_voter);
-        let mut plan = ChangePlan::new(MemberReplace::CARD.name, view)
+        let mut plan = ChangePlan::new(MemberReplace::SPEC.name, view)
             .with_step(SaveSnapshot { path: snapshot, except }, "keep a copy of the data before anything is removed");
         plan.refusals.extend(
             self.refuse_healthy_member(view)
@@ -374,7 +374,7 @@ impl MemberReplacement<'_> {
     fn refuse_healthy_member(&self, view: &ClusterView) -> Option<StepRefusal> {
         let old = self.old.filter(|old| same_urls(&old.member.peer_urls, &self.peer_urls))?;
         let id = old.member.id;
-        let healthy = view.judge_member(old) == MemberVerdict::Healthy && !view.has_different_data(id);
+        let healthy = view.assess_member(old) == MemberVerdict::Healthy && !view.has_different_data(id);
         let data = match &view.inputs.comparison {
             Some(comparison) => comparison.reason.as_str(),
             None => "its data was not compared; run `hash` to compare them",

@@ -15,9 +15,9 @@ use super::prelude::*;
 use super::status::{HealthOperation, HealthRow, StatusOperation, StatusRow};
 use super::usage::{UsageOperation, UsageRow, build_grouping};
 use crate::args::{Args as _, complete_args};
-use crate::change::judge::facts::{ClusterFacts, Fact};
-use crate::change::judge::finding::build_rows;
-use crate::change::judge::{DoctorRow, FindingCode};
+use crate::change::diagnosis::facts::{ClusterFacts, Fact};
+use crate::change::diagnosis::finding::build_rows;
+use crate::change::diagnosis::{DoctorRow, FindingCode};
 use crate::change::unreachable_cluster::find_other_members;
 use crate::file::NewFile;
 use crate::profile::{Profile, discover_endpoints};
@@ -79,7 +79,7 @@ struct PageContent {
 }
 
 impl Operation for ReportOperation {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "report",
         summary: "Write one HTML page about the cluster, for a colleague or a ticket.",
         details: "The page shows findings, members, space by key prefix, growth, certificates, and the last changes and backups. It has \
@@ -122,7 +122,7 @@ fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
 
 async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
     let profile = ctx.require_settings()?;
-    let folder = args.backups.clone().or_else(|| profile.backups.clone());
+    let directory = args.backups.clone().or_else(|| profile.backups.clone());
     let members = async {
         let live = connect(ctx, profile).await.map_err(|error| error.to_single_line())?;
         Ok((read_members(&live).await, live))
@@ -136,7 +136,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
     };
     let listing = CallContext { events: &keep_note, settings: ctx.settings.clone(), ..ctx.for_part() };
     let (exam, members, backups) =
-        join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, folder)).await;
+        join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, directory)).await;
     let (findings, facts) = split_exam(exam);
     let (members, prefixes) = match members {
         // The keys are read last, so that this load is not among the findings.
@@ -215,8 +215,8 @@ async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<Stat
     Ok(health?.into_iter().map(add_status).collect())
 }
 
-async fn read_backups(ctx: &CallContext<'_>, folder: Option<PathBuf>) -> Option<Fact<Vec<BackupRow>>> {
-    let folder = folder?.to_string_lossy().into_owned();
-    let list = run_part::<BackupList>(ctx, [("folder", folder.as_str().into())].into_iter().collect());
-    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{folder} does not answer in time"))))
+async fn read_backups(ctx: &CallContext<'_>, directory: Option<PathBuf>) -> Option<Fact<Vec<BackupRow>>> {
+    let directory = directory?.to_string_lossy().into_owned();
+    let list = run_part::<BackupList>(ctx, [("folder", directory.as_str().into())].into_iter().collect());
+    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{directory} does not answer in time"))))
 }

@@ -3,15 +3,15 @@
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
-use crate::change::judge::DoctorRow;
-use crate::change::judge::checks::list_used_authorities;
-use crate::change::judge::facts::{ClusterFacts, Fact};
-use crate::judgement::Judgement;
+use crate::change::diagnosis::DoctorRow;
+use crate::change::diagnosis::checks::list_used_authorities;
+use crate::change::diagnosis::facts::{ClusterFacts, Fact};
 use crate::ops::backup::list::BackupRow;
 use crate::ops::change::ChangeRunRow;
 use crate::ops::status::{HealthRow, StatusRow};
 use crate::ops::usage::UsageRow;
 use crate::releases::ReleaseSeverity;
+use crate::result_level::ResultLevel;
 use crate::rpc::CertificateFacts;
 use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, UtcTimestamp, escape_text, escape_word, format_minutes};
 
@@ -123,10 +123,10 @@ fn render_message(text: &str) -> Markup {
 }
 
 fn render_word(word: &str) -> Markup {
-    let class = Judgement::of_word(word).map_or("plain", |judgement| match judgement {
-        Judgement::Good => "good",
-        Judgement::Warning => "risky",
-        Judgement::Error => "bad",
+    let class = ResultLevel::of_word(word).map_or("plain", |result_level| match result_level {
+        ResultLevel::Good => "good",
+        ResultLevel::Warning => "risky",
+        ResultLevel::Error => "bad",
     });
     html! { span.word.(class) { (word.replace('_', " ")) } }
 }
@@ -342,8 +342,8 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
 }
 
 fn render_backups(backups: &[BackupRow], notes: &[String], now: UtcTimestamp) -> Markup {
-    let is_sound = |backup: &&BackupRow| backup.verified && backup.error.is_none();
-    let sound = || backups.iter().filter(is_sound);
+    let is_valid = |backup: &&BackupRow| backup.verified && backup.error.is_none();
+    let sound = || backups.iter().filter(is_valid);
     let render_row = |backup: &BackupRow| {
         let state = match &backup.error {
             Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error)) },

@@ -96,7 +96,7 @@ record! {
 pub(crate) struct SnapshotDiff;
 
 impl Operation for SnapshotDiff {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot diff",
         summary: "Compare two snapshots, or a snapshot with the cluster.",
         details: "The result has the number of differences, by prefix. For two files, it also has the first revision at which their \
@@ -423,7 +423,7 @@ impl From<KeyDifference> for KeyDiffRow {
 pub(crate) struct SnapshotDiffKeys;
 
 impl Operation for SnapshotDiffKeys {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot diff keys",
         summary: "List the keys that differ.",
         details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their revisions and values on \

@@ -72,7 +72,7 @@ record! {
 pub(crate) struct SnapshotDrill;
 
 impl Operation for SnapshotDrill {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot drill",
         summary: "Test a restore in a temporary cluster.",
         details: "The cluster runs on this machine, on free ports of 127.0.0.1. Each member's data is compared with the snapshot by \

@@ -29,7 +29,7 @@ args! {
 pub(crate) struct SnapshotSave;
 
 impl Operation for SnapshotSave {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot save",
         summary: "Save a snapshot and verify its checksum.",
         details: "The file gets its name only after its SHA-256 is verified and it is flushed to disk, so a file with that name is always \
@@ -99,7 +99,7 @@ record! {
 pub(crate) struct SnapshotStatus;
 
 impl Operation for SnapshotStatus {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot status",
         summary: "Show hash, revision, key count and size of a snapshot.",
         details: "The values are those of `etcdutl snapshot status`. The SHA-256 at the end of the file is verified, and a damaged file \

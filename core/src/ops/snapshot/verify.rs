@@ -126,7 +126,7 @@ record! {
 pub(crate) struct SnapshotVerify;
 
 impl Operation for SnapshotVerify {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot verify",
         summary: "Check a snapshot or data dir for corruption.",
         details: "Checks the SHA-256, all pages and rows, and etcd's own records: revisions, compactions, leases, users, roles, members, \
@@ -146,8 +146,8 @@ impl Operation for SnapshotVerify {
     type Report = VerifyReport;
 
     async fn run(ctx: &CallContext<'_>, Args { file, against, live, wal_dir }: Args) -> Result<VerifyReport> {
-        let folder = file.is_dir().then(|| file.clone());
-        if wal_dir.is_some() && folder.is_none() {
+        let directory = file.is_dir().then(|| file.clone());
+        if wal_dir.is_some() && directory.is_none() {
             return Err(wal_without_data_dir().into());
         }
         if let Some(other) = &against {
@@ -163,10 +163,10 @@ impl Operation for SnapshotVerify {
             if sound && checked.figures.as_ref().is_some_and(|figures| figures.leased > 0) {
                 findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
             }
-            match folder {
-                Some(folder) => {
-                    suggest_snapshot(&mut findings, &folder);
-                    findings.extend(check_wal_and_snap(&folder, wal_dir.as_deref(), &checked.records)?);
+            match directory {
+                Some(directory) => {
+                    suggest_snapshot(&mut findings, &directory);
+                    findings.extend(check_wal_and_snap(&directory, wal_dir.as_deref(), &checked.records)?);
                 }
                 None => findings.extend(
                     file_source::find_wal(image.path()).and_then(|wal| find_unapplied_entries(&wal, &checked.records)),
@@ -195,9 +195,9 @@ impl Operation for SnapshotVerify {
 }
 
 /// Suggests the newest snapshot in a folder that has no etcd database.
-fn suggest_snapshot(findings: &mut [SnapshotFinding], folder: &std::path::Path) {
+fn suggest_snapshot(findings: &mut [SnapshotFinding], directory: &std::path::Path) {
     if let Some(finding) = findings.iter_mut().find(|finding| finding.code == codes::STORE_MISSING)
-        && let Some(snapshot) = find_snapshots(folder).next()
+        && let Some(snapshot) = find_snapshots(directory).next()
     {
         finding.remedy = Some(suggest_file(&snapshot));
     }
@@ -212,10 +212,10 @@ fn wal_without_data_dir() -> BadArgument {
 fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<SnapshotFinding>) -> VerifyReport {
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let others = [OTHER_CLUSTER, OTHER_HISTORY];
-    let is_damaged =
+    let is_corrupt =
         |finding: &SnapshotFinding| finding.severity == VerifySeverity::Error && !others.contains(&&*finding.code);
     let verdict = match findings.first().map(|finding| finding.severity) {
-        _ if findings.iter().any(is_damaged) => SnapshotVerdict::Damaged,
+        _ if findings.iter().any(is_corrupt) => SnapshotVerdict::Damaged,
         Some(VerifySeverity::Error) => SnapshotVerdict::Other,
         Some(VerifySeverity::Warning) => SnapshotVerdict::Usable,
         Some(VerifySeverity::Info) | None => SnapshotVerdict::Sound,
@@ -244,8 +244,8 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
 /// Converts the findings of pages and rows. Frequent ones are only counted after the first few.
 fn convert_findings(file_findings: Vec<check::FileFinding>, checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     let grave = |severity| match severity {
-        check::DamageSeverity::Warning => VerifySeverity::Warning,
-        check::DamageSeverity::Error => VerifySeverity::Error,
+        check::CorruptionSeverity::Warning => VerifySeverity::Warning,
+        check::CorruptionSeverity::Error => VerifySeverity::Error,
     };
     let findings = file_findings
         .into_iter()
@@ -287,7 +287,7 @@ const NEWEST_SUPPORTED: Version = Version::new(3, 7, 0);
 /// Checks the records of a file.
 fn check_records(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     // Without the root page, the buckets are unknown.
-    if checked.buckets.is_empty() && !checked.is_sound() {
+    if checked.buckets.is_empty() && !checked.is_valid() {
         return Vec::new();
     }
     let records = &checked.records;
@@ -459,12 +459,12 @@ const DOES_NOT_START: &str =
 /// # Errors
 /// The WAL cannot be read at all. Other problems are findings.
 fn check_wal_and_snap(
-    folder: &Path,
+    directory: &Path,
     wal_dir: Option<&Path>,
     records: &ClusterRecords,
 ) -> Result<Vec<SnapshotFinding>, StorageError> {
-    let nested = folder.join("member");
-    let member = if nested.is_dir() { nested } else { folder.to_owned() };
+    let nested = directory.join("member");
+    let member = if nested.is_dir() { nested } else { directory.to_owned() };
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
     let mut found = Vec::new();
     let (snap, broken) = newest_snap(&member.join("snap"));
@@ -505,8 +505,8 @@ fn check_wal_and_snap(
 }
 
 /// Reads the newest readable `.snap` file, and reports damaged ones.
-fn newest_snap(folder: &Path) -> (Option<SnapFile>, Vec<SnapshotFinding>) {
-    let (snap, damaged) = SnapFile::find_newest(folder);
+fn newest_snap(directory: &Path) -> (Option<SnapFile>, Vec<SnapshotFinding>) {
+    let (snap, damaged) = SnapFile::find_newest(directory);
     let finding = |(file, problem): (PathBuf, StorageError)| SnapshotFinding {
         r#where: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         remedy: Some("etcd uses the previous .snap file, and needs the WAL from that entry on".to_owned()),
@@ -538,7 +538,7 @@ fn check_positions(
     records: &ClusterRecords,
     log: &WalSummary,
     snap: Option<&SnapFile>,
-    folder: &Path,
+    directory: &Path,
 ) -> Vec<SnapshotFinding> {
     let mut found = Vec::new();
     let applied = records.applied.consistent_index.unwrap_or(0);
@@ -552,7 +552,7 @@ fn check_positions(
         found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
     }
     let behind = snap.filter(|snap| snap.index > applied);
-    if let Some(snap) = behind.filter(|snap| !folder.join(format!("{:016x}.snap.db", snap.index)).exists()) {
+    if let Some(snap) = behind.filter(|snap| !directory.join(format!("{:016x}.snap.db", snap.index)).exists()) {
         let message =
             format!("the .snap file has entry {}, but the database has only applied entry {applied}", snap.index);
         found.push(new_finding(VerifySeverity::Error, "database_behind", message, DOES_NOT_START));

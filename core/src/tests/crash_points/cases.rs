@@ -48,7 +48,7 @@ pub(super) struct CrashCase {
 
 const fn build_case<C: ClusterChange>(args: fn() -> Record) -> CrashCase {
     CrashCase {
-        operation: C::CARD.name,
+        operation: C::SPEC.name,
         plan: plan_from_record::<C>,
         access: ModelHostAccess::None,
         needs_learner: false,

@@ -179,7 +179,7 @@ impl ModelCluster {
     pub(super) fn describe(&self) -> Vec<String> {
         let members = self.state.members.iter().map(|m| {
             let kind = if m.member.is_learner { "learner" } else { "voter" };
-            let (verdict, size) = (self.state.judge_member(m), m.known_status().map(|status| status.db_size));
+            let (verdict, size) = (self.state.assess_member(m), m.known_status().map(|status| status.db_size));
             format!("{kind} {:?} at {:?}: {verdict}, {size:?} bytes", m.member.name, m.member.peer_urls)
         });
         let HostAccess::Drivers(hosts) = &self.state.hosting else { unreachable!() };

@@ -182,7 +182,7 @@ impl DatabaseFile {
     pub fn from_copy(address: &Path, copy: PathBuf, file: File) -> Self {
         Self::from_local(
             address,
-            LocalFile { path: copy, file, kind: LocalKind::Kept, is_damaged: AtomicBool::default() },
+            LocalFile { path: copy, file, kind: LocalKind::Kept, is_corrupt: AtomicBool::default() },
         )
     }
 
@@ -194,8 +194,8 @@ impl DatabaseFile {
     ///
     /// # Errors
     /// The file cannot be created.
-    pub fn create_temporary(shown_path: &Path, folder: &Path, is_secret: bool) -> Result<Self> {
-        let local = if is_secret { LocalFile::create_in_memory(shown_path)? } else { LocalFile::create_in(folder)? };
+    pub fn create_temporary(shown_path: &Path, directory: &Path, is_secret: bool) -> Result<Self> {
+        let local = if is_secret { LocalFile::create_in_memory(shown_path)? } else { LocalFile::create_in(directory)? };
         Ok(Self::from_local(shown_path, local))
     }
 
@@ -218,31 +218,31 @@ impl DatabaseFile {
     ///
     /// # Errors
     /// No key fits; the file is damaged, too large, or has several files; or the disk is full.
-    pub fn unwrap_content(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
-        let is_damage = |error: &Error| {
+    pub fn unwrap_content(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
+        let is_corruption = |error: &Error| {
             ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, CallInterrupted::CODE].contains(&error.code())
         };
-        self.clone().read_wrapped(identities, folder, control).inspect_err(|error| {
-            if is_damage(error) {
-                self.mark_damaged();
+        self.clone().read_wrapped(identities, directory, control).inspect_err(|error| {
+            if is_corruption(error) {
+                self.mark_corrupt();
             }
         })
     }
 
     /// Lets the next call fetch an object again: the damage may have happened on the way.
-    pub fn mark_damaged(&self) {
-        self.local.iter().for_each(|local| local.is_damaged.store(true, Ordering::Relaxed));
+    pub fn mark_corrupt(&self) {
+        self.local.iter().for_each(|local| local.is_corrupt.store(true, Ordering::Relaxed));
     }
 
-    fn read_wrapped(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
-        let file = if self.needs_key() { self.decrypt(identities, folder, control)? } else { self };
+    fn read_wrapped(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
+        let file = if self.needs_key() { self.decrypt(identities, directory, control)? } else { self };
         let Some(kind) = ArchiveKind::detect_format(file.data_path()) else { return Ok(file) };
-        file.copy_content(folder, file.is_secret(), |take| kind.read_content(&file, control, take))
+        file.copy_content(directory, file.is_secret(), |take| kind.read_content(&file, control, take))
     }
 
     /// Adds the keys to a file that can be read in place. Any other is decrypted to memory.
-    fn decrypt(self, identities: &Identities, folder: &Path, control: &ReadControl) -> Result<Self> {
-        let explain = |error| match encryption::is_damage(&error) {
+    fn decrypt(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
+        let explain = |error| match encryption::is_corruption(&error) {
             true => Error::from(DecryptionError::Damaged { path: self.path.clone() }),
             false => FileWriteError::from_io("read", &self.path, error).into(),
         };
@@ -260,17 +260,18 @@ impl DatabaseFile {
             }
         }
         let mut content = identities.decrypt(&self.path, with_progress(self.open_data()?, control))?;
-        self.copy_content(folder, true, |take| read_pieces(&mut content, control, take, &explain).map(drop))
+        self.copy_content(directory, true, |take| read_pieces(&mut content, control, take, &explain).map(drop))
     }
 
     /// Writes what `read` passes on to a temporary file.
     fn copy_content(
         &self,
-        folder: &Path,
+        directory: &Path,
         is_secret: bool,
         read: impl FnOnce(ChunkHandler<'_>) -> Result<()>,
     ) -> Result<Self> {
-        let mut copy = if is_secret { LocalFile::create_in_memory(&self.path)? } else { LocalFile::create_in(folder)? };
+        let mut copy =
+            if is_secret { LocalFile::create_in_memory(&self.path)? } else { LocalFile::create_in(directory)? };
         let (mut size, limit) = (0_u64, if is_secret { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE });
         read(&mut |piece| {
             size = size.saturating_add(piece.len() as u64);
@@ -310,7 +311,7 @@ struct LocalFile {
     /// Locked while it is in use, so that other calls do not remove it.
     file: File,
     kind: LocalKind,
-    is_damaged: AtomicBool,
+    is_corrupt: AtomicBool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -323,20 +324,20 @@ enum LocalKind {
 
 impl LocalFile {
     /// Creates a temporary file, and removes those that killed processes left.
-    fn create_in(folder: &Path) -> Result<Self> {
-        let failed = |source| FileWriteError::from_io("create", folder, source);
-        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
-        for left in std::fs::read_dir(folder).map_err(failed)?.flatten().map(|entry| entry.path()) {
+    fn create_in(directory: &Path) -> Result<Self> {
+        let failed = |source| FileWriteError::from_io("create", directory, source);
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        for left in std::fs::read_dir(directory).map_err(failed)?.flatten().map(|entry| entry.path()) {
             let is_ours = left.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
             if is_ours && is_abandoned(&left) && File::open(&left).is_ok_and(|file| file.try_lock().is_ok()) {
                 let _ = std::fs::remove_file(left);
             }
         }
-        let path = folder.join(random_suffix());
+        let path = directory.join(random_suffix());
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
-        Ok(LocalFile { path, file, kind: LocalKind::Temporary, is_damaged: AtomicBool::default() })
+        Ok(LocalFile { path, file, kind: LocalKind::Temporary, is_corrupt: AtomicBool::default() })
     }
 
     /// Creates a file without a name, which ends with the process.
@@ -350,14 +351,14 @@ impl LocalFile {
             path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             file,
             kind: LocalKind::Memory,
-            is_damaged: AtomicBool::default(),
+            is_corrupt: AtomicBool::default(),
         })
     }
 }
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
-        if self.kind == LocalKind::Temporary || self.kind == LocalKind::Kept && *self.is_damaged.get_mut() {
+        if self.kind == LocalKind::Temporary || self.kind == LocalKind::Kept && *self.is_corrupt.get_mut() {
             // If this fails, a later call removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
@@ -414,7 +415,7 @@ mod tests {
     #[test]
     fn compressed_snapshot_is_unpacked_while_in_use() {
         let home = tempfile::tempdir().unwrap();
-        let (path, folder) = (home.path().join("backup"), home.path().join("unpacked"));
+        let (path, directory) = (home.path().join("backup"), home.path().join("unpacked"));
         let snapshot = fixture::with_hash(fixture::database_file(&[("key", vec![]), ("meta", vec![])]));
         let (first, rest) = snapshot.split_at(1000);
         let two_frames = [zstd(first), zstd(rest)].concat();
@@ -434,22 +435,22 @@ mod tests {
             std::fs::write(&path, archive).unwrap();
             let kind = ArchiveKind::detect_format(&path).unwrap();
             let unpacked =
-                DatabaseFile::from(&path).unwrap_content(&Identities::default(), &folder, &ReadControl::default());
+                DatabaseFile::from(&path).unwrap_content(&Identities::default(), &directory, &ReadControl::default());
             assert_eq!(unpacked.as_ref().map_or_else(|error| error.code(), |_| ""), expected);
             if let Ok(file) = unpacked {
                 assert!(kind.has_database(&path));
                 let image = open_store(file.clone(), Arc::default()).unwrap();
                 drop(file);
                 assert_eq!((image.path(), image.file_length()), (&*path, snapshot.len() as u64));
-                assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
+                assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
             }
-            assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+            assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
         }
         std::fs::write(&path, gzip(b"notes")).unwrap();
         assert!(!ArchiveKind::Gzip.has_database(&path));
         let stopped = ReadControl::default();
         stopped.stop_reading();
-        let error = DatabaseFile::from(&path).unwrap_content(&Identities::default(), &folder, &stopped).unwrap_err();
-        assert_eq!((error.code(), std::fs::read_dir(&folder).unwrap().count()), ("interrupted", 0));
+        let error = DatabaseFile::from(&path).unwrap_content(&Identities::default(), &directory, &stopped).unwrap_err();
+        assert_eq!((error.code(), std::fs::read_dir(&directory).unwrap().count()), ("interrupted", 0));
     }
 }

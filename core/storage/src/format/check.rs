@@ -22,7 +22,7 @@ const MAX_FINDINGS_PER_KIND: u64 = 16;
 
 /// Severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DamageSeverity {
+pub enum CorruptionSeverity {
     /// The data is complete, as far as the file shows.
     Warning,
     /// Data is missing or wrong.
@@ -30,12 +30,12 @@ pub enum DamageSeverity {
 }
 
 /// Key by which findings are counted: severity and code.
-pub type FindingKind = (DamageSeverity, &'static str);
+pub type FindingKind = (CorruptionSeverity, &'static str);
 
 /// Something that is wrong with a file.
 #[derive(Debug)]
 pub struct FileFinding {
-    pub severity: DamageSeverity,
+    pub severity: CorruptionSeverity,
     /// The error and its location.
     pub problem: StorageError,
 }
@@ -62,8 +62,8 @@ pub struct FileCheckReport {
 
 impl FileCheckReport {
     /// Returns whether no data is missing or wrong.
-    pub fn is_sound(&self) -> bool {
-        self.findings.iter().all(|finding| finding.severity == DamageSeverity::Warning)
+    pub fn is_valid(&self) -> bool {
+        self.findings.iter().all(|finding| finding.severity == CorruptionSeverity::Warning)
     }
 }
 
@@ -109,7 +109,7 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
             (checked.figures, checked.records, checked.span) = (Some(figures), records, span);
         }
         // Keys were to be counted in several reads, and a damaged page prevents that. The page is already among the findings.
-        Err(problem) if !checked.is_sound() && !problem.stops_reading() => {}
+        Err(problem) if !checked.is_valid() && !problem.stops_reading() => {}
         Err(problem) => return Err(problem),
     }
     image.check_unchanged_content()?;
@@ -143,7 +143,7 @@ impl FileChecker {
     }
 
     fn add_finding(&mut self, problem: StorageError) {
-        let severity = if problem.is_harmless() { DamageSeverity::Warning } else { DamageSeverity::Error };
+        let severity = if problem.is_harmless() { CorruptionSeverity::Warning } else { CorruptionSeverity::Error };
         let count = self.counts.entry((severity, problem.code())).or_default();
         *count += 1;
         if *count <= MAX_FINDINGS_PER_KIND {
@@ -252,7 +252,7 @@ mod tests {
         let file = |rows| fixture::database_file(&[("key", rows)]);
         let (empty, broken_off) = (file(vec![]), file(vec![(row_key(2, 0, false), row_value(&pair))]));
         assert_eq!(check_bytes(&broken_off).findings[0].problem.code(), "keys_missing");
-        assert!(check_bytes(&empty).is_sound() && !check_bytes(&broken_off).is_sound());
+        assert!(check_bytes(&empty).is_valid() && !check_bytes(&broken_off).is_valid());
     }
 
     /// Simulates a copy in which a newer page replaced an older one: it has few rows, and free pages that mention further keys.
@@ -280,7 +280,7 @@ mod tests {
         // An existing key, a key created after the compaction, and a change before the newest row.
         for sound in [row(b"kept", 10, 60), row(b"newer", 55, 60), row(b"old", 9, 45)] {
             let checked = check_bytes(&with_free(sound));
-            assert!(checked.is_sound() && checked.used_pages < end as u64 + 1, "{:?}", checked.findings);
+            assert!(checked.is_valid() && checked.used_pages < end as u64 + 1, "{:?}", checked.findings);
         }
         let torn = with_free(row(b"lost", 10, 60));
         let lost = Row::MissingKeys { missing: 1, compacted: 50 };
@@ -295,7 +295,7 @@ mod tests {
         );
         let codes = [read_snapshot_stats(&image).map(drop), read_keys(&image, KeyQuery::default(), |_| true).map(drop)];
         assert_eq!(codes.map(|read| read.unwrap_err().code()), ["keys_missing"; 2]);
-        assert!(read_keys(&salvaged, KeyQuery::default(), |_| true).is_ok() && control.has_skipped_damage());
-        assert!(check_bytes(&fixture::with_hash(torn)).is_sound());
+        assert!(read_keys(&salvaged, KeyQuery::default(), |_| true).is_ok() && control.has_skipped_corruption());
+        assert!(check_bytes(&fixture::with_hash(torn)).is_valid());
     }
 }

@@ -133,9 +133,9 @@ mod tests {
         assert!(data.len() > 5 * HASH_CHUNK_SIZE);
         let source = write_temp_database(&fixture::with_hash(data.clone()));
         let image = BoltFile::open(&source.path).unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let new = |name: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             let file = File::options().read(true).write(true).create_new(true).open(&path).unwrap();
             (path, file)
         };

@@ -201,7 +201,7 @@ impl Identities {
 }
 
 /// Returns true if a read of an encrypted file failed because of its content.
-pub(super) fn is_damage(error: &io::Error) -> bool {
+pub(super) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
@@ -280,8 +280,8 @@ mod tests {
     use crate::format::snapshot_stats::read_snapshot_stats;
     use crate::format::store::open_store;
 
-    fn create_keys(folder: &Path, name: &str) -> (Recipients, Identities) {
-        let (key, path) = (age::x25519::Identity::generate(), folder.join(name));
+    fn create_keys(directory: &Path, name: &str) -> (Recipients, Identities) {
+        let (key, path) = (age::x25519::Identity::generate(), directory.join(name));
         std::fs::write(&path, format!("\u{feff}# made today\r\n\r\n {} \r\n", key.to_string().expose_secret()))
             .unwrap();
         (Recipients::parse(&[key.to_public().to_string()]).unwrap(), Identities::read_files(&[path]).unwrap())
@@ -294,13 +294,13 @@ mod tests {
     }
 
     /// Returns the SHA-256 of an encrypted snapshot's data, or the code of the error.
-    fn read(folder: &Path, bytes: &[u8], identities: &Identities) -> std::result::Result<String, &'static str> {
-        let path = folder.join("backup.db.age");
+    fn read(directory: &Path, bytes: &[u8], identities: &Identities) -> std::result::Result<String, &'static str> {
+        let path = directory.join("backup.db.age");
         std::fs::write(&path, bytes).unwrap();
         let file =
-            DatabaseFile::from(&path).unwrap_content(identities, &folder.join("unpacked"), &ReadControl::default());
+            DatabaseFile::from(&path).unwrap_content(identities, &directory.join("unpacked"), &ReadControl::default());
         let image = open_store(file.map_err(|error| error.code())?, Arc::default()).map_err(|error| error.code())?;
-        assert!(!folder.join("unpacked").exists());
+        assert!(!directory.join("unpacked").exists());
         read_snapshot_stats(&image).map(|(figures, _)| figures.sha256).map_err(|error| error.code())
     }
 

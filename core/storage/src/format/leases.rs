@@ -126,7 +126,7 @@ fn count_lease_keys(
 mod tests {
     use super::*;
     use crate::error::ErrorInfo;
-    use crate::fixtures::{ModelStore, for_each_damaged_copy};
+    use crate::fixtures::{ModelStore, for_each_corrupt_copy};
     use crate::fixtures::{NumberGenerator, write_temp_database};
     use crate::id::LeaseId;
 
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn damaged_files_do_not_panic() {
-        for_each_damaged_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF3, |image| {
+        for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF3, |image| {
             let _ = read_leases(image, |_| true);
         });
     }

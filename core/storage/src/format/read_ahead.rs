@@ -24,16 +24,16 @@ pub struct ReadControl {
     bytes_read: AtomicU64,
     is_stopped: AtomicBool,
     skip_hash_check: bool,
-    skips_damage: bool,
-    has_skipped_damage: AtomicBool,
+    skips_corruption: bool,
+    has_skipped_corruption: AtomicBool,
     saves_memory: AtomicBool,
 }
 
 impl ReadControl {
-    /// Creates the control of a file. `skip_hash_check` accepts a wrong SHA-256 at its end; `skips_damage` skips
+    /// Creates the control of a file. `skip_hash_check` accepts a wrong SHA-256 at its end; `skips_corruption` skips
     /// damaged parts.
-    pub fn new(skip_hash_check: bool, skips_damage: bool) -> Self {
-        ReadControl { skip_hash_check, skips_damage, ..ReadControl::default() }
+    pub fn new(skip_hash_check: bool, skips_corruption: bool) -> Self {
+        ReadControl { skip_hash_check, skips_corruption, ..ReadControl::default() }
     }
 
     /// Returns the number of bytes read from the front of the file.
@@ -61,14 +61,14 @@ impl ReadControl {
     }
 
     /// Returns whether damaged parts are skipped.
-    pub(super) fn skips_damage(&self) -> bool {
-        self.skips_damage
+    pub(super) fn skips_corruption(&self) -> bool {
+        self.skips_corruption
     }
 
     /// Returns whether a damaged part is skipped, and records that.
     pub(super) fn try_skip(&self, problem: &StorageError) -> bool {
-        let leaves_out = self.skips_damage && !problem.stops_reading();
-        self.has_skipped_damage.fetch_or(leaves_out, Ordering::Relaxed);
+        let leaves_out = self.skips_corruption && !problem.stops_reading();
+        self.has_skipped_corruption.fetch_or(leaves_out, Ordering::Relaxed);
         leaves_out
     }
 
@@ -78,8 +78,8 @@ impl ReadControl {
     }
 
     /// Returns whether any part was skipped.
-    pub fn has_skipped_damage(&self) -> bool {
-        self.has_skipped_damage.load(Ordering::Relaxed)
+    pub fn has_skipped_corruption(&self) -> bool {
+        self.has_skipped_corruption.load(Ordering::Relaxed)
     }
 
     /// Returns whether the reading was stopped.

@@ -65,11 +65,11 @@ pub struct SnapFile {
 
 impl SnapFile {
     /// Reads the newest valid `.snap` file of a folder, and returns the errors of newer ones.
-    pub fn find_newest(folder: &Path) -> (Option<Self>, Vec<(PathBuf, StorageError)>) {
+    pub fn find_newest(directory: &Path) -> (Option<Self>, Vec<(PathBuf, StorageError)>) {
         let is_snap = |path: &PathBuf| {
             path.file_name().and_then(|name| name.to_str()).is_some_and(|name| wal::parse_name(name, ".snap").is_some())
         };
-        let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path());
+        let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|file| file.path());
         let mut files: Vec<_> = files.filter(is_snap).collect();
         // The names are term and index as hex digits of equal length, so they sort by age.
         files.sort();
@@ -235,9 +235,9 @@ mod tests {
         let file = sample().to_bytes();
         assert!(file.ends_with(DATA), "{file:?}");
         assert_eq!(SnapFile::parse(&file).unwrap(), sample());
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let named = |name: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, &file).unwrap();
             SnapFile::read(&path)
         };

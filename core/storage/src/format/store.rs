@@ -34,7 +34,7 @@ pub fn open_unchecked(file: impl Into<DatabaseFile>, control: Arc<ReadControl>) 
 /// The file is the database of another program, or a backup of the v2 API that `etcdctl backup` wrote.
 pub(crate) fn check_store(image: &BoltFile) -> Result<()> {
     match image.find_bucket(KEY_BUCKET) {
-        Ok(None) if !image.read_control().has_skipped_damage() => {
+        Ok(None) if !image.read_control().has_skipped_corruption() => {
             Err(StorageError::new(image.file_location(), StorageFileError::KeyBucketMissing))
         }
         _ => Ok(()),

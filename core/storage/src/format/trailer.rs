@@ -78,7 +78,7 @@ pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<
     image.read_at(&mut expected, trailer)?;
     let data = image.active_meta().data_length();
     if expected != *sum {
-        image.database_file().mark_damaged();
+        image.database_file().mark_corrupt();
         wrong(SnapshotHashError::Mismatch { expected: to_hex(&expected), found: to_hex(sum) })
     } else if trailer != data {
         wrong(SnapshotHashError::NotAfterData { data, trailer })

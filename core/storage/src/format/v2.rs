@@ -83,7 +83,7 @@ impl V2Store {
             cluster_version: root.find_node(&["0", "version"]).map(|node| node.value.clone()),
             user_nodes: root.find_node(&["1"]).map_or(0, V2Node::count_descendants),
             // The directories remain after all users and roles were deleted, and etcd 3.6 starts with them.
-            auth_nodes: root.children_at(&["2"]).map(|(_, folder)| folder.count_descendants()).sum(),
+            auth_nodes: root.children_at(&["2"]).map(|(_, directory)| directory.count_descendants()).sum(),
             ..V2Store::default()
         };
         for (name, node) in root.children_at(&["0", "members"]) {
@@ -139,9 +139,9 @@ fn decode_member(name: &str, node: &V2Node) -> Result<Member, SnapFileError> {
     })
 }
 
-fn decode_id(folder: &str, name: &str) -> Result<MemberId, SnapFileError> {
+fn decode_id(directory: &str, name: &str) -> Result<MemberId, SnapFileError> {
     MemberId::from_str(name).map_err(|_| SnapFileError::Node {
-        path: format!("/0/{folder}/{}", super::storage_error::escape_name(name.as_bytes())),
+        path: format!("/0/{directory}/{}", super::storage_error::escape_name(name.as_bytes())),
     })
 }
 
@@ -193,22 +193,22 @@ const CREATE_COUNTER: &str = "createSuccess";
 /// Encodes the v2 store with these members, which must be in the order of their IDs.
 pub(crate) fn encode_new_store(members: &[Member]) -> String {
     let count = members.len();
-    let mut folders: Vec<(String, String)> = Vec::new();
+    let mut directories: Vec<(String, String)> = Vec::new();
     let mut events = Vec::new();
     for (number, member) in (1..).zip(members) {
         let path = format!("/0/members/{}", member.id);
         let urls = go_json::format_string(&format!("{{\"peerURLs\":{}}}", go_json::format_strings(&member.peer_urls)));
         let attributes = encode_node(&format!("{path}/raftAttributes"), number, &urls, "null");
         events.push(encode_event(&path, number, &urls));
-        folders.push((
+        directories.push((
             member.id.to_string(),
             encode_node(&path, number, "\"\"", &encode_children(&[("raftAttributes", attributes)])),
         ));
     }
-    folders.sort();
+    directories.sort();
     events.resize(EVENT_CAPACITY.max(count), "null".to_owned());
-    let folders: Vec<(&str, String)> = folders.iter().map(|(id, node)| (id.as_str(), node.clone())).collect();
-    let members = encode_node("/0/members", 1, "\"\"", &encode_children(&folders));
+    let directories: Vec<(&str, String)> = directories.iter().map(|(id, node)| (id.as_str(), node.clone())).collect();
+    let members = encode_node("/0/members", 1, "\"\"", &encode_children(&directories));
     let zero = encode_node("/0", 0, "\"\"", &encode_children(&[("members", members)]));
     let root = encode_node("/", 0, "\"\"", &encode_children(&[("0", zero), ("1", encode_node("/1", 0, "\"\"", "{}"))]));
     let counters = COUNTERS.map(|name| format!("\"{name}\":{}", if name == CREATE_COUNTER { count } else { 0 }));

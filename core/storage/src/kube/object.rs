@@ -3,7 +3,7 @@
 use super::decode::{DecodeError, MessageDecoder, find_bytes};
 use super::json_value::{parse_json, sort_fields};
 use super::schema::load_schema;
-use super::stored_value::{StoredValue, convert_rare_form, is_damaged};
+use super::stored_value::{StoredValue, convert_rare_form, is_corrupt};
 use crate::error::ErrorInfo;
 use crate::value::{Record, Value};
 
@@ -77,7 +77,7 @@ pub fn read_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, 
     let converted = convert_rare_form(value);
     let value = converted.as_ref().map_or(value, |(_, usual)| usual);
     decode_object(value, mod_revision).map_err(|error| match error {
-        StoredObjectError::Damaged(reason) if !is_damaged(value) => StoredObjectError::NotDecoded(reason),
+        StoredObjectError::Damaged(reason) if !is_corrupt(value) => StoredObjectError::NotDecoded(reason),
         error => error,
     })
 }

@@ -86,7 +86,7 @@ impl<'v> StoredValue<'v> {
 
 /// Returns whether no API server can read a value. What this program cannot read, such as a new kind, may be whole. But all kinds have
 /// metadata, and fields of the same form.
-pub fn is_damaged(value: &[u8]) -> bool {
+pub fn is_corrupt(value: &[u8]) -> bool {
     lacks_usual_form(value) && convert_rare_form(value).is_none()
 }
 
@@ -337,10 +337,10 @@ mod tests {
         let deep = [vec![b'['; 500], vec![b']'; 500]].concat();
         let deep = [b"{\"a\":", &deep[..], b"}"].concat();
         for value in [&whole, &b"{}"[..], &deep, b"k8s:enc:", b"k8s:enc:kms:v2:x:\0", b"\xd9\xd9\xf7"] {
-            assert!(!is_damaged(value), "{value:?}");
+            assert!(!is_corrupt(value), "{value:?}");
         }
         for value in [&whole[..whole.len() - 5], &cut, b"", b"12", b"{\"kind\":", b"k8s\0", b"{} {"] {
-            assert!(is_damaged(value), "{value:?}");
+            assert!(is_corrupt(value), "{value:?}");
         }
     }
 

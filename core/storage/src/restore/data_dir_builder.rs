@@ -22,7 +22,7 @@ use rustix::fs::{CWD, RenameFlags};
 use super::RestoreError;
 use super::{FIRST_WAL_NAME, WAL_SIZE};
 use crate::error::Result;
-use crate::file::{FileWriteError, LOST_AND_FOUND, check_free_space, is_random_suffix, random_suffix, sync_folder};
+use crate::file::{FileWriteError, LOST_AND_FOUND, check_free_space, is_random_suffix, random_suffix, sync_dir};
 
 const DATA_DIR: &str = "data_dir";
 const WAL_DIR: &str = "wal_dir";
@@ -32,7 +32,7 @@ const TEMPORARY_PREFIX: &str = ".member.tmp-";
 const ARCHIVED_PREFIX: &[u8] = b"member.aside-";
 /// The name of the file that identifies the WAL dir.
 const WAL_IDENTITY_FILE: &str = "wal";
-const FOLDER_MODE: u32 = 0o700;
+const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// Creates a data dir. Dropping it before the end removes all that was written.
@@ -62,7 +62,8 @@ impl DataDirBuilder {
         if wal_dir.filter(within).is_some_and(|wal| parent_dir(wal) != data_dir || wal == data_dir.join("member")) {
             return Err(RestoreError::WalWithin { path: data_dir.to_owned() }.into());
         }
-        let created_dirs = data_dir.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
+        let created_dirs =
+            data_dir.ancestors().take_while(|directory| !directory.as_os_str().is_empty() && !directory.exists());
         let created_dirs = created_dirs.map(Path::to_owned).collect();
         create_dir(data_dir).map_err(io_error("create", data_dir, DATA_DIR))?;
         let locked = File::open(data_dir).map_err(io_error("open", data_dir, DATA_DIR))?;
@@ -92,24 +93,24 @@ impl DataDirBuilder {
         if let Some(wal) = wal_dir.filter(|wal| wal.symlink_metadata().is_ok()) {
             return Err(RestoreError::WalExists { path: wal.to_owned() }.into());
         }
-        builder.make_folders(size)?;
+        builder.make_dirs(size)?;
         Ok(builder)
     }
 
-    fn make_folders(&self, size: u64) -> Result<()> {
+    fn make_dirs(&self, size: u64) -> Result<()> {
         let needed = size.saturating_add(if self.wal.is_none() { WAL_SIZE } else { 0 });
         check_free_space(&self.locked_dir, &self.data_dir, needed).map_err(|error| error.for_argument(DATA_DIR))?;
-        for folder in [self.temporary_dir.clone(), self.temporary_dir.join("member"), self.snap_dir()] {
-            create_dir(&folder).map_err(io_error("create", &folder, DATA_DIR))?;
+        for directory in [self.temporary_dir.clone(), self.temporary_dir.join("member"), self.snap_dir()] {
+            create_dir(&directory).map_err(io_error("create", &directory, DATA_DIR))?;
         }
         let wal_dir = self.wal_dir();
         let Some(wal) = &self.wal else {
             return create_dir(&wal_dir).map_err(io_error("create", &wal_dir, DATA_DIR));
         };
         create_dir(&wal_dir).map_err(io_error("create", &wal.final_dir, WAL_DIR))?;
-        let folder = File::open(&wal_dir).map_err(io_error("open", &wal.final_dir, WAL_DIR))?;
-        check_free_space(&folder, &wal.final_dir, WAL_SIZE).map_err(|error| error.for_argument(WAL_DIR))?;
-        let note = FolderIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
+        let directory = File::open(&wal_dir).map_err(io_error("open", &wal.final_dir, WAL_DIR))?;
+        check_free_space(&directory, &wal.final_dir, WAL_SIZE).map_err(|error| error.for_argument(WAL_DIR))?;
+        let note = DirIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
         self.write_file(&self.temporary_dir.join(WAL_IDENTITY_FILE), |file| {
             (&mut &*file).write_all(note.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
         })
@@ -144,13 +145,13 @@ impl DataDirBuilder {
     /// Renames a separate WAL dir. Before that, all contents are flushed.
     fn rename_wal_dir(&mut self) -> Result<()> {
         let wal_dir = self.wal_dir();
-        for folder in
+        for directory in
             [&wal_dir, &self.snap_dir(), &self.temporary_dir.join("member"), &self.temporary_dir, &self.data_dir]
         {
-            sync_folder(folder).map_err(io_error("flush", folder, DATA_DIR))?;
+            sync_dir(directory).map_err(io_error("flush", directory, DATA_DIR))?;
         }
         for made in &self.created_dirs {
-            sync_folder(parent_dir(made)).map_err(io_error("flush", made, DATA_DIR))?;
+            sync_dir(parent_dir(made)).map_err(io_error("flush", made, DATA_DIR))?;
         }
         let Some(wal) = &mut self.wal else { return Ok(()) };
         rename_to_free_name(&wal.temporary_dir, &wal.final_dir).map_err(|error| match error.kind() {
@@ -158,7 +159,7 @@ impl DataDirBuilder {
             _ => io_error("rename", &wal.final_dir, WAL_DIR)(error),
         })?;
         wal.is_renamed = true;
-        sync_folder(parent_dir(&wal.final_dir)).map_err(io_error("flush", &wal.final_dir, WAL_DIR))
+        sync_dir(parent_dir(&wal.final_dir)).map_err(io_error("flush", &wal.final_dir, WAL_DIR))
     }
 
     /// Renames the member folder, which completes the data dir.
@@ -171,7 +172,7 @@ impl DataDirBuilder {
         self.is_finished = true;
         // The file with the identity of the WAL dir is no longer needed, and does no harm.
         let _ = std::fs::remove_dir_all(&self.temporary_dir);
-        sync_folder(&self.data_dir).map_err(|source| FileWriteError::FolderNotSynced { path: member, source }.into())
+        sync_dir(&self.data_dir).map_err(|source| FileWriteError::DirNotSynced { path: member, source }.into())
     }
 
     /// Leaves all files, like a killed process.
@@ -201,19 +202,19 @@ impl Drop for DataDirBuilder {
 
 /// Identifies a folder by device and inode.
 #[derive(Debug, PartialEq, Eq)]
-struct FolderIdentity {
+struct DirIdentity {
     device: u64,
     inode: u64,
 }
 
-impl FolderIdentity {
+impl DirIdentity {
     fn from_path(path: &Path) -> io::Result<Self> {
         let meta = path.symlink_metadata()?;
-        Ok(FolderIdentity { device: meta.dev(), inode: meta.ino() })
+        Ok(DirIdentity { device: meta.dev(), inode: meta.ino() })
     }
 }
 
-impl std::fmt::Display for FolderIdentity {
+impl std::fmt::Display for DirIdentity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:x} {:x}", self.device, self.inode)
     }
@@ -251,18 +252,18 @@ fn remove_leftover(leftover: &Path, wal_dir: Option<&Path>) {
     let recorded = std::fs::read_to_string(leftover.join(WAL_IDENTITY_FILE)).ok();
     if let Some(final_dir) = wal_dir {
         let temporary_dir = temporary_wal_dir(final_dir, nonce);
-        let is_own = FolderIdentity::from_path(final_dir).is_ok_and(|identity| Some(identity.to_string()) == recorded);
-        for folder in [Some(final_dir).filter(|_| is_own), Some(&temporary_dir)].into_iter().flatten() {
-            if has_only_first_wal_file(folder) {
-                let _ = std::fs::remove_dir_all(folder);
+        let is_own = DirIdentity::from_path(final_dir).is_ok_and(|identity| Some(identity.to_string()) == recorded);
+        for directory in [Some(final_dir).filter(|_| is_own), Some(&temporary_dir)].into_iter().flatten() {
+            if has_only_first_wal_file(directory) {
+                let _ = std::fs::remove_dir_all(directory);
             }
         }
     }
     let _ = std::fs::remove_dir_all(leftover);
 }
 
-fn has_only_first_wal_file(folder: &Path) -> bool {
-    let entries = std::fs::read_dir(folder).map(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())));
+fn has_only_first_wal_file(directory: &Path) -> bool {
+    let entries = std::fs::read_dir(directory).map(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())));
     entries.is_ok_and(|mut entries| entries.all(|name| name.is_ok_and(|name| name == FIRST_WAL_NAME)))
 }
 
@@ -279,7 +280,7 @@ fn parent_dir(path: &Path) -> &Path {
 }
 
 fn create_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
+    DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
 }
 
 /// Renames a folder if the new name is free.
@@ -310,8 +311,8 @@ mod tests {
     use super::*;
     use etcdsh_base::test_errors::summarize_errors;
 
-    fn names(folder: &Path) -> Vec<String> {
-        let entries = std::fs::read_dir(folder).unwrap().flatten();
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = std::fs::read_dir(directory).unwrap().flatten();
         let mut names: Vec<_> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
         names.sort();
         names
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn new_disk_counts_as_empty_folder() {
+    fn new_disk_counts_as_empty_directory() {
         let disk = tempfile::tempdir().unwrap();
         std::fs::create_dir(disk.path().join(LOST_AND_FOUND)).unwrap();
         begin_restore(disk.path(), None).finish_data_dir().unwrap();

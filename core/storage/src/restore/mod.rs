@@ -178,10 +178,10 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
 ///
 /// # Errors
 /// The disk has too little free space.
-pub fn check_free_space(folder: &Path, members: usize, size: u64) -> Result<()> {
-    let failed = |source| crate::file::FileWriteError::from_io("open", folder, source);
+pub fn check_free_space(directory: &Path, members: usize, size: u64) -> Result<()> {
+    let failed = |source| crate::file::FileWriteError::from_io("open", directory, source);
     let needed = size.saturating_add(WAL_SIZE).saturating_mul(members as u64);
-    crate::file::check_free_space(&File::open(folder).map_err(failed)?, folder, needed)
+    crate::file::check_free_space(&File::open(directory).map_err(failed)?, directory, needed)
 }
 
 /// Checks that a file has a SHA-256 at its end, unless `skip_hash_check` is set.

@@ -44,18 +44,18 @@ fn check_database(db: &Path) -> FileCheckReport {
 }
 
 /// Returns the paths below a folder with their modes.
-fn list_files(folder: &Path) -> Vec<String> {
-    let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
-    while let Some(below) = folders.pop() {
+fn list_files(directory: &Path) -> Vec<String> {
+    let (mut found, mut directories) = (Vec::new(), vec![directory.to_owned()]);
+    while let Some(below) = directories.pop() {
         for entry in std::fs::read_dir(below).unwrap().flatten() {
             let (path, meta) = (entry.path(), entry.metadata().unwrap());
-            let shown = path.strip_prefix(folder).unwrap().display().to_string();
+            let shown = path.strip_prefix(directory).unwrap().display().to_string();
             found.push(format!(
                 "{shown} {:o} {}",
                 meta.permissions().mode() & 0o777,
                 if meta.is_dir() { 0 } else { meta.len() }
             ));
-            folders.extend(meta.is_dir().then_some(path));
+            directories.extend(meta.is_dir().then_some(path));
         }
     }
     found.sort();
@@ -262,9 +262,9 @@ fn stopped_restore_leaves_nothing() {
 
 #[test]
 fn free_space_is_checked_for_all_members_together() {
-    let folder = tempfile::tempdir().unwrap();
-    assert!(check_free_space(folder.path(), 3, 1).is_ok());
-    let error = check_free_space(folder.path(), 3, 1 << 60).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    assert!(check_free_space(directory.path(), 3, 1).is_ok());
+    let error = check_free_space(directory.path(), 3, 1 << 60).unwrap_err();
     assert_eq!(error.code(), "disk_full");
 }
 

@@ -1,14 +1,14 @@
 //! Records: a sentence or a line for each field, and the tables inside them below.
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::judgement::Judgement;
 use etcdsh_core::report::{Column, ColumnRole};
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::{Record, Value};
 use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;
-use super::table::{INDENT, judgement_style, pad_text};
+use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
 use super::{TextLayout, format_cell, format_result, format_rows, to_records};
 
@@ -50,11 +50,11 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
 
 fn format_summary(text: &str, record: &Record, columns: &[ShownColumn], layout: TextLayout) -> String {
     let declared: Vec<Column> = columns.iter().filter_map(|column| column.declared).copied().collect();
-    let judgement = Judgement::of_result(&declared, &Value::Record(record.clone()));
+    let result_level = ResultLevel::of_result(&declared, &Value::Record(record.clone()));
     let text = wrap_text(&escape_text(text), layout.width, 0);
     // Only the first sentence is the result; start settings may follow.
     let (result, rest) = text.split_once('\n').unwrap_or((&text, ""));
-    let style = judgement.filter(|_| layout.colour).map(judgement_style);
+    let style = result_level.filter(|_| layout.colour).map(level_style);
     let result = style.map_or_else(|| result.to_owned(), |style| style.paint(result).to_string());
     if rest.is_empty() { result } else { format!("{result}\n{rest}") }
 }
@@ -113,8 +113,8 @@ fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextL
     let (columns, terminal) = (count_columns(&text), layout.width.map_or(usize::MAX, usize::from));
     let is_below = !text.contains(['\n', ' ']) && columns + indent > terminal && columns + INDENT <= terminal;
     let start = if is_below { format!("{}\n{}", name.trim_end(), " ".repeat(INDENT)) } else { format!("{name}  ") };
-    let judged = column.declared.filter(|_| layout.colour).and_then(|column| Judgement::of_cell(column, value));
-    let text = judged.map_or_else(|| text.clone(), |judged| judgement_style(judged).paint(&text).to_string());
+    let judged = column.declared.filter(|_| layout.colour).and_then(|column| ResultLevel::of_cell(column, value));
+    let text = judged.map_or_else(|| text.clone(), |judged| level_style(judged).paint(&text).to_string());
     format!("{start}{text}")
 }
 

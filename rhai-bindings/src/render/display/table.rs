@@ -2,8 +2,8 @@
 //! Sentences that do not fit stand below their row, where they can be read and copied.
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::judgement::Judgement;
 use etcdsh_core::report::ColumnRole;
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::value::{Record, Value};
 use nu_ansi_term::Style;
 
@@ -176,17 +176,17 @@ impl TextTable {
     }
 
     fn choose_style(&self, column: &ShownColumn, value: &Value) -> Option<Style> {
-        let judgement = Judgement::of_cell(column.declared.filter(|_| self.layout.colour)?, value)?;
-        Some(judgement_style(judgement))
+        let result_level = ResultLevel::of_cell(column.declared.filter(|_| self.layout.colour)?, value)?;
+        Some(level_style(result_level))
     }
 }
 
 /// Returns the colour of a judgement.
-pub(super) fn judgement_style(judgement: Judgement) -> Style {
-    match judgement {
-        Judgement::Good => ColourRole::Good.style(),
-        Judgement::Warning => ColourRole::Warning.style(),
-        Judgement::Error => ColourRole::Error.style(),
+pub(super) fn level_style(result_level: ResultLevel) -> Style {
+    match result_level {
+        ResultLevel::Good => ColourRole::Good.style(),
+        ResultLevel::Warning => ColourRole::Warning.style(),
+        ResultLevel::Error => ColourRole::Error.style(),
     }
 }
 

@@ -2,10 +2,10 @@
 //! value, or samples of its type, as it does when the call runs.
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
-use etcdsh_core::blocking::refuse_many;
-use etcdsh_core::card::{Capability, OperationTarget};
+use etcdsh_core::blocking::refuse_multiple_clusters;
 use etcdsh_core::catalogue::CLOSURE_RECORDS;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::spec::{Capability, OperationTarget};
 use etcdsh_core::value::{Record, Value};
 use rhai::{Expr, Position};
 
@@ -33,13 +33,13 @@ struct NamedArgument<'a> {
 impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let args = site.args.get(1..).unwrap_or_default();
-        let given = self.inspect_arguments(entry.card.name, entry.param_list, args, site.place);
-        let is_many = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
-        if is_many
-            && entry.card.many.is_none()
-            && matches!(entry.card.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
+        let given = self.inspect_arguments(entry.spec.name, entry.param_list, args, site.place);
+        let is_multi_cluster = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
+        if is_multi_cluster
+            && entry.spec.many.is_none()
+            && matches!(entry.spec.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
         {
-            self.report_error(refuse_many(&entry.card), site.place);
+            self.report_error(refuse_multiple_clusters(&entry.spec), site.place);
         }
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
@@ -49,7 +49,7 @@ impl<'a> FlowChecker<'a> {
             }
         }
         if !(entry.has_dry_run() && is_dry_run(&given)) {
-            self.inspect_grant(entry.card.capability, site);
+            self.inspect_grant(entry.spec.capability, site);
         }
     }
 
@@ -111,15 +111,17 @@ impl<'a> FlowChecker<'a> {
     }
 
     fn inspect_webhook(&mut self, site: &CallSite<'a>) {
-        let grants = &self.interpreter.session.setup.grants;
+        let capabilities = &self.interpreter.session.setup.capabilities;
         let url = site.args.first().and_then(|url| url.value.as_literal()).filter(|url| !url.is_empty());
         match url.map(WebhookUrl::parse) {
             Some(Err(bad)) => self.report_error(bad, site.place),
             _ if !self.is_running => {}
-            Some(Ok(url)) => {
-                grants.check_webhook(&url).err().into_iter().for_each(|error| self.report_error(error, site.place))
-            }
-            None if grants.has_webhooks() => {}
+            Some(Ok(url)) => capabilities
+                .check_webhook(&url)
+                .err()
+                .into_iter()
+                .for_each(|error| self.report_error(error, site.place)),
+            None if capabilities.has_webhooks() => {}
             None => {
                 let help = "run the script with --allow webhook=HOST".to_owned();
                 self.report(
@@ -140,9 +142,8 @@ impl<'a> FlowChecker<'a> {
         args: &[TypedExpr<'a>],
         place: Position,
     ) -> Vec<NamedArgument<'a>> {
-        let places: Vec<_> = params.positional_params().collect();
-        let takes_map =
-            |at: usize| places.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+        let dirs: Vec<_> = params.positional_params().collect();
+        let takes_map = |at: usize| dirs.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
         let mut positional: Vec<_> = args.iter().collect();
         let (mut named, mut may_have) = (Vec::new(), Some(Vec::new()));
         // The map may come before or after a closure.
@@ -154,7 +155,7 @@ impl<'a> FlowChecker<'a> {
             args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at))
         {
             // This may be the map of named arguments, or a positional argument.
-            if args.len() > places.len() {
+            if args.len() > dirs.len() {
                 positional.remove(at);
             }
             may_have = None;
@@ -165,7 +166,7 @@ impl<'a> FlowChecker<'a> {
             self.report_error(bad, place);
             return named;
         }
-        let by_place = places.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
+        let by_place = dirs.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
             name: param.name.to_owned(),
             value: value.clone(),
             expr: Some(expr),

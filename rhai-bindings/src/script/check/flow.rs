@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use etcdsh_core::data_source::selects_many;
+use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, find_similar_name};
 use etcdsh_core::units::escape_word;
 use rhai::{ASTFlags, Expr, FlowControl, Ident, Position, Stmt};
@@ -208,7 +208,7 @@ impl<'a> FlowChecker<'a> {
 
     fn read_unscoped(&mut self, name: &str, place: Position) -> ScriptType {
         match name {
-            "etcd" if selects_many(&self.interpreter.session.setup.flags) => ScriptType::Clusters,
+            "etcd" if selects_multiple_clusters(&self.interpreter.session.setup.flags) => ScriptType::Clusters,
             "etcd" => ScriptType::Cluster,
             "args" => ScriptType::list_of(TEXT),
             "opts" => ScriptType::open_map(TEXT),

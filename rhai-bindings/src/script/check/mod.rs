@@ -51,7 +51,7 @@ pub fn keep_all_code(engine: &mut Engine) {
 
 /// Finds mistakes in a script and its imports. Nothing is run or connected.
 pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<ScriptFinding> {
-    let script = Some(source).filter(|source| interpreter.session.setup.places.cwd.join(source).is_file());
+    let script = Some(source).filter(|source| interpreter.session.setup.dirs.cwd.join(source).is_file());
     let resolver =
         ScriptModuleResolver::for_script(&interpreter.session.setup, script, Arc::clone(&interpreter.sources));
     let mut loader = ScriptLoader {

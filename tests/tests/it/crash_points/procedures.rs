@@ -42,7 +42,7 @@ fn process_ids(cluster: &TestCluster) -> Json {
 
 /// Counts the archived data dirs of infra2.
 fn count_archived_dirs(cluster: &TestCluster) -> usize {
-    let files = std::fs::read_dir(cluster.sandbox.folder()).unwrap().flatten();
+    let files = std::fs::read_dir(cluster.sandbox.directory()).unwrap().flatten();
     files.filter(|file| file.file_name().to_string_lossy().contains("infra2.data.aside")).count()
 }
 

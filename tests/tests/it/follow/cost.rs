@@ -58,7 +58,7 @@ fn summarize_waits(writes: &[(i64, i64, Duration)]) -> [Duration; 2] {
 }
 
 /// Adds the files of a week and of an hour that is not joined yet, and lists them. A listing reads only their names.
-fn time_listing_of_a_week(setup: &FollowSetup<'_>, folder: &Path) -> Duration {
+fn time_listing_of_a_week(setup: &FollowSetup<'_>, directory: &Path) -> Duration {
     let format = |second: i64| {
         etcdsh_core::units::format_rfc3339((1_700_000_000 + second) * 1_000_000_000)
             .replace(['-', ':'], "")
@@ -72,7 +72,7 @@ fn time_listing_of_a_week(setup: &FollowSetup<'_>, folder: &Path) -> Duration {
         let base = [format!("{number}.db"), format!("changes/abc-1-{from}-{number}-1-{number}.db.base")];
         let base = base.into_iter().filter(|_| number % 24 == 0 && number <= 168);
         base.chain([format!("{stem}.pb.gz"), stem + ".json"])
-            .for_each(|name| std::fs::write(folder.join(name), "x").unwrap());
+            .for_each(|name| std::fs::write(directory.join(name), "x").unwrap());
     }
     let (start, line) = (Instant::now(), setup.describe());
     assert!(line.contains("from 2023-11-14 22:13:20 to 2023-11-21 23:13:20 UTC, no gap"), "{line}");

@@ -108,7 +108,7 @@ fn extracted_files_have_the_hash_of_the_cluster() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |version| {
         let flags = vec!["--snapshot-count=500".to_owned()];
         let cluster = start_cluster(version.version, SandboxOptions { tls: false, flags, ..SandboxOptions::default() });
-        let setup = FollowSetup::for_folder(&cluster);
+        let setup = FollowSetup::for_dir(&cluster);
         let (rounds, samples) = if is_full_run() { (10, 100) } else { (4, 6) };
         let mut follower = setup.start(FLAGS);
         follower.wait_for("saved the base", 1);

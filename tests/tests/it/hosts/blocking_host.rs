@@ -17,19 +17,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The host driver of one member.
 pub(crate) struct BlockingHost {
     host: MemberDriver,
-    places: CallerDirs,
+    dirs: CallerDirs,
 }
 
 impl BlockingHost {
     /// Returns the driver of a member, if the profile has a host for it.
-    pub(crate) fn new(profile: &Profile, places: &CallerDirs, member: &str) -> Option<Self> {
-        let host =
-            MemberDriver::find_in_profile(profile, places, member).unwrap_or_else(|error| panic!("{error:?}"))?;
-        Some(BlockingHost { host, places: places.clone() })
+    pub(crate) fn new(profile: &Profile, dirs: &CallerDirs, member: &str) -> Option<Self> {
+        let host = MemberDriver::find_in_profile(profile, dirs, member).unwrap_or_else(|error| panic!("{error:?}"))?;
+        Some(BlockingHost { host, dirs: dirs.clone() })
     }
 
     fn run<T>(&self, work: impl AsyncFnOnce(&CallContext<'_>) -> Result<T>) -> Result<T> {
-        let ctx = CallContext::without_cluster(&self.places, &|_| {}, &CancelToken::new());
+        let ctx = CallContext::without_cluster(&self.dirs, &|_| {}, &CancelToken::new());
         shared_runner().block_on(work(&ctx))
     }
 

@@ -16,9 +16,9 @@ const MANUAL: &str = include_str!("../../../../docs/hosts.md");
 const SUDO: &str = "#!/bin/sh\nshift 2\nexec env -i \"PATH=$PATH\" LC_ALL=C \"$@\"\n";
 
 /// Writes the script of the manual with paths in this folder, and the variables for a command line of etcd.
-pub(super) fn write_member_script(folder: &Path, name: &str, words: &[String], data_dir: &Path) {
+pub(super) fn write_member_script(directory: &Path, name: &str, words: &[String], data_dir: &Path) {
     let (_, script) = MANUAL.split_once("```sh\n#!").unwrap();
-    let own = folder.display();
+    let own = directory.display();
     let script = format!("#!{}", script.split_once("```").unwrap().0)
         .replace("/run/etcd-$2.pid", &format!("'{own}/pid'"))
         .replace("/etc/etcd", &own.to_string())
@@ -31,10 +31,10 @@ pub(super) fn write_member_script(folder: &Path, name: &str, words: &[String], d
         (!["initial-cluster", "initial-cluster-state"].contains(&flag)).then_some(variable)
     };
     let variables: String = words.iter().filter_map(to_variable).collect();
-    std::fs::create_dir_all(folder).unwrap();
-    std::fs::write(folder.join(format!("{name}.env")), variables + "ETCD_EXPERIMENTAL_WARNING_APPLY_DURATION=1s\n")
+    std::fs::create_dir_all(directory).unwrap();
+    std::fs::write(directory.join(format!("{name}.env")), variables + "ETCD_EXPERIMENTAL_WARNING_APPLY_DURATION=1s\n")
         .unwrap();
-    write_program(&folder.join("etcd-member"), &script);
+    write_program(&directory.join("etcd-member"), &script);
 }
 
 fn start_cluster(version: &str, kind: HostKind) -> HostedCluster {
@@ -76,8 +76,8 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
     assert_eq!(started["after"]["verdict"], "healthy", "{started}");
 
     fleet.cluster.run_etcdctl(&["put", "kept", "lost"]);
-    fleet.damage_database("infra1");
-    fleet.damage_database("infra2");
+    fleet.corrupt_database("infra1");
+    fleet.corrupt_database("infra2");
     let restored = fleet.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap();
     assert_eq!(restored["ok"], true, "{restored}");
     assert_eq!(fleet.cluster.run_etcdctl(&["get", "kept", "--print-value-only"]), "before\n");
@@ -86,7 +86,7 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
 #[test]
 fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     let fleet = start_cluster("3.5", HostKind::RemoteScript);
-    fleet.member_names().for_each(|name| write_program(&fleet.machine_folder(name).join("sudo"), SUDO));
+    fleet.member_names().for_each(|name| write_program(&fleet.machine_dir(name).join("sudo"), SUDO));
     let (old, pids) = (fleet.member_ids(), fleet.process_ids());
     let path = fleet.script("infra2");
     let sound = std::fs::read_to_string(&path).unwrap();

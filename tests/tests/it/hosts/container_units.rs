@@ -13,7 +13,7 @@ use etcdsh_tests::failures::CaseTable;
 fn containers_and_scripts_are_checked_without_a_start() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let unit = SystemdUnit::new(&cluster, &[]);
-    let home = unit.machine_folder().to_string_lossy().into_owned();
+    let home = unit.machine_dir().to_string_lossy().into_owned();
     let (bare, own) = (unit.blocking_host(""), unit.blocking_host(&format!("env_file = \"{home}/join.env\"")));
     let mut table = CaseTable::default();
     // The container has another name and another data dir than the machine.
@@ -39,9 +39,9 @@ fn containers_and_scripts_are_checked_without_a_start() {
     unit.write_file("command", &script);
     table.add_error("script", &own.check_preflight(None).unwrap_err(), "--name=other");
     assert_eq!(own.etcd_version().unwrap(), None);
-    assert!(!unit.machine_folder().join("started").exists());
+    assert!(!unit.machine_dir().join("started").exists());
 
-    unit.write_file("command", &etcd_command(&cluster, unit.machine_folder(), &unit.peer_url).join(" "));
+    unit.write_file("command", &etcd_command(&cluster, unit.machine_dir(), &unit.peer_url).join(" "));
     assert_eq!(bare.etcd_version().unwrap().as_deref(), Some(&*cluster.tools.version));
     unit.write_file("triggers", "etcd.path etcd.timer");
     table.add_error("trigger", &bare.check_preflight(None).unwrap_err(), "systemctl stop etcd.path");
@@ -61,9 +61,9 @@ fn containers_and_scripts_are_checked_without_a_start() {
 fn a_process_is_found_by_a_link_to_its_data_dir() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let unit = SystemdUnit::new(&cluster, &[]);
-    std::fs::create_dir_all(unit.machine_folder().join("data")).unwrap();
-    std::os::unix::fs::symlink("data", unit.machine_folder().join("seen")).unwrap();
-    let words = etcd_command(&cluster, unit.machine_folder(), &unit.peer_url).join(" ").replace("/data ", "/seen ");
+    std::fs::create_dir_all(unit.machine_dir().join("data")).unwrap();
+    std::os::unix::fs::symlink("data", unit.machine_dir().join("seen")).unwrap();
+    let words = etcd_command(&cluster, unit.machine_dir(), &unit.peer_url).join(" ").replace("/data ", "/seen ");
     let mut command = Command::new("env");
     let mut beside = command.args(words.split(' ')).stderr(Stdio::null()).spawn().unwrap();
     let host = unit.blocking_host("");

@@ -11,7 +11,7 @@ use super::operations::check_replaced_member;
 fn start_cut_off() -> HostedCluster {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
-    fleet.member_names().for_each(|name| cut_off_kubelet(fleet.machine_folder(name)));
+    fleet.member_names().for_each(|name| cut_off_kubelet(fleet.machine_dir(name)));
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     fleet
 }
@@ -20,11 +20,11 @@ fn start_cut_off() -> HostedCluster {
 fn changed_manifests_start() {
     let fleet = start_cut_off();
     let old = fleet.member_ids();
-    fleet.damage_database("infra2");
+    fleet.corrupt_database("infra2");
     fleet.call("member replace", json!({ "member": "infra2" })).unwrap();
     check_replaced_member(&fleet, "infra2", &old);
 
-    let manifest = fleet.machine_folder("infra1").join("manifests/etcd.yaml");
+    let manifest = fleet.machine_dir("infra1").join("manifests/etcd.yaml");
     let read = || std::fs::read_to_string(&manifest).unwrap();
     std::fs::write(&manifest, read() + "    startupProbe:\n      failureThreshold: 24\n").unwrap();
     fleet.call("defrag", json!({ "members": ["infra1"], "restart": true })).unwrap();
@@ -36,7 +36,7 @@ fn a_cluster_without_a_quorum_is_restored() {
     let fleet = start_cut_off();
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
-    ["infra1", "infra2"].into_iter().for_each(|name| fleet.damage_database(name));
+    ["infra1", "infra2"].into_iter().for_each(|name| fleet.corrupt_database(name));
     let report = fleet.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap();
     assert_eq!(report["ok"], true, "{report}");
     assert_eq!(fleet.cluster.run_etcdctl(&["get", "kept", "--print-value-only"]).trim(), "before");
@@ -46,7 +46,7 @@ fn a_cluster_without_a_quorum_is_restored() {
 fn parked_manifests_and_crash_loops_are_named() {
     let fleet = start_cut_off();
     // A restart that is killed leaves this.
-    let machine = fleet.machine_folder("infra3");
+    let machine = fleet.machine_dir("infra3");
     std::fs::create_dir(machine.join("etcdsh-parked")).unwrap();
     std::fs::rename(machine.join("manifests/etcd.yaml"), machine.join("etcdsh-parked/etcd.yaml")).unwrap();
     let health = fleet.call("health", json!({})).unwrap();
@@ -59,7 +59,7 @@ fn parked_manifests_and_crash_loops_are_named() {
 
     std::fs::rename(machine.join("manifests/etcd.yaml"), machine.join("etcdsh-parked/etcd.yaml")).unwrap();
     fleet.kill("infra3");
-    ["infra1", "infra2"].into_iter().for_each(|name| fleet.damage_database(name));
+    ["infra1", "infra2"].into_iter().for_each(|name| fleet.corrupt_database(name));
     wait_until("health shows the panic", || {
         let health = fleet.call("health", json!({})).map_err(|error| format!("{error:?}"))?;
         let row = get_row(&health, "infra1");

@@ -67,7 +67,7 @@ struct HostedMember {
 
 /// A cluster with host drivers other than the sandbox.
 pub(crate) struct HostedCluster {
-    places: BTreeMap<String, HostedMember>,
+    dirs: BTreeMap<String, HostedMember>,
     pub(crate) kind: HostKind,
     nodes: Vec<KubeletLoop>,
     pub(crate) cluster: TestCluster,
@@ -99,14 +99,14 @@ impl HostedCluster {
         let cluster = TestCluster::start(version, options).unwrap();
         let rows = cluster.sandbox.member_rows().unwrap();
         let found = rows.iter().map(|row| (row.name.clone(), HostedMember::from_sandbox(&cluster, row, kind)));
-        let mut places: BTreeMap<_, _> = found.collect();
+        let mut dirs: BTreeMap<_, _> = found.collect();
         cluster.kill(&rows.iter().map(|row| row.name.as_str()).collect::<Vec<_>>());
         write_programs(&cluster.bin());
         if apart {
-            places.iter_mut().for_each(|(name, place)| place.move_wal(&cluster.home().join("wals").join(name)));
+            dirs.iter_mut().for_each(|(name, place)| place.move_wal(&cluster.home().join("wals").join(name)));
         }
         let mut nodes = Vec::new();
-        for (name, place) in &mut places {
+        for (name, place) in &mut dirs {
             write_programs(&place.machine);
             if kind.is_unit() {
                 write_member_unit(place, name);
@@ -119,7 +119,7 @@ impl HostedCluster {
                 std::fs::write(removed_manifest(&place.unit_or_manifest), etcd_manifest(&place.words)).unwrap();
             }
         }
-        let fleet = HostedCluster { places, kind, nodes, cluster };
+        let fleet = HostedCluster { dirs, kind, nodes, cluster };
         fleet.write_profile(|name| fleet.host_settings(name));
         fleet.member_names().for_each(|name| fleet.start_by_hand(name));
         fleet.wait_until_healthy();
@@ -130,7 +130,7 @@ impl HostedCluster {
     pub(crate) fn add_spare_machine(&mut self, name: &str) {
         let (client_url, peer_url) = (self.cluster.find_free_peer_url(), self.cluster.find_free_peer_url());
         let data_dir = self.cluster.home().join(format!("{name}.data"));
-        let words = self.places["infra1"].words.iter().map(|word| {
+        let words = self.dirs["infra1"].words.iter().map(|word| {
             let (flag, value) = word.split_once('=').unwrap_or((word, ""));
             let value = match flag {
                 "--name" => name,
@@ -155,18 +155,18 @@ impl HostedCluster {
             std::fs::write(parked.join(place.unit_or_manifest.file_name().unwrap()), etcd_manifest(&place.words))
                 .unwrap();
         }
-        self.places.insert(name.to_owned(), place);
+        self.dirs.insert(name.to_owned(), place);
         self.write_profile(|name| self.host_settings(name));
     }
 
     /// Returns the names of the first members and of the spare ones.
     pub(crate) fn member_names(&self) -> impl Iterator<Item = &str> {
-        self.places.keys().map(String::as_str)
+        self.dirs.keys().map(String::as_str)
     }
 
     /// Returns the profile's settings for the host of a member.
     pub(crate) fn host_settings(&self, name: &str) -> String {
-        let place = &self.places[name];
+        let place = &self.dirs[name];
         let (data_dir, run_by) = (place.data_dir.display(), place.unit_or_manifest.display());
         let mut entry = format!("data_dir = \"{data_dir}\"\n");
         if self.kind.is_unit() {
@@ -264,9 +264,9 @@ impl HostedCluster {
     }
 
     pub(crate) fn process_id(&self, name: &str) -> Option<i32> {
-        let place = &self.places[name];
-        let has_folder = self.kind.is_unit() || self.kind.is_script();
-        let file = if has_folder { place.unit_or_manifest.join("pid") } else { self.kubelet_file(name, "pid") };
+        let place = &self.dirs[name];
+        let has_dir = self.kind.is_unit() || self.kind.is_script();
+        let file = if has_dir { place.unit_or_manifest.join("pid") } else { self.kubelet_file(name, "pid") };
         let pid: i32 = std::fs::read_to_string(file).ok()?.trim().parse().ok()?;
         // An ended process has no arguments, and its ID may belong to another process.
         let (file, setting) =
@@ -277,25 +277,25 @@ impl HostedCluster {
 
     /// Returns the path of the script that starts a member.
     pub(crate) fn script(&self, name: &str) -> PathBuf {
-        self.places[name].unit_or_manifest.join("etcd-member")
+        self.dirs[name].unit_or_manifest.join("etcd-member")
     }
 
     /// Returns the folder that simulates a member's machine.
-    pub(crate) fn machine_folder(&self, name: &str) -> &Path {
-        &self.places[name].machine
+    pub(crate) fn machine_dir(&self, name: &str) -> &Path {
+        &self.dirs[name].machine
     }
 
     pub(crate) fn data_dir(&self, name: &str) -> &Path {
-        &self.places[name].data_dir
+        &self.dirs[name].data_dir
     }
 
     pub(crate) fn peer_url(&self, name: &str) -> &str {
-        &self.places[name].peer_url
+        &self.dirs[name].peer_url
     }
 
     /// Returns the file that the kubelet writes for a manifest.
     fn kubelet_file(&self, name: &str, extension: &str) -> PathBuf {
-        let place = &self.places[name];
+        let place = &self.dirs[name];
         place.machine.join(place.unit_or_manifest.file_name().unwrap()).with_extension(extension)
     }
 
@@ -307,14 +307,14 @@ impl HostedCluster {
         if !self.kind.is_unit() {
             return self.kubelet_file(name, "log");
         }
-        let run_by = &self.places[name].unit_or_manifest;
+        let run_by = &self.dirs[name].unit_or_manifest;
         let number = std::fs::read_to_string(run_by.join("invocation")).unwrap();
         run_by.join(format!("log.{}", number.trim()))
     }
 
     /// Starts the process of a member without etcdsh.
     pub(crate) fn start_by_hand(&self, name: &str) {
-        let place = &self.places[name];
+        let place = &self.dirs[name];
         if self.kind.is_unit() {
             self.run_systemctl(name, "start");
         } else if self.kind.is_script() {
@@ -326,7 +326,7 @@ impl HostedCluster {
 
     /// Stops the process of a member without etcdsh, and waits for its end.
     pub(crate) fn stop_by_hand(&self, name: &str) {
-        let place = &self.places[name];
+        let place = &self.dirs[name];
         if self.kind.is_unit() {
             self.run_systemctl(name, "stop");
         } else if self.kind.is_script() {
@@ -343,7 +343,7 @@ impl HostedCluster {
     }
 
     fn run_systemctl(&self, name: &str, verb: &str) {
-        let place = &self.places[name];
+        let place = &self.dirs[name];
         let unit = std::fs::read_to_string(place.unit_or_manifest.join("name")).unwrap();
         let done = Command::new(place.machine.join("systemctl")).args([verb, "--", &unit]).status().unwrap();
         assert!(done.success(), "{verb} {unit}: {done}");
@@ -411,7 +411,7 @@ fn write_member_unit(place: &HostedMember, member: &str) {
     };
     let command = place.words.iter().filter(|word| variable(word).is_none()).map(String::as_str);
     let variables: String = place.words.iter().filter_map(variable).collect();
-    let one_of_many = place.unit_or_manifest.parent().is_some_and(|folder| folder.ends_with("units"));
+    let one_of_many = place.unit_or_manifest.parent().is_some_and(|directory| directory.ends_with("units"));
     let name = if one_of_many { format!("{member}.service") } else { "etcd.service".to_owned() };
     write_unit(&place.unit_or_manifest, &name, &command.collect::<Vec<_>>().join(" "), &variables);
     // The invocations of a machine's units differ.
@@ -421,15 +421,15 @@ fn write_member_unit(place: &HostedMember, member: &str) {
 
 /// Starts a kubelet for the manifest of a member, unless its folder has one.
 fn start_node(place: &HostedMember) -> Option<KubeletLoop> {
-    let folder = place.unit_or_manifest.parent().unwrap();
-    (!folder.exists()).then(|| {
-        std::fs::create_dir_all(folder).unwrap();
+    let directory = place.unit_or_manifest.parent().unwrap();
+    (!directory.exists()).then(|| {
+        std::fs::create_dir_all(directory).unwrap();
         KubeletLoop::start(&place.machine)
     })
 }
 
 /// Returns the path for a manifest that was removed by hand.
 fn removed_manifest(manifest: &Path) -> PathBuf {
-    let folder = manifest.parent().and_then(Path::parent).unwrap();
-    folder.join(manifest.file_name().unwrap()).with_extension("by-hand")
+    let directory = manifest.parent().and_then(Path::parent).unwrap();
+    directory.join(manifest.file_name().unwrap()).with_extension("by-hand")
 }

@@ -75,8 +75,8 @@ fn a_crashed_restart_is_resumed() {
 fn a_new_member_is_not_started_without_a_start_configuration() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
-    fleet.damage_database("infra2");
-    let (machine, caller) = (fleet.machine_folder("infra2"), &fleet.cluster.caller);
+    fleet.corrupt_database("infra2");
+    let (machine, caller) = (fleet.machine_dir("infra2"), &fleet.cluster.caller);
     let (parked, away) = (machine.join("etcdsh-parked/etcd.yaml"), machine.join("manifests/.etcd.yaml"));
     let report = caller.call_for_value_with_events(
         &fleet.profile(),
@@ -102,7 +102,7 @@ fn crash_and_complete(fleet: &HostedCluster, name: &str, point: &str, left: Rema
         RemainingState::Profile => fleet.host_settings_with_peer_urls(name),
         _ => fleet.host_settings(name),
     });
-    fleet.damage_database(name);
+    fleet.corrupt_database(name);
     let (old, args) = (fleet.member_ids(), json!({ "member": name }));
     let dry = fleet.call("member replace", json!({ "member": name, "dry_run": true })).unwrap();
     let steps = dry["plan"].as_array().unwrap();
@@ -117,7 +117,7 @@ fn crash_and_complete(fleet: &HostedCluster, name: &str, point: &str, left: Rema
     };
     assert_eq!(report["ok"], true, "{point}, {left:?}: {report}");
     check_replaced_member(fleet, name, &old);
-    let kept = old_data_folders(fleet, name);
+    let kept = old_data_dirs(fleet, name);
     assert!(kept.len() == 1 && fleet.data_dir(name).join(&kept[0]).join("snap/db").is_file(), "{kept:?}");
 }
 
@@ -126,7 +126,7 @@ fn check_state_after_crash(fleet: &HostedCluster, name: &str, point: &str) {
     let members = fleet.call("member list", json!({})).unwrap();
     let members = members.as_array().unwrap().iter().map(|row| row["is_learner"] == true).collect::<Vec<_>>();
     let learners = members.iter().filter(|learner| **learner).count();
-    let found = (members.len(), learners, fleet.process_id(name).is_some(), old_data_folders(fleet, name).len());
+    let found = (members.len(), learners, fleet.process_id(name).is_some(), old_data_dirs(fleet, name).len());
     let expected = match point {
         "set_data_aside" => (2, 0, false, 1),
         "add_member" => (3, 1, false, 1),
@@ -136,7 +136,7 @@ fn check_state_after_crash(fleet: &HostedCluster, name: &str, point: &str) {
 }
 
 /// Returns the names of the folders with old data.
-fn old_data_folders(fleet: &HostedCluster, name: &str) -> Vec<String> {
+fn old_data_dirs(fleet: &HostedCluster, name: &str) -> Vec<String> {
     let files = std::fs::read_dir(fleet.data_dir(name)).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.starts_with("member.aside-")).collect()

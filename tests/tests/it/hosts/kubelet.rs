@@ -30,7 +30,7 @@ pub(crate) struct KubeletHost<'c> {
     cluster: &'c TestCluster,
     endpoint: String,
     home: PathBuf,
-    places: CallerDirs,
+    dirs: CallerDirs,
     /// The peer URL of its member.
     pub(crate) peer_url: String,
     _node: KubeletLoop,
@@ -40,8 +40,8 @@ impl<'c> KubeletHost<'c> {
     /// Starts the kubelet. The manifest is parked, so its member is stopped.
     pub(crate) fn new(cluster: &'c TestCluster) -> Self {
         let home = cluster.home().join("node");
-        for folder in ["manifests", "etcdsh-parked"] {
-            std::fs::create_dir_all(home.join(folder)).unwrap();
+        for directory in ["manifests", "etcdsh-parked"] {
+            std::fs::create_dir_all(home.join(directory)).unwrap();
         }
         let peer_url = cluster.find_free_peer_url();
         let words = etcd_command(cluster, &home, &peer_url);
@@ -50,10 +50,10 @@ impl<'c> KubeletHost<'c> {
         std::fs::write(home.join("etcdsh-parked/etcd.yaml"), etcd_manifest(&words.collect::<Vec<_>>())).unwrap();
         let node = KubeletLoop::start(&home);
         write_program(&home.join("ssh"), SSH);
-        let mut places = cluster.dirs.clone();
-        places.programs.insert(0, home.clone());
+        let mut dirs = cluster.dirs.clone();
+        dirs.programs.insert(0, home.clone());
         let endpoint = cluster.profile().endpoints[0].to_string();
-        KubeletHost { cluster, endpoint, home, places, peer_url, _node: node }
+        KubeletHost { cluster, endpoint, home, dirs, peer_url, _node: node }
     }
 
     /// Returns the driver of its member, with more settings in the profile.
@@ -67,11 +67,11 @@ impl<'c> KubeletHost<'c> {
         );
         self.cluster.write_file("config/etcdsh/config.toml", &text);
         let profile = self.cluster.caller.profile(&[("profile", "prod")]).unwrap_or_else(|error| panic!("{error:?}"));
-        BlockingHost::new(&profile, &self.places, "infra4").unwrap()
+        BlockingHost::new(&profile, &self.dirs, "infra4").unwrap()
     }
 
     /// Returns the folder that simulates the machine.
-    pub(crate) fn machine_folder(&self) -> &Path {
+    pub(crate) fn machine_dir(&self) -> &Path {
         &self.home
     }
 
@@ -188,12 +188,12 @@ fn run_pods(home: &Path, ends: &AtomicBool) {
 }
 
 /// Reads the manifests of a folder, without files whose names begin with a dot. If two files name the same pod, the last one counts.
-fn read_manifests(folder: &Path) -> BTreeMap<String, String> {
-    let files = std::fs::read_dir(folder).unwrap().flatten().map(|file| file.file_name().into_string().unwrap());
+fn read_manifests(directory: &Path) -> BTreeMap<String, String> {
+    let files = std::fs::read_dir(directory).unwrap().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut files: Vec<String> = files.filter(|name| !name.starts_with('.')).collect();
     files.sort();
     let read = |name: String| {
-        let text = std::fs::read_to_string(folder.join(&name)).ok()?;
+        let text = std::fs::read_to_string(directory.join(&name)).ok()?;
         let pod = text.lines().find_map(|line| line.strip_prefix("  name: "))?.to_owned();
         Some((pod, (name, text)))
     };

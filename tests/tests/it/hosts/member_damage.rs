@@ -47,7 +47,7 @@ impl HostedCluster {
     }
 
     /// Kills a member and damages its database, so that it cannot start.
-    pub(crate) fn damage_database(&self, name: &str) {
+    pub(crate) fn corrupt_database(&self, name: &str) {
         self.kill(name);
         let database = self.data_dir(name).join("member/snap/db");
         let mut file = std::fs::OpenOptions::new().write(true).open(database).unwrap();

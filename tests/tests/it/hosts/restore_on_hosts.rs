@@ -22,8 +22,8 @@ fn a_cluster_is_restored_on_its_machines() {
         let file = fleet.cluster.home().join("backup.db");
         fleet.call("snapshot save", json!({ "path": file })).unwrap();
         fleet.cluster.run_etcdctl(&["put", "later", "1"]);
-        fleet.damage_database("infra1");
-        fleet.damage_database("infra2");
+        fleet.corrupt_database("infra1");
+        fleet.corrupt_database("infra2");
         let old = fleet.process_id("infra3").unwrap();
         let report = match setup.index % 2 {
             0 => fleet.run_nu(&format!("etcd snapshot restore plan {} --hosts --profile prod", file.display())),
@@ -106,7 +106,7 @@ fn a_separate_wal_dir_is_found_in_variables_and_files() {
     fleet.write_profile(|name| {
         fleet.host_settings(name).replace("wal_dir", if name == "infra1" { "# wal_dir" } else { "wal_dir" })
     });
-    let unit = fleet.machine_folder("infra1").join("unit");
+    let unit = fleet.machine_dir("infra1").join("unit");
     let command = std::fs::read_to_string(unit.join("command")).unwrap();
     let (before, flag) = command.split_once("--wal-dir=").unwrap();
     let settings = unit.join("etcd.yml");
@@ -118,8 +118,8 @@ fn a_separate_wal_dir_is_found_in_variables_and_files() {
         let error = fleet.call("snapshot restore plan", args).unwrap_err();
         assert_eq!(error.code(), "host_data_dir", "{error:?}");
         let profile = fleet.data_dir("infra1").join("member/wal");
-        for folder in [fleet.cluster.home().join("wals/infra1"), profile] {
-            assert!(error.to_string().contains(folder.to_str().unwrap()), "{error}");
+        for directory in [fleet.cluster.home().join("wals/infra1"), profile] {
+            assert!(error.to_string().contains(directory.to_str().unwrap()), "{error}");
         }
     };
     refused(&format!("{before} $DAEMON_ARGS"), &format!("DAEMON_ARGS=\"--wal-dir={flag}\""));
@@ -133,7 +133,7 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     // These flags would override a start configuration. A restore does not need one.
-    let unit = fleet.machine_folder("infra1").join("unit");
+    let unit = fleet.machine_dir("infra1").join("unit");
     let command = std::fs::read_to_string(unit.join("command")).unwrap();
     let flags = format!("--initial-cluster=infra1={} --initial-cluster-state=new", fleet.peer_url("infra1"));
     std::fs::write(unit.join("command"), format!("{command} {flags}")).unwrap();
@@ -152,7 +152,7 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
         error
     };
     // First the write fails, and then the check of the free space.
-    let programs = fleet.machine_folder("infra2");
+    let programs = fleet.machine_dir("infra2");
     let tar = "#!/bin/sh\ncase $* in *etcdsh-try*) exec /usr/bin/tar \"$@\" ;; esac\n\
                echo 'tar: ./snap/db: Cannot write: No space left on device' >&2\nexit 2\n";
     write_program(&programs.join("tar"), tar);
@@ -198,7 +198,7 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     // The unit has no process, as after a manual start of etcd.
-    let known = fleet.machine_folder("infra2").join("unit/pid");
+    let known = fleet.machine_dir("infra2").join("unit/pid");
     let pid = std::fs::read_to_string(&known).unwrap();
     std::fs::write(&known, "").unwrap();
     let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "dry_run": true });

@@ -31,7 +31,7 @@ fn a_replacement_succeeds_after_a_failed_ssh_call(#[case] kind: HostKind, #[case
 fn replace_with_failed_call(fleet: &HostedCluster, number: usize, when: &str, behind: &str) -> bool {
     let bin = fleet.cluster.bin();
     let (calls, was_cut) = (bin.join("ssh.calls"), bin.join("was_cut"));
-    fleet.damage_database("infra2");
+    fleet.corrupt_database("infra2");
     let old = fleet.member_ids();
     let _ = std::fs::remove_file(&was_cut);
     let cut = || {

@@ -21,7 +21,7 @@ pub(crate) struct SystemdUnit<'c> {
     endpoint: String,
     home: PathBuf,
     /// The folders of the user, with the stand-ins.
-    pub(crate) places: CallerDirs,
+    pub(crate) dirs: CallerDirs,
     /// The peer URL of its member.
     pub(crate) peer_url: String,
 }
@@ -35,14 +35,14 @@ impl<'c> SystemdUnit<'c> {
         let flags: Vec<String> = flags.iter().map(|flag| flag.replace("$HOME", &home.to_string_lossy())).collect();
         let command = format!("{} {}", etcd_command(cluster, &home, &peer_url).join(" "), flags.join(" "));
         write_unit(&home.join("unit"), "etcd.service", &command, "ETCD_INITIAL_CLUSTER_STATE=new\nETCD_NAME=etcd\n");
-        let mut places = cluster.dirs.clone();
-        places.programs.insert(0, home.clone());
+        let mut dirs = cluster.dirs.clone();
+        dirs.programs.insert(0, home.clone());
         let endpoint = cluster.profile().endpoints[0].to_string();
-        SystemdUnit { cluster, endpoint, home, places, peer_url }
+        SystemdUnit { cluster, endpoint, home, dirs, peer_url }
     }
 
     /// Returns the folder that simulates the machine.
-    pub(crate) fn machine_folder(&self) -> &Path {
+    pub(crate) fn machine_dir(&self) -> &Path {
         &self.home
     }
 
@@ -61,7 +61,7 @@ impl<'c> SystemdUnit<'c> {
 
     /// Returns the driver of its member, with more settings in the profile.
     pub(crate) fn blocking_host(&self, more: &str) -> BlockingHost {
-        BlockingHost::new(&self.write_profile(more), &self.places, "infra4").unwrap()
+        BlockingHost::new(&self.write_profile(more), &self.dirs, "infra4").unwrap()
     }
 
     /// Replaces a file of the unit.
@@ -96,16 +96,16 @@ pub(crate) fn write_programs(machine: &Path) {
 }
 
 /// Writes a unit that has never run. The variables are in the environment file of a package. A start configuration overrides them.
-pub(crate) fn write_unit(folder: &Path, name: &str, command: &str, variables: &str) {
-    std::fs::create_dir_all(folder.join("drop_ins")).unwrap();
-    let own = folder.join("etcd.default");
+pub(crate) fn write_unit(directory: &Path, name: &str, command: &str, variables: &str) {
+    std::fs::create_dir_all(directory.join("drop_ins")).unwrap();
+    let own = directory.join("etcd.default");
     std::fs::write(&own, variables).unwrap();
     let files = format!("{}\n", own.display());
     for (file, text) in [("name", name), ("command", command), ("invocation", "0"), ("environment_files", &files)] {
-        std::fs::write(folder.join(file), text).unwrap();
+        std::fs::write(directory.join(file), text).unwrap();
     }
     for file in ["environment", "loaded", "calls"] {
-        std::fs::write(folder.join(file), "").unwrap();
+        std::fs::write(directory.join(file), "").unwrap();
     }
 }
 

@@ -74,7 +74,7 @@ fn no_member_is_replaced_with_swapped_hosts() {
         assert!(refusal_codes(&up).iter().eq(["data_in_use"]), "{up:?}");
         assert!(["infra1", "infra2"].iter().all(|name| up.to_string().contains(name)), "{up}");
 
-        fleet.damage_database("infra2");
+        fleet.corrupt_database("infra2");
         let down = expect_refusal(&fleet, "member replace", json!({ "member": "infra2" }));
         assert!(refusal_codes(&down).iter().eq(["data_in_use"]), "{down:?}");
 
@@ -128,13 +128,13 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
     fleet.write_profile(|name| fleet.host_settings(name).replace("file_check = \"1s\"", "file_check = \"15s\""));
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     let old = fleet.member_ids();
-    fleet.damage_database("infra2");
-    let blind = fleet.machine_folder("infra2").join("blind");
+    fleet.corrupt_database("infra2");
+    let blind = fleet.machine_dir("infra2").join("blind");
     std::fs::write(&blind, "").unwrap();
     let stopped = std::sync::atomic::AtomicBool::new(false);
     let report = std::thread::scope(|scope| {
         scope.spawn(|| {
-            let parked = fleet.machine_folder("infra2").join("etcdsh-parked/etcd.yaml");
+            let parked = fleet.machine_dir("infra2").join("etcdsh-parked/etcd.yaml");
             wait_until("the manifest is removed", || if parked.exists() { Ok(()) } else { Err(String::new()) });
             let start = Instant::now();
             wait_until("some time has passed", || match start.elapsed() {
@@ -167,15 +167,15 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
 fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
-    let (blind, pid) = (fleet.machine_folder("infra2").join("blind"), fleet.process_id("infra2"));
+    let (blind, pid) = (fleet.machine_dir("infra2").join("blind"), fleet.process_id("infra2"));
     std::fs::write(&blind, "").unwrap();
     let args = json!({ "members": ["infra2"], "settle": "0s", "wait": "2s" });
     let error = fleet.call("rolling-restart", args).unwrap_err();
     assert_eq!(error.code(), "wait_timeout", "{error:?}");
     assert!(error.help().unwrap().contains("kubelet"), "{error:?}");
-    let folders = ["manifests", "etcdsh-parked"]
-        .map(|place| fleet.machine_folder("infra2").join(place).join("etcd.yaml").exists());
-    assert_eq!((folders, fleet.process_id("infra2")), ([true, false], pid));
+    let directories =
+        ["manifests", "etcdsh-parked"].map(|place| fleet.machine_dir("infra2").join(place).join("etcd.yaml").exists());
+    assert_eq!((directories, fleet.process_id("infra2")), ([true, false], pid));
     std::fs::remove_file(&blind).unwrap();
     fleet.wait_until_healthy();
 }
@@ -185,10 +185,10 @@ fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
 fn an_etcd_in_another_container_is_not_the_member() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_folder());
+    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (own, other) = (home.join("data"), home.join("other"));
-    for folder in [&own, &other] {
-        std::fs::create_dir_all(folder).unwrap();
+    for directory in [&own, &other] {
+        std::fs::create_dir_all(directory).unwrap();
     }
     let mut container = Command::new("unshare");
     container.args([
@@ -225,7 +225,7 @@ fn a_separate_wal_dir_must_be_in_the_profile() {
         };
         fleet.write_profile(without);
         let replace = json!({ "member": "infra2" });
-        fleet.damage_database("infra2");
+        fleet.corrupt_database("infra2");
         for (operation, args) in
             [("member replace", replace.clone()), ("rolling-restart", json!({ "members": ["infra2"], "settle": "0s" }))]
         {
@@ -311,7 +311,7 @@ fn unsuitable_hosts_are_reported_before_any_change() {
     let host = unit.blocking_host("");
     unit.write_file("refuse", "");
     table.add_error("denied", &host.start(None).unwrap_err(), "Failed to start etcd.service: Access denied");
-    std::fs::remove_file(unit.machine_folder().join("unit/refuse")).unwrap();
+    std::fs::remove_file(unit.machine_dir().join("unit/refuse")).unwrap();
     let command = unit.read_file("command");
     for (flag, data) in [
         ("--initial-cluster=a=http://a:1", "--initial-cluster=a=http://a:1"),
@@ -323,33 +323,30 @@ fn unsuitable_hosts_are_reported_before_any_change() {
     }
     unit.write_file("command", &command.replace("/data ", "/elsewhere "));
     table.add_error("another data dir", &host.check_preflight(None).unwrap_err(), "machine/elsewhere");
-    let script = unit.machine_folder().join("start-etcd");
+    let script = unit.machine_dir().join("start-etcd");
     write_program(&script, "#!/bin/sh\n. /etc/etcd.env\nexec etcd \"$@\"\n");
     let (_, flags) = command.split_once(' ').unwrap();
     unit.write_file("command", &format!("{} {flags}", script.display()));
     table.add_error("a script", &host.check_preflight(None).unwrap_err(), "/etc/etcd.env");
     unit.write_file("command", &format!("{command} --name=infra4"));
     host.check_preflight(None).unwrap();
-    let hidden = unit.machine_folder().join("unit/etcd.default");
+    let hidden = unit.machine_dir().join("unit/etcd.default");
     std::fs::write(&hidden, "DAEMON_ARGS=\"--initial-cluster-state=new\"\n").unwrap();
     table.add_error("flags in a variable", &host.check_preflight(None).unwrap_err(), "--initial-cluster-state=new");
     std::fs::write(&hidden, "ETCD_DISCOVERY_SRV=a.test\n").unwrap();
     table.add_error("discovery", &host.check_preflight(None).unwrap_err(), "a.test");
-    let own = unit.blocking_host(&format!("env_file = \"{}/join.env\"", unit.machine_folder().display()));
+    let own = unit.blocking_host(&format!("env_file = \"{}/join.env\"", unit.machine_dir().display()));
     std::fs::write(&hidden, "").unwrap();
     table.add_error("an unused env_file", &own.check_preflight(None).unwrap_err(), "join.env");
-    unit.write_file(
-        "environment_files",
-        &format!("{}\n{}/join.env\n", hidden.display(), unit.machine_folder().display()),
-    );
+    unit.write_file("environment_files", &format!("{}\n{}/join.env\n", hidden.display(), unit.machine_dir().display()));
     own.check_preflight(None).unwrap();
     assert_eq!((unit.count_calls("start"), unit.count_calls("stop")), (1, 0));
 
     let kubelet = KubeletHost::new(&cluster);
     let pod = kubelet.blocking_host("");
-    let parked = kubelet.machine_folder().join("etcdsh-parked/etcd.yaml");
+    let parked = kubelet.machine_dir().join("etcdsh-parked/etcd.yaml");
     let manifest = std::fs::read_to_string(&parked).unwrap();
-    let copy = kubelet.machine_folder().join("manifests/etcd.yaml.bak");
+    let copy = kubelet.machine_dir().join("manifests/etcd.yaml.bak");
     std::fs::write(&copy, &manifest).unwrap();
     table.add_error("a copy of the manifest", &pod.check_preflight(None).unwrap_err(), "manifests/etcd.yaml.bak");
     assert_eq!(pod.check_profile_dirs().unwrap_err().code(), "host_copy");
@@ -359,9 +356,9 @@ fn unsuitable_hosts_are_reported_before_any_change() {
     table.add_error("another data dir of a pod", &pod.check_preflight(None).unwrap_err(), "node/elsewhere");
     std::fs::write(&parked, manifest.replace("--initial-cluster=", "--initial-cluster\n    - ")).unwrap();
     table.add_error("a flag without =", &pod.check_preflight(None).unwrap_err(), "--initial-cluster");
-    std::fs::rename(&parked, kubelet.machine_folder().join("manifests/.etcd.yaml")).unwrap();
+    std::fs::rename(&parked, kubelet.machine_dir().join("manifests/.etcd.yaml")).unwrap();
     table.add_error("no manifest", &pod.inspect_member().unwrap_err(), "manifests/etcd.yaml");
-    let placed = kubelet.machine_folder().join("manifests/etcd.yaml");
+    let placed = kubelet.machine_dir().join("manifests/etcd.yaml");
     std::os::unix::fs::symlink(".etcd.yaml", placed).unwrap();
     table.add_error("a relative link", &pod.check_preflight(None).unwrap_err(), ".etcd.yaml");
     insta::assert_snapshot!(table, @"

@@ -39,8 +39,8 @@ fn machine_runs_the_installed_units() {
     let unit = r"'etcdsh-maintain@lab\x201\x25'";
     machines.run_shell(1, &format!("systemctl is-enabled {unit}.timer; systemctl is-active {unit}.timer"));
     // The machine has just booted, so the timer would wait.
-    let folder = format!("/etc/systemd/system/{unit}.timer.d");
-    machines.run_shell(1, &format!(r"mkdir {folder}; printf '[Timer]\nOnActiveSec=1s\n' > {folder}/now.conf"));
+    let directory = format!("/etc/systemd/system/{unit}.timer.d");
+    machines.run_shell(1, &format!(r"mkdir {directory}; printf '[Timer]\nOnActiveSec=1s\n' > {directory}/now.conf"));
     let read_log = |words: &[&str]| {
         let log = machines.run_shell(1, "journalctl -o cat -t etcdsh");
         if words.iter().all(|word| log.contains(word)) { Ok(()) } else { Err(log) }

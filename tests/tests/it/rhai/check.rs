@@ -2,7 +2,7 @@
 
 use rstest::rstest;
 
-use super::{ScriptFolder, folder, run_to_end};
+use super::{ScriptDir, directory, run_to_end};
 
 /// Checks that there is one error for each of these names and codes, in this order.
 fn check_errors(err: &str, expected: &[(&str, &str)]) {
@@ -16,12 +16,13 @@ fn check_errors(err: &str, expected: &[(&str, &str)]) {
 }
 
 #[rstest]
-fn mistakes_are_found_without_running(folder: ScriptFolder) {
-    folder.write("good.rhai", "let f = |a| a + 1; fn g(x) { x + args.len() } print(f.call(g(1))); for m in etcd.health() { print(m.name) } etcd.keys(#{ prefix: \"/\" });");
-    folder.write("bad.rhai", "print(\"ran\");\nlet x = etcd.helth();\nfoo(x);\netcd.keys(#{ prefx: 1 });\nprint(y);\n");
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(&["check", "good.rhai"]));
+fn mistakes_are_found_without_running(directory: ScriptDir) {
+    directory.write("good.rhai", "let f = |a| a + 1; fn g(x) { x + args.len() } print(f.call(g(1))); for m in etcd.health() { print(m.name) } etcd.keys(#{ prefix: \"/\" });");
+    directory
+        .write("bad.rhai", "print(\"ran\");\nlet x = etcd.helth();\nfoo(x);\netcd.keys(#{ prefx: 1 });\nprint(y);\n");
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(&["check", "good.rhai"]));
     assert_eq!((code, out.as_str(), err.as_str()), (0, "", ""));
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(&["check", "good.rhai", "bad.rhai"]));
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(&["check", "good.rhai", "bad.rhai"]));
     assert_eq!((code, out.as_str()), (1, ""));
     let expected = [
         ("helth", "unknown_function"),
@@ -34,24 +35,24 @@ fn mistakes_are_found_without_running(folder: ScriptFolder) {
     let expected =
         " --> bad.rhai:2:14\n  |\n2 | let x = etcd.helth();\n  |              ^^^^^\n  = code: unknown_function";
     assert_eq!(first, expected);
-    folder.write("no.rhai", "let = 1;");
-    let (code, _, err) = run_to_end(&mut folder.etcdsh(&["check", "missing.rhai", "no.rhai"]));
+    directory.write("no.rhai", "let = 1;");
+    let (code, _, err) = run_to_end(&mut directory.etcdsh(&["check", "missing.rhai", "no.rhai"]));
     assert!(err.lines().next().unwrap().contains("missing.rhai"), "{err}");
     assert!(code == 2 && err.contains("no.rhai:1:5") && err.contains("= code: syntax"), "{err}");
 }
 
 #[rstest]
-fn imported_files_are_checked_too(folder: ScriptFolder) {
-    folder.write(
+fn imported_files_are_checked_too(directory: ScriptDir) {
+    directory.write(
         "sub/main.rhai",
         "import \"lib/a\" as a;\na::hi(1);\nlet n = a::LIMIT;\na::hello();\nimport \"gone\" as g;\n",
     );
-    folder.write(
+    directory.write(
         "sub/lib/a.rhai",
         "import \"b\" as b;\nexport const LIMIT = 1;\nfn hi(x) { b::ho(x) }\nprivate fn own() {}\n",
     );
-    folder.write("sub/lib/b.rhai", "import \"a\" as a;\nfn ho(x) { absent(x) }\n");
-    let (code, _, err) = run_to_end(&mut folder.etcdsh(&["check", "sub/main.rhai"]));
+    directory.write("sub/lib/b.rhai", "import \"a\" as a;\nfn ho(x) { absent(x) }\n");
+    let (code, _, err) = run_to_end(&mut directory.etcdsh(&["check", "sub/main.rhai"]));
     assert_eq!(code, 1);
     let expected = [
         ("hello", "unknown_function"),
@@ -66,12 +67,12 @@ fn imported_files_are_checked_too(folder: ScriptFolder) {
 }
 
 #[rstest]
-fn runbook_scripts_have_no_mistakes(folder: ScriptFolder) {
+fn runbook_scripts_have_no_mistakes(directory: ScriptDir) {
     let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts");
     for script in std::fs::read_dir(scripts).unwrap().map(|entry| entry.unwrap().path()) {
         if script.extension().is_some_and(|extension| extension == "rhai") {
             assert_eq!(
-                run_to_end(&mut folder.etcdsh(&["check", script.to_str().unwrap()])),
+                run_to_end(&mut directory.etcdsh(&["check", script.to_str().unwrap()])),
                 (0, String::new(), String::new())
             );
         }

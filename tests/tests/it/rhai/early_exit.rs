@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use etcdsh_tests::{TestCluster, shared_runner};
 use rstest::rstest;
 
-use super::{ScriptFolder, etcdsh, folder, start_cluster};
+use super::{ScriptDir, directory, etcdsh, start_cluster};
 use crate::parity::names_operation;
 
 /// Starts a program, and waits for its first output.
@@ -55,11 +55,11 @@ fn signals_end_a_script_within_a_second() {
 /// A procedure that was started with nohup continues after its terminal is closed.
 #[cfg(target_os = "linux")]
 #[rstest]
-fn nohup_keeps_a_script_running(folder: ScriptFolder) {
+fn nohup_keeps_a_script_running(directory: ScriptDir) {
     use rustix::process::Signal;
     // The tests may have been started with nohup themselves.
     for (started, code) in [("exec env --default-signal=HUP", 129), ("trap '' HUP; exec", 0)] {
-        let plain = folder.etcdsh(&["eval", "print(\"begun\"); sleep(0.5); print(\"went on\")"]);
+        let plain = directory.etcdsh(&["eval", "print(\"begun\"); sleep(0.5); print(\"went on\")"]);
         let mut command = Command::new("/bin/sh");
         command.arg("-c").arg(format!("{started} \"$0\" \"$@\"")).arg(plain.get_program()).args(plain.get_args());
         command.env_clear().envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -88,8 +88,8 @@ fn interrupted_closure_reports_the_steps_of_the_change() {
 }
 
 #[rstest]
-fn closed_output_ends_the_script(folder: ScriptFolder) {
-    let (mut child, _) = start_program(&mut folder.etcdsh(&["eval", "loop { print(\"more\") }"]));
+fn closed_output_ends_the_script(directory: ScriptDir) {
+    let (mut child, _) = start_program(&mut directory.etcdsh(&["eval", "loop { print(\"more\") }"]));
     drop(child.stdout.take());
     let Output { status, stderr, .. } = child.wait_with_output().unwrap();
     assert_eq!((status.code(), String::from_utf8_lossy(&stderr).as_ref()), (Some(141), ""));
@@ -101,10 +101,10 @@ fn closed_output_ends_the_script(folder: ScriptFolder) {
 #[case(&["eval", "[1]"])]
 #[case(&["run", "a.rhai"])]
 #[case(&["docs"])]
-fn full_output_device_is_an_error(folder: ScriptFolder, #[case] args: &[&str]) {
-    folder.write("a.rhai", "\u{feff}print(1);");
+fn full_output_device_is_an_error(directory: ScriptDir, #[case] args: &[&str]) {
+    directory.write("a.rhai", "\u{feff}print(1);");
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut command = folder.etcdsh(args);
+    let mut command = directory.etcdsh(args);
     let Output { status, stderr, .. } =
         command.stdin(Stdio::null()).stdout(full).stderr(Stdio::piped()).spawn().unwrap().wait_with_output().unwrap();
     let err = String::from_utf8(stderr).unwrap();

@@ -3,11 +3,11 @@
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
-use super::{ScriptFolder, folder, run_to_end};
+use super::{ScriptDir, directory, run_to_end};
 
 /// Runs a failing command, and returns its exit code and its only event, without the time.
-pub(super) fn run_failing(folder: &ScriptFolder, args: &[&str]) -> (i32, Json) {
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(args));
+pub(super) fn run_failing(directory: &ScriptDir, args: &[&str]) -> (i32, Json) {
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(args));
     assert_eq!((out.as_str(), err.lines().count()), ("", 1), "{err}");
     let mut event: Json = serde_json::from_str(&err).unwrap();
     let fields = event.as_object_mut().unwrap();
@@ -23,8 +23,8 @@ fn drop_null_fields(event: &Json) -> Json {
 }
 
 #[rstest]
-fn unreadable_script_is_an_event_with_all_fields(folder: ScriptFolder) {
-    let (code, event) = run_failing(&folder, &["run", "--events", "nofile.rhai"]);
+fn unreadable_script_is_an_event_with_all_fields(directory: ScriptDir) {
+    let (code, event) = run_failing(&directory, &["run", "--events", "nofile.rhai"]);
     assert_eq!(code, 2);
     assert_eq!(drop_null_fields(&event).as_object().unwrap().len(), 1, "{event}");
     let message = event["message"].as_str().unwrap();
@@ -52,11 +52,11 @@ fn unreadable_script_is_an_event_with_all_fields(folder: ScriptFolder) {
 }
 
 #[rstest]
-fn error_of_an_operation_has_code_and_position(folder: ScriptFolder) {
+fn error_of_an_operation_has_code_and_position(directory: ScriptDir) {
     let script = "let c = connect(#{ endpoints: [\"127.0.0.1:1\"], timeout: \"2s\" });\n  c.member_list()";
-    folder.write("a.rhai", script);
+    directory.write("a.rhai", script);
     for args in [["eval", "--events", script], ["run", "--events", "a.rhai"]] {
-        let (code, event) = run_failing(&folder, &args);
+        let (code, event) = run_failing(&directory, &args);
         let source = if args[0] == "run" { "a.rhai" } else { "eval" };
         assert_eq!(code, 1);
         let message = event["message"].as_str().unwrap();
@@ -75,12 +75,12 @@ fn error_of_an_operation_has_code_and_position(folder: ScriptFolder) {
 #[case("throw \"no\"", 1, json!({ "message": "no", "source": "eval", "line": 1, "position": 1 }))]
 #[case("let a = 1;\nlet", 2, json!({ "message": "Expecting name of a variable", "source": "eval", "line": 2, "position": 4 }))]
 fn thrown_values_and_syntax_errors_have_the_same_fields(
-    folder: ScriptFolder,
+    directory: ScriptDir,
     #[case] script: &str,
     #[case] code: i32,
     #[case] expected: Json,
 ) {
-    let (ended, event) = run_failing(&folder, &["eval", "--events", script]);
+    let (ended, event) = run_failing(&directory, &["eval", "--events", script]);
     assert_eq!((ended, drop_null_fields(&event)), (code, expected));
 }
 
@@ -88,13 +88,13 @@ fn thrown_values_and_syntax_errors_have_the_same_fields(
 #[case("etcd.helth()", "helth", "health", 6)]
 #[case("let m = #{ revision: 0 }; m.revisio", "revisio", "revision", 29)]
 fn misspelled_name_has_a_position_and_a_suggestion(
-    folder: ScriptFolder,
+    directory: ScriptDir,
     #[case] script: &str,
     #[case] name: &str,
     #[case] suggestion: &str,
     #[case] position: i64,
 ) {
-    let (code, event) = run_failing(&folder, &["eval", "--events", script]);
+    let (code, event) = run_failing(&directory, &["eval", "--events", script]);
     assert!(event["message"].as_str().unwrap().contains(name), "{event}");
     assert!(event["hint"].as_str().unwrap().contains(suggestion), "{event}");
     let place = json!([event["source"], event["line"], event["position"]]);
@@ -102,9 +102,9 @@ fn misspelled_name_has_a_position_and_a_suggestion(
 }
 
 #[rstest]
-fn unknown_script_option_is_an_event(folder: ScriptFolder) {
-    folder.write("a.rhai", "let given = options([\"word...\"], #{ dry_run: false });\nprint(given);");
-    let (code, mut event) = run_failing(&folder, &["run", "--events", "a.rhai", "--dryrun"]);
+fn unknown_script_option_is_an_event(directory: ScriptDir) {
+    directory.write("a.rhai", "let given = options([\"word...\"], #{ dry_run: false });\nprint(given);");
+    let (code, mut event) = run_failing(&directory, &["run", "--events", "a.rhai", "--dryrun"]);
     for (field, part) in [("message", "--dryrun"), ("hint", "--dry-run")] {
         let text = event[field].take();
         assert!(text.as_str().unwrap().contains(part), "{field}: {text}");
@@ -113,9 +113,9 @@ fn unknown_script_option_is_an_event(folder: ScriptFolder) {
         "source": "a.rhai", "line": 1, "position": 13 });
     assert_eq!((code, drop_null_fields(&event)), (1, expected));
     // A `--` before all other words ends the options of the script too.
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(&["run", "a.rhai", "--", "--dryrun", "--"]));
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(&["run", "a.rhai", "--", "--dryrun", "--"]));
     assert_eq!((code, err.as_str()), (0, ""), "{out}");
     assert!(out.contains("[\"--dryrun\", \"--\"]") && out.contains("false"), "{out}");
-    let (code, out, _) = run_to_end(&mut folder.etcdsh(&["run", "a.rhai", "--dry-run", "--", "--dryrun"]));
+    let (code, out, _) = run_to_end(&mut directory.etcdsh(&["run", "a.rhai", "--dry-run", "--", "--dryrun"]));
     assert!(code == 0 && out.contains("[\"--dryrun\"]") && out.contains("true"), "{out}");
 }

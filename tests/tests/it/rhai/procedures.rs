@@ -12,12 +12,12 @@ use rstest::rstest;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{ScriptFolder, folder, run_to_end};
+use super::{ScriptDir, directory, run_to_end};
 use crate::terminal::TestTerminal;
 
 /// Starts an https server. Returns its address, the file of its CA, and a thread that returns the first request that arrives.
-fn serve_webhook(folder: &std::path::Path) -> (String, std::path::PathBuf, JoinHandle<String>) {
-    let authority = CertAuthority::new(folder, "hooks", CertValidity::Current);
+fn serve_webhook(directory: &std::path::Path) -> (String, std::path::PathBuf, JoinHandle<String>) {
+    let authority = CertAuthority::new(directory, "hooks", CertValidity::Current);
     let files = authority.issue_server("hook", &["127.0.0.1"], CertValidity::Current);
     let (cert, key) =
         (CertificateDer::from_pem_file(files.cert).unwrap(), PrivateKeyDer::from_pem_file(files.key).unwrap());
@@ -45,27 +45,27 @@ fn serve_webhook(folder: &std::path::Path) -> (String, std::path::PathBuf, JoinH
 }
 
 #[rstest]
-fn webhook_needs_its_grant_and_a_trusted_certificate(folder: ScriptFolder) {
-    let (address, cacert, server) = serve_webhook(folder.0.path());
-    folder.write("a.rhai", "print(webhook(read_file(\"url\"), \"hello\").status);");
-    folder.write("url", &format!("\u{feff}https://{address}/secret\r\n"));
+fn webhook_needs_its_grant_and_a_trusted_certificate(directory: ScriptDir) {
+    let (address, cacert, server) = serve_webhook(directory.0.path());
+    directory.write("a.rhai", "print(webhook(read_file(\"url\"), \"hello\").status);");
+    directory.write("url", &format!("\u{feff}https://{address}/secret\r\n"));
     let grant = format!("webhook={address}");
     for (grant, code) in [("all", "not_allowed"), (grant.as_str(), "webhook_failed")] {
-        let (status, _, err) = run_to_end(&mut folder.etcdsh(&["run", "--allow", grant, "a.rhai"]));
+        let (status, _, err) = run_to_end(&mut directory.etcdsh(&["run", "--allow", grant, "a.rhai"]));
         assert!(status == 1 && err.contains(code) && !err.contains("secret"), "{err}");
     }
-    let sent = run_to_end(folder.etcdsh(&["run", "--allow", &grant, "a.rhai"]).env("SSL_CERT_FILE", cacert));
+    let sent = run_to_end(directory.etcdsh(&["run", "--allow", &grant, "a.rhai"]).env("SSL_CERT_FILE", cacert));
     assert_eq!(sent, (0, "204\n".to_owned(), String::new()));
     assert!(server.join().unwrap().ends_with("\r\n\r\nhello"));
 }
 
 #[rstest]
-fn help_of_a_script_runs_nothing(folder: ScriptFolder) {
+fn help_of_a_script_runs_nothing(directory: ScriptDir) {
     let script = "#!/usr/bin/env -S etcdsh run\n//! Does it.\nprint(\"ran\");\nlet rules = #{\n    keep: 7, // Number of days.\n    dry_run: false,\n};\n\
                   options([\"folder\", \"command...\"], rules);";
-    folder.write("a.rhai", script);
-    folder.write("plain.rhai", "// No options.\nprint(\"ran\");");
-    folder.write("own.rhai", "if args[0] == \"--help\" { print(\"ran\"); }");
+    directory.write("a.rhai", script);
+    directory.write("plain.rhai", "// No options.\nprint(\"ran\");");
+    directory.write("own.rhai", "if args[0] == \"--help\" { print(\"ran\"); }");
     let help = "Does it.\n\nUsage: a.rhai FOLDER [OPTIONS] [COMMAND...]\n\nOptions:\n  --dry-run\n  --keep KEEP  Number of days. [default: 7]\n";
     for (words, expected) in [
         ("a.rhai --help", help),
@@ -74,22 +74,23 @@ fn help_of_a_script_runs_nothing(folder: ScriptFolder) {
         ("plain.rhai --help", "No options.\n\nUsage: plain.rhai [ARGS...]\n"),
         ("own.rhai --help", "ran\n"),
     ] {
-        let shown = run_to_end(folder.etcdsh(&["run"]).args(words.split(' ')));
+        let shown = run_to_end(directory.etcdsh(&["run"]).args(words.split(' ')));
         assert_eq!(shown, (0, expected.to_owned(), String::new()), "{words}");
     }
 }
 
 #[rstest]
-fn check_names_the_calls_that_need_a_grant(folder: ScriptFolder) {
-    folder.write("lib.rhai", "fn unused() { etcd.auth_disable() }\nfn show(row) { run([\"ls\"]); row.nmae }");
-    folder.write("a.rhai", "#!/usr/bin/env -S etcdsh run --allow maintain\netcd.defrag();\netcd.member_remove(\"a\");");
-    folder.write("b.rhai", "import \"lib\" as lib;\nlib::show(etcd.health()[0]);");
+fn check_names_the_calls_that_need_a_grant(directory: ScriptDir) {
+    directory.write("lib.rhai", "fn unused() { etcd.auth_disable() }\nfn show(row) { run([\"ls\"]); row.nmae }");
+    directory
+        .write("a.rhai", "#!/usr/bin/env -S etcdsh run --allow maintain\netcd.defrag();\netcd.member_remove(\"a\");");
+    directory.write("b.rhai", "import \"lib\" as lib;\nlib::show(etcd.health()[0]);");
     let check = |words: &str| {
-        let (code, _, err) = run_to_end(folder.etcdsh(&["check"]).args(words.split(' ')));
-        let places = err.lines().filter_map(|line| {
+        let (code, _, err) = run_to_end(directory.etcdsh(&["check"]).args(words.split(' ')));
+        let dirs = err.lines().filter_map(|line| {
             line.strip_prefix(" --> ").or_else(|| line.strip_prefix("warning: ")?.split(": ").next())
         });
-        (code, places.collect::<Vec<_>>().join(" "))
+        (code, dirs.collect::<Vec<_>>().join(" "))
     };
     assert_eq!(check("a.rhai"), (0, "a.rhai:3".to_owned()));
     assert_eq!(check("--allow read a.rhai"), (1, "a.rhai:2:6 a.rhai:3:6".to_owned()));
@@ -98,11 +99,11 @@ fn check_names_the_calls_that_need_a_grant(folder: ScriptFolder) {
 }
 
 #[rstest]
-fn questions_need_a_terminal(folder: ScriptFolder) {
-    folder.write("a.rhai", "let name = ask(\"Which?\"); print(`<${name}:${confirm(\"Sure?\")}>`); try { ask(\"More?\"); } catch { } print(\"went on\");");
-    let (code, out, err) = run_to_end(&mut folder.etcdsh(&["run", "a.rhai"]));
+fn questions_need_a_terminal(directory: ScriptDir) {
+    directory.write("a.rhai", "let name = ask(\"Which?\"); print(`<${name}:${confirm(\"Sure?\")}>`); try { ask(\"More?\"); } catch { } print(\"went on\");");
+    let (code, out, err) = run_to_end(&mut directory.etcdsh(&["run", "a.rhai"]));
     assert!(code == 1 && out.is_empty() && err.contains("no_terminal"), "{err}");
-    let mut terminal = TestTerminal::start(&folder.etcdsh(&["run", "a.rhai"]), 24, 80);
+    let mut terminal = TestTerminal::start(&directory.etcdsh(&["run", "a.rhai"]), 24, 80);
     for (question, keys) in [("Which?", "infrx\x7fa2\r"), ("Sure? [y/N]", "Yes\r"), ("More?", "\x03")] {
         terminal.wait_for_text(question);
         terminal.type_in(keys);
@@ -140,7 +141,7 @@ fn example_of_the_manual_works_step_by_step() {
         let line = line.split(['#', '>']).next().unwrap().split_once("etcdsh ").unwrap().1.to_owned();
         let mut command = cluster.command(find_program("etcdsh"));
         command.args(line.split_whitespace()).current_dir(home).env("SSL_CERT_FILE", &cacert);
-        let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.folder.parent().unwrap()));
+        let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.directory.parent().unwrap()));
         (code, format!("{out}{err}"))
     };
     assert_eq!(run("etcdsh backup run --profile prod").0, 0);

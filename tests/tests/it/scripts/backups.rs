@@ -12,13 +12,13 @@ use crate::backups::{run_backup, start_plain_member};
 use crate::parity::names_operation;
 
 /// Returns the snapshots in a folder.
-fn list_snapshots(folder: &Path) -> Vec<PathBuf> {
-    let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+fn list_snapshots(directory: &Path) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     files.filter(|path| path.extension().is_some_and(|end| end == "db")).collect()
 }
 
 /// Returns the existing folders that a text names.
-fn named_folders(text: &str) -> Vec<&str> {
+fn named_dirs(text: &str) -> Vec<&str> {
     text.split_whitespace().filter(|word| word.starts_with('/') && Path::new(word).is_dir()).collect()
 }
 
@@ -40,9 +40,9 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let Some(cluster) = TestCluster::start_three(version) else { return };
     cluster.run_etcdctl(&["put", "a", "1"]);
     let quorum = cluster.call("quorum", json!({})).unwrap();
-    let folder = cluster.home().join("backups");
+    let directory = cluster.home().join("backups");
     let (backup, drill) = (format!("backup.{language}"), format!("drill.{language}"));
-    let words = [folder.to_str().unwrap()];
+    let words = [directory.to_str().unwrap()];
     let run_and_read = |name: &str, dry: bool, args: &[&str]| {
         let output = run_script(&cluster, name, dry, args);
         assert!(output.status.success(), "{}", output_text(&output));
@@ -50,10 +50,10 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     };
 
     run_and_read(&backup, true, &words);
-    assert!(!folder.exists());
+    assert!(!directory.exists());
 
     let first = run_and_read(&backup, false, &words);
-    let [path] = list_snapshots(&folder).try_into().unwrap();
+    let [path] = list_snapshots(&directory).try_into().unwrap();
     let begins = format!("{}-2", quorum["cluster_id"].as_str().unwrap());
     assert!(path.file_name().unwrap().to_str().unwrap().starts_with(&begins), "{}", path.display());
     let sum = run_command(Command::new("sha256sum").arg(&path), "").unwrap();
@@ -66,10 +66,10 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let args = [&words[..], &only[..]].concat();
     let dry = run_and_read(&backup, true, &args);
     assert!(dry.contains(path.to_str().unwrap()), "{dry}");
-    assert_eq!(list_snapshots(&folder), std::slice::from_ref(&path));
+    assert_eq!(list_snapshots(&directory), std::slice::from_ref(&path));
     let second = run_and_read(&backup, false, &args);
     assert!(second.contains(path.to_str().unwrap()), "{second}");
-    let [path] = list_snapshots(&folder).try_into().unwrap();
+    let [path] = list_snapshots(&directory).try_into().unwrap();
 
     let dry = run_and_read(&drill, true, &words);
     assert!(dry.contains(path.to_str().unwrap()) && !dry.contains("ok hash"), "{dry}");
@@ -93,11 +93,11 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    for folder in [words[0], "/none/such", cluster.home().to_str().unwrap()] {
-        let output = run_script(&cluster, &drill, false, &[folder]);
+    for directory in [words[0], "/none/such", cluster.home().to_str().unwrap()] {
+        let output = run_script(&cluster, &drill, false, &[directory]);
         assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
-        assert!(output_text(&output).contains(folder), "{}", output_text(&output));
-        let has_other_backup = folder == words[0];
+        assert!(output_text(&output).contains(directory), "{}", output_text(&output));
+        let has_other_backup = directory == words[0];
         assert_eq!(output_text(&output).contains("ok hash"), has_other_backup, "{}", output_text(&output));
     }
 }
@@ -112,69 +112,69 @@ fn restore_cluster_script_restores_a_lost_cluster(#[case] language: &str, #[case
 fn restore_lost_cluster(version: &str, language: &str) {
     let Some(cluster) = TestCluster::start_three(version) else { return };
     cluster.run_etcdctl(&["put", "kept", "1"]);
-    let folder = cluster.home().join("backups");
-    cluster.call("backup run", json!({ "folder": folder })).unwrap();
+    let directory = cluster.home().join("backups");
+    cluster.call("backup run", json!({ "folder": directory })).unwrap();
     cluster.run_etcdctl(&["put", "lost", "1"]);
     let name = format!("restore-cluster.{language}");
     let run_and_read = |dry: bool, args: &[&str]| {
         let output = run_script(&cluster, &name, dry, args);
         (output.status.code(), output_text(&output))
     };
-    let folder = folder.to_str().unwrap();
+    let directory = directory.to_str().unwrap();
     // A cluster that serves is not replaced.
     for dry in [true, false] {
-        let (code, refused) = run_and_read(dry, &[folder]);
+        let (code, refused) = run_and_read(dry, &[directory]);
         assert!(code == Some(1) && refused.contains("cluster_serves"), "{refused}");
     }
     cluster.kill(&["infra1", "infra3"]);
     // The data dirs are intact, so starting the members loses nothing.
-    let (code, refused) = run_and_read(true, &[folder]);
+    let (code, refused) = run_and_read(true, &[directory]);
     assert!(code == Some(1) && names_operation(&refused, "rolling-restart"), "{refused}");
     let allow = ["--allow", "newer_data"];
     let run_and_read = |dry: bool, args: &[&str]| run_and_read(dry, &[args, &allow[..]].concat());
     let list_members = || cluster.call("sandbox list", json!({})).unwrap();
     let before = list_members();
     let (code, dry) =
-        run_and_read(true, &[folder, "--scrub-alarms", "--target-version", &version.replace("3.4", "3.5")]);
+        run_and_read(true, &[directory, "--scrub-alarms", "--target-version", &version.replace("3.4", "3.5")]);
     let mut urls = ["infra1", "infra2", "infra3"].map(|name| cluster.member(name).peer_url().to_owned()).into_iter();
     assert!(code == Some(0) && urls.all(|url| dry.contains(&url)), "{dry}");
     // The third machine is lost.
     let left = ["infra1", "infra2"].map(|name| format!("{name}={}", cluster.member(name).peer_url())).join(",");
-    let (code, fewer) = run_and_read(true, &[folder, "--initial-cluster", &left, "--bump-revision", "77"]);
+    let (code, fewer) = run_and_read(true, &[directory, "--initial-cluster", &left, "--bump-revision", "77"]);
     let has_third = fewer.lines().any(|line| line.starts_with("infra3"));
     assert!(code == Some(0) && fewer.contains(" 77") && !has_third, "{fewer}");
     assert_eq!(list_members(), before, "a dry run changes no member");
-    let (code, done) = run_and_read(false, &[folder]);
+    let (code, done) = run_and_read(false, &[directory]);
     // etcd 3.4 has no comparable hash right after a restore.
     let hash = done.lines().find(|line| line.contains(" hash: ")).unwrap_or_else(|| panic!("{done}"));
     assert_eq!((code, hash.starts_with("ok ")), (Some(0), version != "3.4"), "{done}");
     // The running member had newer data than the backup. The advice names their folder, and the option that accepts it.
     let is_advice = |line: &&str| line.contains("infra2") && line.replace('-', "_").contains("skip_hash_check");
     let advice = done.lines().find(is_advice).unwrap_or_else(|| panic!("{done}"));
-    assert!(!named_folders(advice).is_empty(), "{advice}");
-    let restored = done.lines().filter(|line| line.contains("restored") && !named_folders(line).is_empty());
+    assert!(!named_dirs(advice).is_empty(), "{advice}");
+    let restored = done.lines().filter(|line| line.contains("restored") && !named_dirs(line).is_empty());
     assert_eq!(restored.count(), 3, "{done}");
     let get = |key: &str| cluster.run_etcdctl(&["get", key, "--print-value-only"]);
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", ""));
-    let (code, none) = run_and_read(false, &[folder, "--at", "2020-01-01T00:00:00Z"]);
+    let (code, none) = run_and_read(false, &[directory, "--at", "2020-01-01T00:00:00Z"]);
     assert!(code == Some(1) && none.contains("2020"), "{none}");
     // The new cluster has another ID, so the folder has backups of two clusters, and `--cluster` is needed.
-    let old = cluster.call("backup list", json!({ "folder": folder })).unwrap()[0].clone();
-    let new = cluster.call("backup run", json!({ "folder": folder })).unwrap()["saved"].clone();
-    let (code, several) = run_and_read(true, &[folder]);
+    let old = cluster.call("backup list", json!({ "folder": directory })).unwrap()[0].clone();
+    let new = cluster.call("backup run", json!({ "folder": directory })).unwrap()["saved"].clone();
+    let (code, several) = run_and_read(true, &[directory]);
     let ids = [&new, &old].map(|row| several.find(&format!("--cluster {}", row["cluster_id"].as_str().unwrap())));
     assert!(code == Some(1) && ids[0].is_some() && ids[0] < ids[1] && !several.contains("\\n"), "{several}");
     for row in [&new, &old] {
-        let (code, refused) = run_and_read(true, &[folder, "--cluster", row["cluster_id"].as_str().unwrap()]);
+        let (code, refused) = run_and_read(true, &[directory, "--cluster", row["cluster_id"].as_str().unwrap()]);
         assert!(code == Some(1) && refused.contains(row["path"].as_str().unwrap()), "{refused}");
         assert!(refused.contains("cluster_serves"), "{refused}");
     }
     // If an older backup has a higher revision than the newest one, the user has to name the file.
-    let newest = cluster.call("backup run", json!({ "folder": folder })).unwrap()["saved"]["path"].clone();
+    let newest = cluster.call("backup run", json!({ "folder": directory })).unwrap()["saved"]["path"].clone();
     let path = PathBuf::from(new["path"].as_str().unwrap());
     let note = std::fs::read_to_string(path.with_extension("json")).unwrap();
     std::fs::write(path.with_extension("json"), note.replace("\"revision\": ", "\"revision\": 9")).unwrap();
-    let (code, doubt) = run_and_read(true, &[folder, "--cluster", new["cluster_id"].as_str().unwrap()]);
+    let (code, doubt) = run_and_read(true, &[directory, "--cluster", new["cluster_id"].as_str().unwrap()]);
     let has_both = doubt.contains(path.to_str().unwrap()) && doubt.contains(newest.as_str().unwrap());
     assert!(code == Some(1) && has_both && !doubt.contains("cluster_serves"), "{doubt}");
 }
@@ -182,8 +182,8 @@ fn restore_lost_cluster(version: &str, language: &str) {
 #[rstest]
 fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
     let cluster = start_plain_member("3.6");
-    let folder = cluster.home().join("backups");
-    let back_up = || run_backup(&cluster, &folder, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
+    let directory = cluster.home().join("backups");
+    let back_up = || run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
     cluster.run_etcdctl(&["put", "kept", "1"]);
     let older = back_up();
     cluster.run_etcdctl(&["put", "lost", "1"]);
@@ -197,7 +197,7 @@ fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[va
         assert!(output.status.success(), "{}", output_text(&output));
         output_text(&output)
     };
-    let dry = run_and_read(true, &[folder.to_str().unwrap(), "--allow", "cluster_serves", "--at", "2100-01-01"]);
+    let dry = run_and_read(true, &[directory.to_str().unwrap(), "--allow", "cluster_serves", "--at", "2100-01-01"]);
     // The older backup is chosen, and a warning names the damaged one.
     let is_chosen = |path: &str| dry.lines().any(|line| line.starts_with(path));
     assert!(is_chosen(&older) && !is_chosen(&newest) && dry.contains(&newest), "{dry}");
@@ -207,7 +207,7 @@ fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[va
     let done = run_and_read(false, &[copy.to_str().unwrap(), "--allow", "cluster_serves"]);
     let get = |key: &str| cluster.run_etcdctl(&["get", key, "--print-value-only"]);
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", ""));
-    let aside = *named_folders(&done).first().unwrap_or_else(|| panic!("{done}"));
+    let aside = *named_dirs(&done).first().unwrap_or_else(|| panic!("{done}"));
     run_and_read(false, &[aside, "--skip-hash-check", "--allow", "cluster_serves, member_answers"]);
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", "1"));
 }
@@ -216,13 +216,13 @@ fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[va
 fn scripts_accept_a_snapshot_of_another_tool_by_name(#[values("nu", "rhai")] language: &str) {
     let cluster = start_plain_member("3.6");
     cluster.run_etcdctl(&["put", "a", "1"]);
-    let folder = cluster.home().join("openshift");
-    std::fs::create_dir(&folder).unwrap();
-    let snapshot = folder.join("snapshot_2026-11-27_030000.db");
+    let directory = cluster.home().join("openshift");
+    std::fs::create_dir(&directory).unwrap();
+    let snapshot = directory.join("snapshot_2026-11-27_030000.db");
     let snapshot = snapshot.to_str().unwrap();
     cluster.run_etcdctl(&["snapshot", "save", snapshot]);
     for name in ["drill", "restore-cluster"] {
-        let refused = run_script(&cluster, &format!("{name}.{language}"), true, &[folder.to_str().unwrap()]);
+        let refused = run_script(&cluster, &format!("{name}.{language}"), true, &[directory.to_str().unwrap()]);
         assert_eq!(
             (refused.status.code(), output_text(&refused).contains(snapshot)),
             (Some(1), true),

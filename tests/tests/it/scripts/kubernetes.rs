@@ -20,25 +20,25 @@ fn start_with_objects() -> TestCluster {
 fn restore_object_script_prints_a_manifest(#[values("nu", "rhai")] language: &str) {
     let cluster = start_with_objects();
     let name = format!("restore-object.{language}");
-    let folder = cluster.home().join("backups");
-    let folder = folder.to_str().unwrap();
-    cluster.call("backup run", json!({ "folder": folder })).unwrap();
+    let directory = cluster.home().join("backups");
+    let directory = directory.to_str().unwrap();
+    cluster.call("backup run", json!({ "folder": directory })).unwrap();
     // The newest backup does not have the object any more.
     cluster.run_etcdctl(&["del", "/registry/configmaps/prod/app"]);
     // The definition of a custom resource takes its objects with it.
     cluster.run_etcdctl(&["del", "--prefix", "/registry/apiextensions.k8s.io/"]);
     cluster.run_etcdctl(&["del", "--prefix", "/registry/example.com/"]);
-    cluster.call("backup run", json!({ "folder": folder })).unwrap();
+    cluster.call("backup run", json!({ "folder": directory })).unwrap();
     let file = save_snapshot(&cluster, "newest.db");
     let words = ["configmap", "app", "--namespace", "prod"];
-    let output = run_script(&cluster, &name, false, &[&[folder][..], &words].concat());
+    let output = run_script(&cluster, &name, false, &[&[directory][..], &words].concat());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let output = ProgramOutput { status: output.status, stdout: text(&output.stdout), stderr: text(&output.stderr) };
     let manifest = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "data": { "level": "info" }, "metadata": { "name": "app", "namespace": "prod" },
     });
     assert_eq!(output.parse_json(), manifest);
-    let output = run_script(&cluster, &name, false, &[folder, "database", "main", "--namespace", "prod"]);
+    let output = run_script(&cluster, &name, false, &[directory, "database", "main", "--namespace", "prod"]);
     assert!(output.status.success(), "{}", output_text(&output));
     assert_eq!(serde_json::from_slice::<Json>(&output.stdout).unwrap()["spec"]["size"], 3);
     let output = run_script(&cluster, &name, false, &[&[file.to_str().unwrap()][..], &words].concat());

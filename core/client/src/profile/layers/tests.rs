@@ -17,10 +17,10 @@ impl Home {
 
     fn resolve(&self, flags: &[(&'static str, &str)], env: &[(&str, &str)], shell: Option<Record>) -> Result<Profile> {
         let home = self.0.path().to_string_lossy().into_owned();
-        let places = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| home.clone()));
+        let dirs = CallerDirs::from_env(PathBuf::from("/here"), |name| (name == "HOME").then(|| home.clone()));
         let flags = flags.iter().map(|(name, value)| (*name, Value::from(*value))).collect();
         let env = |name: &str| env.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-        resolve_profile(SettingLayers { flags, env: &env, shell }, &places)
+        resolve_profile(SettingLayers { flags, env: &env, shell }, &dirs)
     }
 }
 
@@ -154,7 +154,7 @@ fn toml_error_names_the_line_without_quoting_it() {
 }
 
 #[test]
-fn paths_are_relative_to_the_config_file_or_the_callers_folder() {
+fn paths_are_relative_to_the_config_file_or_the_callers_directory() {
     let home = Home::new("cacert = \"ca.pem\"\n");
     let profile = home.resolve(&[("cert", "client.pem"), ("key", "~/client.key")], &[], None).unwrap();
     assert_eq!(profile.tls.cacert, Some(home.0.path().join(".config/etcdsh/ca.pem")));
@@ -179,8 +179,8 @@ fn endpoints_without_tls_drop_the_settings_of_a_tls_cluster() {
         let profiles: Record = [("prod", Value::Record(fields.into_iter().collect()))].into_iter().collect();
         let shell = [("profile", Value::from("prod")), ("profiles", Value::Record(profiles))].into_iter().collect();
         let flags = [("endpoints", endpoints)].into_iter().collect();
-        let places = CallerDirs::from_env("/none".into(), |_| None);
-        resolve_profile(SettingLayers { flags, env: &|_| None, shell: Some(shell) }, &places).unwrap()
+        let dirs = CallerDirs::from_env("/none".into(), |_| None);
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: Some(shell) }, &dirs).unwrap()
     };
     for plain in [
         Value::from("http://dev:1,http://dev:2"),
@@ -230,8 +230,8 @@ fn is(name: &str, password: &str) -> Option<(String, String)> {
 
 #[test]
 fn password_comes_from_user_file_or_environment_and_is_masked() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("password");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("password");
     std::fs::write(&file, "s3cret:with:colons\n").unwrap();
     let path = file.to_str().unwrap();
     assert_eq!(user(&[("user", "root"), ("password_file", path)], &[], &[]), is("root", "s3cret:with:colons"));

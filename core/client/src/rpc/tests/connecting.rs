@@ -136,11 +136,11 @@ async fn wrong_scheme_is_detected() {
 
 /// Starts a server with a certificate, and returns the code and message for a client that trusts a CA.
 async fn certificate_error(authority: &Authority, server: &Certificate) -> (String, String) {
-    let folder = TempDir::new().unwrap();
-    let tls = TlsSettings { cacert: Some(write(&folder, "ca.crt", &authority.pem)), ..TlsSettings::default() };
+    let directory = TempDir::new().unwrap();
+    let tls = TlsSettings { cacert: Some(write(&directory, "ca.crt", &authority.pem)), ..TlsSettings::default() };
     let port = serve_tls(server, None).await;
     let error = refused("https", port, tls).await;
-    (unsent_code(&error), replace_folder(&error.to_string(), &folder))
+    (unsent_code(&error), replace_dir(&error.to_string(), &directory))
 }
 
 #[tokio::test]
@@ -189,9 +189,9 @@ async fn accepted(port: u16, tls: TlsSettings) {
 
 #[tokio::test]
 async fn server_is_accepted_by_ca_and_server_name() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let authority = Authority::new("the authority");
-    let ca = write(&folder, "ca.crt", &authority.pem);
+    let ca = write(&directory, "ca.crt", &authority.pem);
     let server = authority.sign(&params("server", &["127.0.0.1"]));
     accepted(serve_tls(&server, None).await, TlsSettings { cacert: Some(ca.clone()), ..TlsSettings::default() }).await;
 
@@ -203,7 +203,7 @@ async fn server_is_accepted_by_ca_and_server_name() {
 #[tokio::test]
 async fn ca_certificate_as_server_certificate_needs_its_pin() {
     // etcd's --auto-tls generates such certificates. The CA certificate in the file has the same name and key, but is another one.
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let own = Authority::with(params("self", &["127.0.0.1"]));
     let mut listed = params("self", &[]);
     listed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -213,7 +213,7 @@ async fn ca_certificate_as_server_certificate_needs_its_pin() {
     let error = refused(
         "https",
         port,
-        TlsSettings { cacert: Some(write(&folder, "ca.crt", listed)), ..TlsSettings::default() },
+        TlsSettings { cacert: Some(write(&directory, "ca.crt", listed)), ..TlsSettings::default() },
     )
     .await;
     assert_eq!(unsent_code(&error), "tls_certificate");
@@ -233,19 +233,19 @@ async fn ca_certificate_as_server_certificate_needs_its_pin() {
 #[case(expired(params("self", &["127.0.0.1"])), "tls_file_expired")]
 #[tokio::test]
 async fn server_certificate_in_cacert_file_is_accepted(#[case] params: CertificateParams, #[case] code: &str) {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let own = Authority::with(params);
     let key = PrivateKeyDer::try_from(own.issuer.key().serialize_der()).unwrap();
     let port = serve_tls_with(own.der.clone(), key, None).await;
     // With a second, valid CA in the file, an expired one is not an error of the file.
-    let cacert = Some(write(&folder, "ca.crt", &own.pem));
+    let cacert = Some(write(&directory, "ca.crt", &own.pem));
     assert_eq!(
         request_status("https", port, TlsSettings { cacert, ..TlsSettings::default() }).await.unwrap_err().code(),
         code
     );
     let both = format!("{}{}", own.pem, Authority::new("other").pem);
     let code = if code == "tls_file_expired" { "tls_expired" } else { code };
-    let cacert = Some(write(&folder, "both.crt", both));
+    let cacert = Some(write(&directory, "both.crt", both));
     assert_eq!(
         request_status("https", port, TlsSettings { cacert, ..TlsSettings::default() }).await.unwrap_err().code(),
         code
@@ -254,14 +254,14 @@ async fn server_certificate_in_cacert_file_is_accepted(#[case] params: Certifica
 
 #[tokio::test]
 async fn server_requires_a_client_certificate() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let authority = Authority::new("the authority");
     let server = authority.sign(&params("server", &["127.0.0.1"]));
     let port = serve_tls(&server, Some(&authority)).await;
     let tls = |client: Option<&Certificate>| TlsSettings {
-        cacert: Some(write(&folder, "ca.crt", &authority.pem)),
-        cert: client.map(|client| write(&folder, "client.crt", &client.pem)),
-        key: client.map(|client| write(&folder, "client.key", client.key.serialize_pem())),
+        cacert: Some(write(&directory, "ca.crt", &authority.pem)),
+        cert: client.map(|client| write(&directory, "client.crt", &client.pem)),
+        key: client.map(|client| write(&directory, "client.key", client.key.serialize_pem())),
         ..TlsSettings::default()
     };
     let error = refused("https", port, tls(None)).await;

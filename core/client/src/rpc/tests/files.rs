@@ -13,21 +13,21 @@ struct FileError {
 
 /// Writes valid files, applies a change to them, and returns the error.
 fn file_error(change: impl FnOnce(&TempDir, &mut TlsSettings)) -> Option<FileError> {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let authority = Authority::new("the authority");
     let client = authority.sign(&params("client", &["client"]));
     let mut tls = TlsSettings {
-        cacert: Some(write(&folder, "ca.crt", &authority.pem)),
-        cert: Some(write(&folder, "client.crt", &client.pem)),
-        key: Some(write(&folder, "client.key", client.key.serialize_pem())),
+        cacert: Some(write(&directory, "ca.crt", &authority.pem)),
+        cert: Some(write(&directory, "client.crt", &client.pem)),
+        key: Some(write(&directory, "client.key", client.key.serialize_pem())),
         ..TlsSettings::default()
     };
-    change(&folder, &mut tls);
+    change(&directory, &mut tls);
     let error = Cluster::new(profile("https://127.0.0.1:1", tls)).err()?;
     Some(FileError {
         argument: error.argument_name().unwrap_or_default().to_owned(),
         code: error.code().to_owned(),
-        message: replace_folder(&error.to_single_line(), &folder),
+        message: replace_dir(&error.to_single_line(), &directory),
     })
 }
 
@@ -50,7 +50,7 @@ fn valid_files_are_accepted() {
 #[case("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "number 1")]
 #[case("-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n", "no certificate")]
 fn invalid_cacert_is_an_error(#[case] text: &str, #[case] fact: &str) {
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "bad", text)));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "bad", text)));
     check_error(error, "cacert", "tls_bad_file", &["DIR/bad", fact]);
 }
 
@@ -58,34 +58,34 @@ fn invalid_cacert_is_an_error(#[case] text: &str, #[case] fact: &str) {
 fn invalid_certificate_in_a_bundle_is_numbered() {
     let good = Authority::new("the authority").pem;
     let bad = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "bad", format!("{good}{bad}"))));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "bad", format!("{good}{bad}"))));
     check_error(error, "cacert", "tls_bad_file", &["DIR/bad", "number 2"]);
 }
 
 #[test]
 fn cacert_in_der_is_detected() {
     let der = Authority::new("the authority").der;
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "ca.der", &der)));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "ca.der", &der)));
     check_error(error, "cacert", "tls_bad_file", &["DIR/ca.der", "DER"]);
 }
 
 #[test]
 fn pkcs12_file_is_detected() {
     let start = [0x30, 0x82, 1, 2, 2, 1, 3, 0x30];
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "client.pfx", start)));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "client.pfx", start)));
     check_error(error, "cacert", "tls_bad_file", &["DIR/client.pfx", "PKCS #12"]);
 }
 
 #[test]
 fn missing_cacert_is_an_error() {
-    let error = file_error(|folder, tls| tls.cacert = Some(folder.path().join("none")));
+    let error = file_error(|directory, tls| tls.cacert = Some(directory.path().join("none")));
     check_error(error, "cacert", "tls_bad_file", &["DIR/none", "No such file or directory"]);
 }
 
 #[test]
 fn oversized_cacert_is_an_error() {
     let large = vec![b'x'; (1 << 20) + 1];
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "large", &large)));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "large", &large)));
     check_error(error, "cacert", "tls_bad_file", &["DIR/large", "1 MiB"]);
 }
 
@@ -94,15 +94,15 @@ fn expired_ca_is_an_error_only_without_a_valid_one() {
     let old = Authority::with(expired(params("old", &[]))).pem;
     let new = Authority::new("new").pem;
     let both = format!("{old}{new}");
-    let error = file_error(|folder, tls| tls.cacert = Some(write(folder, "old", &old)));
+    let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "old", &old)));
     check_error(error, "cacert", "tls_file_expired", &["DIR/old", "2021-01-01T00:00:00Z"]);
-    assert!(file_error(|folder, tls| tls.cacert = Some(write(folder, "both", &both))).is_none());
+    assert!(file_error(|directory, tls| tls.cacert = Some(write(directory, "both", &both))).is_none());
 }
 
 #[test]
 fn mismatched_key_names_both_files() {
     let other = KeyPair::generate().unwrap().serialize_pem();
-    let error = file_error(|folder, tls| tls.key = Some(write(folder, "other.key", &other)));
+    let error = file_error(|directory, tls| tls.key = Some(write(directory, "other.key", &other)));
     check_error(error, "key", "tls_key_mismatch", &["DIR/other.key", "DIR/client.crt"]);
 }
 
@@ -112,21 +112,21 @@ fn mismatched_key_names_both_files() {
     "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n"
 )]
 fn encrypted_key_is_an_error(#[case] text: &str) {
-    let error = file_error(|folder, tls| tls.key = Some(write(folder, "bad.key", text)));
+    let error = file_error(|directory, tls| tls.key = Some(write(directory, "bad.key", text)));
     check_error(error, "key", "tls_key_encrypted", &["DIR/bad.key"]);
 }
 
 #[test]
 fn key_file_without_a_key_is_an_error() {
     let certificate = Authority::new("the authority").pem;
-    let error = file_error(|folder, tls| tls.key = Some(write(folder, "bad.key", &certificate)));
+    let error = file_error(|directory, tls| tls.key = Some(write(directory, "bad.key", &certificate)));
     check_error(error, "key", "tls_bad_file", &["DIR/bad.key", "no private key"]);
 }
 
 #[test]
 fn invalid_key_is_an_error() {
     let text = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
-    let error = file_error(|folder, tls| tls.key = Some(write(folder, "bad.key", text)));
+    let error = file_error(|directory, tls| tls.key = Some(write(directory, "bad.key", text)));
     check_error(error, "key", "tls_bad_file", &["DIR/bad.key", "failed to parse private key"]);
 }
 
@@ -139,10 +139,10 @@ fn certificate_and_key_require_each_other() {
 #[test]
 fn client_certificate_outside_its_validity_period_shows_the_date() {
     let error = |params: CertificateParams| {
-        file_error(|folder, tls| {
+        file_error(|directory, tls| {
             let client = Authority::new("the authority").sign(&params);
-            tls.cert = Some(write(folder, "client.crt", &client.pem));
-            tls.key = Some(write(folder, "client.key", client.key.serialize_pem()));
+            tls.cert = Some(write(directory, "client.crt", &client.pem));
+            tls.key = Some(write(directory, "client.key", client.key.serialize_pem()));
         })
     };
     let (old, new) = (error(expired(params("client", &[]))), error(not_yet_valid(params("client", &[]))));
@@ -164,8 +164,8 @@ fn invalid_server_name_is_an_error() {
 
 #[test]
 fn plain_endpoint_ignores_files_but_refuses_a_pin() {
-    let folder = TempDir::new().unwrap();
-    let cacert = Some(write(&folder, "ca.crt", Authority::new("the authority").pem));
+    let directory = TempDir::new().unwrap();
+    let cacert = Some(write(&directory, "ca.crt", Authority::new("the authority").pem));
     assert!(Cluster::new(profile("http://0.0.0.0:1", TlsSettings { cacert, ..TlsSettings::default() })).is_ok());
     let tls = TlsSettings { pin: Some("00".repeat(32)), server_name: Some("a".to_owned()), ..TlsSettings::default() };
     let error = Cluster::new(profile("http://127.0.0.1:1", tls)).err().unwrap();

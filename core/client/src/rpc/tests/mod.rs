@@ -80,8 +80,8 @@ fn not_yet_valid(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
-fn write(folder: &TempDir, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
-    let path = folder.path().join(name);
+fn write(directory: &TempDir, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
+    let path = directory.path().join(name);
     std::fs::write(&path, text).unwrap();
     path
 }
@@ -162,8 +162,8 @@ async fn serve_tls_with(
 }
 
 /// Replaces the temporary folder, which differs in every run.
-fn replace_folder(text: &str, folder: &TempDir) -> String {
-    text.replace(&folder.path().display().to_string(), "DIR")
+fn replace_dir(text: &str, directory: &TempDir) -> String {
+    text.replace(&directory.path().display().to_string(), "DIR")
 }
 
 /// Queries mock endpoints that respond after some time, or never.

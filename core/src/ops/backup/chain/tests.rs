@@ -22,7 +22,7 @@ impl TestChain {
         for (second, revision) in ends {
             let (from, after_revision) =
                 chain.names.last().map_or((at(0), Revision(1)), |it| (it.to, it.last_revision));
-            let note = SegmentNote {
+            let note = SegmentMetadata {
                 form: CHAIN_FORMAT,
                 id: ID,
                 from,

@@ -12,7 +12,9 @@ fn save_backup_at(folder: &Path, second: u32) -> BackupFile {
     let lock = BackupFolderLock::acquire(folder, CLUSTER).unwrap();
     let pending = lock.start_backup(time(second)).unwrap();
     std::fs::write(pending.snapshot_path(), b"snapshot").unwrap();
-    pending.commit(&lock, BackupNote { size: 8, ..BackupNote::for_planned_backup(CLUSTER, time(second)) }).unwrap()
+    pending
+        .commit(&lock, BackupMetadata { size: 8, ..BackupMetadata::for_planned_backup(CLUSTER, time(second)) })
+        .unwrap()
 }
 
 /// Removes leftovers, and returns their names.
@@ -38,7 +40,7 @@ fn backups_are_added_and_deleted_completely() {
     // Several backups in one second.
     let (second, third) = (save_backup_at(&folder, 1), save_backup_at(&folder, 1));
     assert_eq!(second.path.file_name().unwrap(), "abc-20261127T123001Z_2.db");
-    let found = read_folder(&folder).unwrap();
+    let found = read_directory(&folder).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![third.clone(), second.clone(), backup.clone()], vec![]));
     let lock = BackupFolderLock::acquire(&folder, CLUSTER).unwrap();
     [&backup, &backup, &second, &third].iter().for_each(|backup| lock.delete_backup(backup).unwrap());
@@ -51,7 +53,7 @@ fn failed_deletion_does_not_stop_the_others() {
     let all = [3, 2, 1].map(|second| save_backup_at(folder.path(), second));
     std::fs::create_dir(partial_note_path(&all[0].path)).unwrap();
     let removed = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap().remove_all(&all);
-    assert_eq!((removed.is_err(), read_folder(folder.path()).unwrap().backups), (true, vec![]));
+    assert_eq!((removed.is_err(), read_directory(folder.path()).unwrap().backups), (true, vec![]));
 }
 
 #[test]
@@ -68,7 +70,7 @@ fn leftover_that_cannot_be_removed_does_no_harm() {
     drop(lock);
     // Also of the same second.
     save_backup_at(folder.path(), 1);
-    assert_eq!(read_folder(folder.path()).unwrap().backups.len(), 1);
+    assert_eq!(read_directory(folder.path()).unwrap().backups.len(), 1);
 }
 
 #[test]
@@ -82,7 +84,7 @@ fn concurrent_deletion_leaves_no_invalid_backup() {
             }
         });
         while !runs.is_finished() {
-            assert_eq!(read_folder(folder.path()).unwrap().invalid, vec![]);
+            assert_eq!(read_directory(folder.path()).unwrap().invalid, vec![]);
         }
     });
 }
@@ -95,7 +97,7 @@ fn later_backup_in_a_second_is_newer_after_deletions() {
     let last = save_backup_at(folder.path(), 1);
     assert_eq!(last.path.file_name().unwrap(), "abc-20261127T123001Z_12.db");
     let newest_first: Vec<_> = all[1..].iter().chain([&last]).rev().cloned().collect();
-    assert_eq!(read_folder(folder.path()).unwrap().backups, newest_first);
+    assert_eq!(read_directory(folder.path()).unwrap().backups, newest_first);
 }
 
 #[test]
@@ -120,7 +122,7 @@ fn next_run_removes_leftovers_of_a_killed_one() {
         // Files of other clusters are not touched.
         let other = folder.path().join("abd-20261127T123001Z.db.unfinished");
         std::fs::write(&other, b"x").unwrap();
-        let found = read_folder(folder.path()).unwrap();
+        let found = read_directory(folder.path()).unwrap();
         assert_eq!((found.backups.len(), found.invalid), (1, vec![]), "{left:?}");
         let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
         let removed = remove_leftovers(&lock);
@@ -144,12 +146,12 @@ fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
         std::fs::write(pending.snapshot_path(), b"secret").unwrap();
         pending
     };
-    let note = BackupNote { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.note.clone() };
+    let note = BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.note.clone() };
     let (encrypted, killed) = (start().commit(&lock, note.clone()).unwrap(), start());
     write_note(&killed.path, &note).unwrap();
     std::fs::write(killed.snapshot_path().with_added_extension("0123456789abcdef.part"), b"s").unwrap();
     std::mem::forget(killed);
-    let found = read_folder(folder.path()).unwrap();
+    let found = read_directory(folder.path()).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![encrypted.clone(), plain], vec![]));
     assert_eq!(remove_leftovers(&lock).len(), 2);
     lock.delete_backup(&encrypted).unwrap();
@@ -175,9 +177,9 @@ fn unfinished_backups_of_other_machines_are_kept() {
     assert_ne!(second.snapshot_path(), pending.snapshot_path());
     drop(second);
     assert_eq!(remove_leftovers(&other), [""; 0]);
-    let note = |size| BackupNote { size, ..BackupNote::for_planned_backup(CLUSTER, time(1)) };
+    let note = |size| BackupMetadata { size, ..BackupMetadata::for_planned_backup(CLUSTER, time(1)) };
     let backup = pending.commit(&one, note(4)).unwrap();
-    assert_eq!(read_folder(folder.path()).unwrap().backups, [backup]);
+    assert_eq!(read_directory(folder.path()).unwrap().backups, [backup]);
     // One run was just killed, another one some time ago.
     for (second, is_old) in [(2, false), (3, true)] {
         let killed = one.start_backup(time(second)).unwrap();
@@ -204,7 +206,7 @@ fn failed_backup_leaves_no_files() {
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
     std::fs::create_dir(folder.path().join("abc-20261127T123001Z.json")).unwrap();
-    assert!(pending.commit(&lock, BackupNote::for_planned_backup(CLUSTER, time(1))).is_err());
+    assert!(pending.commit(&lock, BackupMetadata::for_planned_backup(CLUSTER, time(1))).is_err());
     std::fs::remove_dir(folder.path().join("abc-20261127T123001Z.json")).unwrap();
     assert_eq!(
         names(folder.path()),
@@ -267,7 +269,7 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
     }
     // A backup is still one if both of its files are renamed.
     write("before-upgrade", "snapshot", Some(&note));
-    let found = read_folder(folder.path()).unwrap();
+    let found = read_directory(folder.path()).unwrap();
     let stems: Vec<_> = found.backups.iter().map(|backup| backup.path.file_stem().unwrap().to_owned()).collect();
     assert_eq!(stems, ["before-upgrade", "abc-20261127T123009Z"]);
     assert!(found.invalid.iter().all(|invalid| invalid.cluster_id == Some(CLUSTER)));
@@ -295,15 +297,15 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
 }
 
 #[test]
-fn unreadable_folder_is_an_error() {
+fn unreadable_directory_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     std::fs::write(&file, b"x").unwrap();
     let link = folder.path().join("link");
     std::os::unix::fs::symlink("/no/such/folder", &link).unwrap();
     let errors = [
-        read_folder(&folder.path().join("none")).unwrap_err(),
-        read_folder(&file).unwrap_err(),
+        read_directory(&folder.path().join("none")).unwrap_err(),
+        read_directory(&file).unwrap_err(),
         BackupFolderLock::acquire(&file, CLUSTER).err().unwrap(),
         BackupFolderLock::acquire(&link, CLUSTER).err().unwrap(),
         BackupFolderLock::acquire(&file.join("folder"), CLUSTER).err().unwrap(),
@@ -391,7 +393,7 @@ fn errors_have_codes_and_arguments() {
         io(io::ErrorKind::StorageFull),
         BackupFolderError::from_io("remove", &path().join("a.db"), io::ErrorKind::PermissionDenied.into()),
         BackupFolderError::BackupInProgress { path: path() },
-        BackupFolderError::SnapshotDamaged { path: path().join("a.db") },
+        BackupFolderError::SnapshotCorrupt { path: path().join("a.db") },
     ];
     insta::assert_snapshot!(summarize_errors(errors.map(Into::into)), @"
     file_failed (folder): /backup/etcd

@@ -11,7 +11,7 @@ use super::super::chain::{
     CHAIN_FOLDER, CHAIN_FORMAT, ChainBase, ChainEnd, ChainId, ChainListing, ChainRoute, MAX_NOTES_SIZE, SegmentName,
     StoredSegment, hash_note, list_protected_bases, parse_stored, shorten_hash,
 };
-use super::super::folder::{BackupFile, BackupFolderError, BackupNote, read_backups};
+use super::super::folder::{BackupFile, BackupFolderError, BackupMetadata, read_backups};
 use super::super::retention::{RetentionRules, apply_rules};
 use super::super::target::{BackupTarget, CheckedSnapshot, create_work_file, read_in_little_memory};
 use super::sender::SMALL_FILE;
@@ -215,7 +215,7 @@ impl<'k> ChainKeeper<'k> {
         let (backup, snapshot) = target.save_from_cluster(self.ctx, &view, None).await?;
         self.next_base = Instant::now() + (start.elapsed() * PAUSE_FACTOR).saturating_sub(ACCESS_INTERVAL);
         if !backup.note.verified {
-            return Err(BackupFolderError::SnapshotDamaged { path: backup.path }.into());
+            return Err(BackupFolderError::SnapshotCorrupt { path: backup.path }.into());
         }
         // The snapshot has the history of the chain only if the watch still follows that chain after it.
         let saved = read_clock();
@@ -289,7 +289,7 @@ impl<'k> ChainKeeper<'k> {
                     Ok(())
                 };
             }
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_corruption(&error) => {
                 self.warn_once(format!("the changes since {} are damaged: {}", base.backup, error.to_single_line()));
                 return self.save_base(base.id, "the last one cannot be continued").await;
             }
@@ -380,7 +380,7 @@ impl<'k> ChainKeeper<'k> {
             store.write_snapshot(&file, &shown, compaction)
         };
         read_in_little_memory(self.ctx, &route.base_address, write).await?;
-        let origin = BackupNote { time: chrono::DateTime::from_timestamp_nanos(time.0), ..old.note };
+        let origin = BackupMetadata { time: chrono::DateTime::from_timestamp_nanos(time.0), ..old.note };
         let snapshot = CheckedSnapshot::check(self.ctx, work.data_path(), origin).await?;
         if !snapshot.note.verified || snapshot.note.revision != revision {
             return self.save_base(id, "the folded one failed its check").await;
@@ -509,7 +509,7 @@ const CORRUPTION_CODES: &[&str] = &[
     codes::ROW_DAMAGED,
 ];
 
-fn is_damage(error: &Error) -> bool {
+fn is_corruption(error: &Error) -> bool {
     CORRUPTION_CODES.contains(&error.code())
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::block_in_place;
 
 use super::chain::{CHAIN_FOLDER, ChainHead, ChainListing};
-use super::folder::choose_folder;
+use super::folder::choose_dir;
 use super::retention::RetentionRules;
 use super::target::choose_recipients;
 use crate::codes;
@@ -93,7 +93,7 @@ const LAST_SEND_TIME: Duration = Duration::from_secs(20);
 pub(crate) struct BackupFollow;
 
 impl Operation for BackupFollow {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "backup follow",
         summary: "Save a backup and then every change, so that any second can be restored.",
         details: "It runs until Ctrl-C or SIGTERM, and a later run continues where it ended. Changes reach this machine's disk within a \
@@ -120,7 +120,7 @@ impl Operation for BackupFollow {
         let (start, rules) = (Instant::now(), parse_rules(&args)?);
         crate::allocator::return_freed_memory();
         let cluster = Arc::clone(ctx.require_cluster()?);
-        let address = choose_folder(ctx, args.folder)?;
+        let address = choose_dir(ctx, args.folder)?;
         let (location, recipients) = (ctx.open_location(&address)?, choose_recipients(ctx, &args.encrypt_to)?);
         let spool = ctx.run_cancellable(lock_spool(ctx, &address)).await?;
         let (events, mut received) = unbounded_channel();

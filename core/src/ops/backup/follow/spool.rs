@@ -14,10 +14,10 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
 use super::super::chain::{
-    CHAIN_FORMAT, ChainHead, ChainId, ChainListing, FollowerPause, NO_HASH, SegmentName, SegmentNote, hash_bytes,
+    CHAIN_FORMAT, ChainHead, ChainId, ChainListing, FollowerPause, NO_HASH, SegmentMetadata, SegmentName, hash_bytes,
     hash_note, parse_stored, shorten_hash, time_text,
 };
-use crate::file::{LockedFile, io_error_code, sync_folder, to_hex};
+use crate::file::{LockedFile, io_error_code, sync_dir, to_hex};
 use crate::format::changes::{ChangeEvent, ChangeWriter, SegmentFile};
 use crate::format::encryption::Recipients;
 use crate::ops::prelude::*;
@@ -53,8 +53,8 @@ impl ChainPosition {
         ChainPosition { form, id, hash, time, revision, last_events, open_leases, pause, recipients }
     }
 
-    pub(super) fn after_note(note: SegmentNote, line: &str) -> Self {
-        let SegmentNote { form, id, to: time, last_revision: revision, last_events, open_leases, .. } = note;
+    pub(super) fn after_note(note: SegmentMetadata, line: &str) -> Self {
+        let SegmentMetadata { form, id, to: time, last_revision: revision, last_events, open_leases, .. } = note;
         let (hash, pause, recipients) = (hash_note(line), None, Vec::new());
         ChainPosition { form, id, hash, time, revision, last_events, open_leases, pause, recipients }
     }
@@ -92,14 +92,14 @@ fn hash_name(bytes: &[u8]) -> String {
 }
 
 /// Returns the folder that has the folders of all followers of an address.
-fn find_address_folder(ctx: &CallContext<'_>, address: &Path) -> PathBuf {
+fn find_address_dir(ctx: &CallContext<'_>, address: &Path) -> PathBuf {
     let address: PathBuf = address.components().collect();
     ctx.caller_dirs().state.join("follow").join(hash_name(address.as_os_str().as_bytes()))
 }
 
 /// Lists the folders of all followers of an address on this machine.
 pub(super) fn list_spool_paths(ctx: &CallContext<'_>, address: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(find_address_folder(ctx, address)).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(find_address_dir(ctx, address)).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
@@ -107,7 +107,7 @@ pub(super) fn list_spool_paths(ctx: &CallContext<'_>, address: &Path) -> Vec<Pat
 pub(super) fn choose_spool_path(ctx: &CallContext<'_>, address: &Path) -> Result<PathBuf> {
     let mut endpoints: Vec<String> = ctx.require_cluster()?.seed_endpoints().iter().map(ToString::to_string).collect();
     endpoints.sort();
-    Ok(find_address_folder(ctx, address).join(hash_name(endpoints.join(",").as_bytes())))
+    Ok(find_address_dir(ctx, address).join(hash_name(endpoints.join(",").as_bytes())))
 }
 
 fn open_private(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
@@ -160,7 +160,7 @@ impl SpoolFolder {
                 file.sync_all()?;
             }
             std::fs::rename(self.path.join(PART_FILE), self.path.join(name))?;
-            if is_durable { sync_folder(&self.path) } else { Ok(()) }
+            if is_durable { sync_dir(&self.path) } else { Ok(()) }
         };
         write().map_err(|source| self.explain(source))
     }
@@ -197,7 +197,7 @@ impl SpoolFolder {
     /// Starts the segment after a position. The one before must be sealed.
     pub(super) fn create_segment(&self, position: &ChainPosition) -> Result<ChangeWriter<BufWriter<File>>> {
         let file = open_private(&self.open_segment_path(position), OpenOptions::new().truncate(true));
-        let file = file.and_then(|file| sync_folder(&self.path).map(|()| file));
+        let file = file.and_then(|file| sync_dir(&self.path).map(|()| file));
         Ok(ChangeWriter::new(BufWriter::with_capacity(1 << 16, file.map_err(|source| self.explain(source))?)))
     }
 
@@ -257,7 +257,7 @@ impl SpoolFolder {
         let (recipients, part) = (Recipients::parse(&keys)?, self.path.join(PART_FILE));
         let packed = pack_segment(file.take(length), after.time, &recipients, &part);
         let (size, sha256) = packed.map_err(|source| self.explain(source))?;
-        let note = SegmentNote {
+        let note = SegmentMetadata {
             form: CHAIN_FORMAT,
             id: before.id,
             from: before.time,
@@ -353,7 +353,7 @@ impl ChainListing {
             }
             unsent.push(ctx.open_location(&path)?);
         }
-        Self::read_folders(&ctx.open_location(address)?, &unsent).await
+        Self::read_dirs(&ctx.open_location(address)?, &unsent).await
     }
 }
 

@@ -565,8 +565,8 @@ impl<'r> ChangeRecorder<'r> {
             return Ok(Some(WatchEnd::Gap(reason)));
         }
         let limit = if self.has_events { LATER_SILENCE } else { FIRST_SILENCE };
-        let is_silent = self.awaited.is_some() && self.heard.elapsed() > limit;
-        Ok(is_silent.then(|| WatchEnd::Reconnect(format!("{} is behind, and sends nothing", self.source.name))))
+        let is_unresponsive = self.awaited.is_some() && self.heard.elapsed() > limit;
+        Ok(is_unresponsive.then(|| WatchEnd::Reconnect(format!("{} is behind, and sends nothing", self.source.name))))
     }
 
     fn flush_segment(&mut self) -> Result<()> {

@@ -65,7 +65,7 @@ impl PlannedRestore {
     /// Returns the arguments with all decisions made. The cluster that `--live` reads is stopped later.
     fn list_resume_args(&self, ctx: &CallContext<'_>) -> Record {
         let Args { file, target_version, rewrite, scrub_alarms, scrub_auth, skip_hash_check, wait, .. } = &self.args;
-        let file = ctx.find_moment(file).map_or_else(|| file.clone(), |moment| moment.pinned);
+        let file = ctx.find_point_in_time(file).map_or_else(|| file.clone(), |moment| moment.pinned);
         let members = self.new.members.iter().take(1).flat_map(|member| &member.spec.initial_cluster);
         let args = [
             ("file", file.to_string_lossy().into_owned().into()),
@@ -344,7 +344,7 @@ impl PlannedRestore {
         host.check_unit_loaded(ctx).await?;
         host.check_profile_dirs(ctx).await?;
         host.check_can_receive_data(ctx, self.size()).await?;
-        host.rehearse_work(ctx, HostWork::Restore).await?;
+        host.precheck_work(ctx, HostWork::Restore).await?;
         let find_reported = || Some(find_by_name(self.old.as_ref()?, &member)?.known_status()?.version.clone());
         let Some(etcd) = host.etcd_version(ctx).await?.or_else(find_reported) else { return Ok(()) };
         let wanted = new.spec.target_version.map(|version| version.to_string());
@@ -407,10 +407,10 @@ pub(super) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
 
 /// Creates the folder in which the data dirs are made, with enough space for all members.
 fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
-    let folder = dirs.state.join("restore");
-    let staging = StagingDir::create_beside(&folder.join("made"))?;
+    let directory = dirs.state.join("restore");
+    let staging = StagingDir::create_beside(&directory.join("made"))?;
     let help = "all data dirs are created in that folder first. It may be a link to a folder on another disk";
-    check_free_space(&folder, members, size).map_err(|error| error.for_argument("hosts").with_help(help))?;
+    check_free_space(&directory, members, size).map_err(|error| error.for_argument("hosts").with_help(help))?;
     Ok(staging)
 }
 
@@ -504,7 +504,7 @@ pub(super) enum RestoreRefusal {
     #[error("snapshot {} is damaged", path.display())]
     #[info(code = "snapshot_unsound", argument = "file")]
     #[help("run `snapshot verify` for details, and use another backup. If there is none, add `--skip-hash-check`")]
-    SnapshotDamaged { path: PathBuf },
+    SnapshotCorrupt { path: PathBuf },
     #[error("{member} runs etcd {etcd}, which does not start with data of etcd {data}")]
     #[info(code = "invalid_argument", argument = "target_version", member)]
     #[help("add `--target-version {}.{}`, or upgrade the members first", target.major, target.minor)]
@@ -528,7 +528,7 @@ pub(super) enum RestoreRefusal {
     #[error("{} already exists and is not an empty folder", path.display())]
     #[info(code = "file_exists", argument = "data_dirs")]
     #[help("choose a folder that is empty or does not exist")]
-    FolderNotEmpty { path: PathBuf },
+    DirNotEmpty { path: PathBuf },
     #[error("{} is no longer the snapshot that the interrupted restore used", path.display())]
     #[info(code = "file_changed")]
     #[help("put that snapshot back, or restore all members from this one with `restore cluster`")]
@@ -660,15 +660,15 @@ mod tests {
     #[test]
     fn staging_dir_may_be_on_another_disk() {
         let home = tempfile::tempdir().unwrap();
-        let places = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let disk = home.path().join("disk");
-        std::fs::create_dir_all(&places.state).unwrap();
+        std::fs::create_dir_all(&dirs.state).unwrap();
         std::fs::create_dir(&disk).unwrap();
-        std::os::unix::fs::symlink(&disk, places.state.join("restore")).unwrap();
-        let staged = create_staging_dir(&places, 3, 1).unwrap();
+        std::os::unix::fs::symlink(&disk, dirs.state.join("restore")).unwrap();
+        let staged = create_staging_dir(&dirs, 3, 1).unwrap();
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 1);
         drop(staged);
-        let Err(error) = create_staging_dir(&places, 3, u64::MAX) else { panic!("there is room") };
+        let Err(error) = create_staging_dir(&dirs, 3, u64::MAX) else { panic!("there is room") };
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
         assert_eq!((error.code(), error.argument_name()), ("disk_full", Some("hosts")));
         assert!(error.help().unwrap().contains(" link "), "{error:?}");
@@ -689,14 +689,14 @@ mod tests {
             RestoreRefusal::NewerData { member: member(), revision: seven, pending: 2, snapshot: seven },
             RestoreRefusal::RestoredClusterHasRun { cluster_id, lost: "infra1, infra2".to_owned() },
             RestoreRefusal::ClusterMayServe { running: 2, members: 3, source: CallInterrupted.into() },
-            RestoreRefusal::SnapshotDamaged { path: "/b.db".into() },
+            RestoreRefusal::SnapshotCorrupt { path: "/b.db".into() },
             RestoreRefusal::DataTooNew {
                 member: member(),
                 etcd: "3.6.16".to_owned(),
                 data: "3.7.0".to_owned(),
                 target: Version::new(3, 6, 0),
             },
-            RestoreRefusal::FolderNotEmpty { path: "/made".into() },
+            RestoreRefusal::DirNotEmpty { path: "/made".into() },
             RestoreRefusal::PeerUrlsDiffer { member: member(), new_urls: url(), host_urls: other() },
             RestoreRefusal::PeerUrlsChanged { member: member(), snapshot_urls: url(), current_urls: other() },
             RestoreRefusal::NoUser,

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::change::actions::restore_cluster::check_urls_free;
 use crate::change::revision_samples::record_restore;
-use crate::context::PastMoment;
+use crate::context::PointInTime;
 use crate::ops::backup::moment::warn_of_losses;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
@@ -114,7 +114,7 @@ record! {
 pub(crate) struct SnapshotRestore;
 
 impl Operation for SnapshotRestore {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot restore",
         summary: "Restore one member's data dir from a snapshot.",
         details: "The parameters are those of `etcdutl snapshot restore`. The snapshot's SHA-256 is verified, and the file is never \
@@ -153,7 +153,7 @@ impl Operation for SnapshotRestore {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;
-        let moment = ctx.find_moment(&args.file);
+        let moment = ctx.find_point_in_time(&args.file);
         warn_of_losses(ctx, &args.file);
         moment.iter().filter_map(|moment| warn_of_low_revision(moment, &spec)).for_each(|it| ctx.send_event(&it));
         let wanted_spec = spec.clone();
@@ -174,7 +174,7 @@ impl Operation for SnapshotRestore {
 
 /// Returns a warning if a past second would not start above all revisions of its cluster. There is no default number: all members need the
 /// same, and the follower may still be running.
-fn warn_of_low_revision(moment: &PastMoment, spec: &RestoreSpec) -> Option<OperationEvent> {
+fn warn_of_low_revision(moment: &PointInTime, spec: &RestoreSpec) -> Option<OperationEvent> {
     let (newest, _) = moment.newest;
     let ahead = u64::try_from(newest.0.saturating_sub(moment.revision.0)).ok().filter(|ahead| *ahead > 0)?;
     let message = format!(
@@ -196,7 +196,7 @@ fn warn_of_single_member(members_before: usize) -> Option<OperationEvent> {
 }
 
 /// Converts the arguments to a restore specification.
-fn build_spec(args: &Args, folder: &std::path::Path) -> Result<RestoreSpec> {
+fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
     let mut initial_cluster = parse_initial_cluster(&args.initial_cluster)?;
     let mut advertised: Vec<String> =
         args.initial_advertise_peer_urls.iter().flat_map(|urls| urls.split(',')).map(str::to_owned).collect();
@@ -221,7 +221,7 @@ fn build_spec(args: &Args, folder: &std::path::Path) -> Result<RestoreSpec> {
             return Err(BadArgument::invalid("initial_cluster_token", "is required for several members", help).into());
         }
     };
-    let data_dir = choose_data_dir(args, folder)?;
+    let data_dir = choose_data_dir(args, directory)?;
     // The WAL's default place is not a separate folder.
     let wal_dir = args.wal_dir.clone().filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
     Ok(RestoreSpec {
@@ -243,14 +243,14 @@ fn build_spec(args: &Args, folder: &std::path::Path) -> Result<RestoreSpec> {
 }
 
 /// Returns the path of the data dir. A default path is always in the current folder.
-fn choose_data_dir(args: &Args, folder: &std::path::Path) -> Result<PathBuf, BadArgument> {
+fn choose_data_dir(args: &Args, directory: &std::path::Path) -> Result<PathBuf, BadArgument> {
     match &args.data_dir {
         Some(given) => Ok(given.clone()),
         None if args.name.contains('/') => {
             let problem = format!("is {:?}, which is not a valid folder name", args.name);
             Err(BadArgument::invalid("name", problem, "add `--data-dir`, or choose another name"))
         }
-        None => Ok(folder.join(format!("{}.etcd", args.name))),
+        None => Ok(directory.join(format!("{}.etcd", args.name))),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::change::engine::journal::RunRecord;
 use crate::change::hosts::find_driver;
 use crate::change::view::same_urls;
 use crate::codes;
-use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_folder};
+use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
@@ -150,7 +150,7 @@ record! {
 pub(crate) struct SnapshotRestorePlan;
 
 impl Operation for SnapshotRestorePlan {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "snapshot restore plan",
         summary: "Restore a whole cluster from a snapshot.",
         details: "Without `--data-dirs` and `--hosts` nothing is changed: the result lists the members, and the command to run on each \
@@ -190,7 +190,7 @@ impl Operation for SnapshotRestorePlan {
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
-        run_restore(ctx, Self::CARD.name, args).await
+        run_restore(ctx, Self::SPEC.name, args).await
     }
 }
 
@@ -214,7 +214,7 @@ impl args::Args for ClusterArgs {
 pub(crate) struct RestoreCluster;
 
 impl Operation for RestoreCluster {
-    const CARD: OperationCard = OperationCard {
+    const SPEC: OperationSpec = OperationSpec {
         name: "restore cluster",
         summary: "Stop all members, and replace their data with a snapshot.",
         details: "It needs `hosts` in the profile. Members are stopped only after the new data is on all machines. A cluster that still \
@@ -228,13 +228,13 @@ impl Operation for RestoreCluster {
             example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
             example!("Restore a cluster that has lost its quorum", file = "backup.db"),
         ],
-        ..SnapshotRestorePlan::CARD
+        ..SnapshotRestorePlan::SPEC
     };
     type Args = ClusterArgs;
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
-        run_restore(ctx, Self::CARD.name, args).await
+        run_restore(ctx, Self::SPEC.name, args).await
     }
 }
 
@@ -260,8 +260,8 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         if planned.is_executed() {
             warn_of_losses(ctx, &planned.args.file);
         }
-        if let Some(folder) = planned.args.data_dirs.clone() {
-            planned.create_in_folder(ctx, &folder).await?;
+        if let Some(directory) = planned.args.data_dirs.clone() {
+            planned.create_in_dir(ctx, &directory).await?;
         } else if planned.args.hosts {
             planned.restore_on_hosts(ctx, operation).await?;
         }
@@ -280,7 +280,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
 
 /// Returns true if a run of the journal is a restore on hosts.
 pub(crate) fn is_restore(run: &RunRecord) -> bool {
-    [SnapshotRestorePlan::CARD.name, RestoreCluster::CARD.name].contains(&run.operation.as_str())
+    [SnapshotRestorePlan::SPEC.name, RestoreCluster::SPEC.name].contains(&run.operation.as_str())
 }
 
 /// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and the advice.
@@ -317,8 +317,8 @@ impl PlannedRestore {
         let (old, silence) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
-        let figures = checked.figures.as_ref().filter(|_| checked.is_sound() || args.skip_hash_check);
-        let sha256 = figures.ok_or_else(|| RestoreRefusal::SnapshotDamaged { path: args.file.clone() })?.sha256.clone();
+        let figures = checked.figures.as_ref().filter(|_| checked.is_valid() || args.skip_hash_check);
+        let sha256 = figures.ok_or_else(|| RestoreRefusal::SnapshotCorrupt { path: args.file.clone() })?.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
         let backup = crate::ops::backup::find_backup(ctx, &args.file).await;
@@ -358,20 +358,20 @@ impl PlannedRestore {
     }
 
     /// Creates the data dirs of all members in one folder, which gets its name when all of them are complete.
-    async fn create_in_folder(&self, ctx: &CallContext<'_>, folder: &Path) -> Result<()> {
+    async fn create_in_dir(&self, ctx: &CallContext<'_>, directory: &Path) -> Result<()> {
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
             check_urls_free(self.new.peer_urls()).await?;
         }
         // An existing folder is not replaced: it may be a mount point or a link.
-        let exists = folder.symlink_metadata().is_ok();
-        let place = if exists { folder.join(STAGING_NAME) } else { folder.to_owned() };
-        let not_empty = || Err(RestoreRefusal::FolderNotEmpty { path: folder.to_owned() }.into());
-        if exists && !folder.is_dir() {
+        let exists = directory.symlink_metadata().is_ok();
+        let place = if exists { directory.join(STAGING_NAME) } else { directory.to_owned() };
+        let not_empty = || Err(RestoreRefusal::DirNotEmpty { path: directory.to_owned() }.into());
+        if exists && !directory.is_dir() {
             return not_empty();
         }
         let staging = StagingDir::create_beside(&place).map_err(|error| error.for_argument("data_dirs"))?;
         let staged = staging.path();
-        if exists && !is_empty_folder(folder, staged) {
+        if exists && !is_empty_dir(directory, staged) {
             return not_empty();
         }
         check_free_space(staged, self.new.members.len(), self.size())
@@ -380,16 +380,17 @@ impl PlannedRestore {
             return Ok(());
         }
         self.new.create_data_dirs(ctx, staged).await?;
-        let failed = |source| Error::from(FileWriteError::from_io("rename", folder, source)).for_argument("data_dirs");
+        let failed =
+            |source| Error::from(FileWriteError::from_io("rename", directory, source)).for_argument("data_dirs");
         if exists {
             for member in &self.new.members {
-                std::fs::rename(member.data_dir_in(staged), member.data_dir_in(folder)).map_err(failed)?;
+                std::fs::rename(member.data_dir_in(staged), member.data_dir_in(directory)).map_err(failed)?;
             }
         } else {
-            std::fs::rename(staged, folder).map_err(failed)?;
+            std::fs::rename(staged, directory).map_err(failed)?;
         }
         let parent = place.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        sync_folder(parent).map_err(failed)?;
+        sync_dir(parent).map_err(failed)?;
         self.new.record_origins(ctx).unwrap_or_else(|error| ctx.send_event(&warn_not_recorded(&error)));
         Ok(())
     }
@@ -410,7 +411,7 @@ fn build_members(
         let help = "choose another name with `--initial-cluster`";
         return Err(BadArgument::invalid("initial_cluster", problem, help).into());
     }
-    let folder = args.data_dirs.as_ref().unwrap_or(&ctx.caller_dirs().cwd);
+    let directory = args.data_dirs.as_ref().unwrap_or(&ctx.caller_dirs().cwd);
     for (name, _) in initial {
         if members.iter().any(|member| member.spec.name == *name) {
             continue;
@@ -421,7 +422,7 @@ fn build_members(
             initial_cluster: initial.to_vec(),
             initial_cluster_token: token.to_owned(),
             initial_advertise_peer_urls: own_urls.collect(),
-            data_dir: folder.join(format!("{name}.etcd")),
+            data_dir: directory.join(format!("{name}.etcd")),
             wal_dir: None,
             bump_revision: Some(bump).filter(|bump| *bump > 0),
             mark_compacted: bump > 0,
@@ -444,8 +445,8 @@ fn build_members(
 }
 
 /// Returns true if a folder contains only the staging dir and lost+found.
-fn is_empty_folder(folder: &Path, own: &Path) -> bool {
-    let entries = std::fs::read_dir(folder).map(|entries| entries.flatten().map(|entry| entry.path()));
+fn is_empty_dir(directory: &Path, own: &Path) -> bool {
+    let entries = std::fs::read_dir(directory).map(|entries| entries.flatten().map(|entry| entry.path()));
     entries.is_ok_and(|mut paths| paths.all(|path| path == own || path.ends_with(LOST_AND_FOUND)))
 }
 
@@ -597,12 +598,12 @@ mod tests {
     use etcdsh_storage::fixtures::small_snapshot;
 
     #[test]
-    fn a_disk_of_its_own_is_an_empty_folder() {
+    fn a_disk_of_its_own_is_an_empty_directory() {
         let disk = tempfile::tempdir().unwrap();
         let own = disk.path().join("own");
         for (name, empty) in [("own", true), (LOST_AND_FOUND, true), ("other", false)] {
             std::fs::create_dir(disk.path().join(name)).unwrap();
-            assert_eq!(is_empty_folder(disk.path(), &own), empty, "{name}");
+            assert_eq!(is_empty_dir(disk.path(), &own), empty, "{name}");
         }
     }
 
@@ -614,9 +615,9 @@ mod tests {
         let ctx = CallContext::without_cluster(&dirs, &|_| {}, &CancelToken::new());
         OperationRunner::new().unwrap().block_on(async {
             let planned = super::super::tests::plan_restore(&ctx, &checked.path).await;
-            planned.create_in_folder(&ctx, &home.path().join("first")).await.unwrap();
+            planned.create_in_dir(&ctx, &home.path().join("first")).await.unwrap();
             std::fs::rename(&newer.path, &checked.path).unwrap();
-            let error = planned.create_in_folder(&ctx, &home.path().join("second")).await.unwrap_err();
+            let error = planned.create_in_dir(&ctx, &home.path().join("second")).await.unwrap_err();
             assert_eq!((error.code(), error.argument_name()), ("file_changed", Some("file")), "{error}");
         });
     }

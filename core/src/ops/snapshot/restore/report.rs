@@ -7,7 +7,7 @@ use super::list_recommendations;
 use super::plan::{PlannedMember, PlannedRestore, RestorePlan};
 use crate::change::actions::restore_cluster::RestoreMember;
 use crate::context::CallContext;
-use crate::data_source::split_moment;
+use crate::data_source::split_point_in_time;
 use crate::error::Result;
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
@@ -22,7 +22,7 @@ use crate::value::Value;
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
         let (mut database, mut advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
-        let moment = ctx.find_moment(&self.args.file);
+        let moment = ctx.find_point_in_time(&self.args.file);
         if let Some(moment) = &moment {
             database.clone_from(&moment.pinned);
             // A restore has said this before it began.
@@ -86,7 +86,7 @@ impl PlannedRestore {
     /// cluster are raised, and cannot be compared with the snapshot's.
     pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
         // To go back to a past second is to drop newer data.
-        let old = self.old.as_ref().filter(|_| split_moment(&self.args.file).is_none())?;
+        let old = self.old.as_ref().filter(|_| split_point_in_time(&self.args.file).is_none())?;
         let known = old.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
         let known = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
         known.filter(|(revision, _)| revision.0 > self.checked.span.newest_revision()).max()
@@ -175,8 +175,8 @@ fn join_initial_cluster(spec: &RestoreSpec) -> String {
 /// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
 /// etcdutl counts from the newest row, which may be compacted.
 fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
-    let is_local = !crate::caller_dirs::is_store_address(file) && !file.ends_with(crate::file::INPUT_COPY);
-    let is_plain = is_local && split_moment(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
+    let is_local = !crate::caller_dirs::is_bucket_url(file) && !file.ends_with(crate::file::INPUT_COPY);
+    let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
     let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
         ("name", spec.name.clone()),

@@ -139,7 +139,7 @@ pub(super) fn recommend_for_snapshot(
     if let Some(backup) = backup {
         let (path, time, revision) = backup.newest;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let by = if ctx.find_moment(&path).is_some() {
+        let by = if ctx.find_point_in_time(&path).is_some() {
             "seen by the follower".to_owned()
         } else {
             format!("the backup {name}")

@@ -26,7 +26,7 @@ fn single_member_from_a_larger_cluster_is_a_warning() {
 }
 
 #[test]
-fn empty_values_and_invalid_folder_names_are_refused() {
+fn empty_values_and_invalid_directory_names_are_refused() {
     let plan_data_dir =
         |args: Args| build_spec(&args, "/home".as_ref()).and_then(|spec| plan_cluster(&spec).map(|_| spec.data_dir));
     let plain = || Args {
@@ -94,7 +94,7 @@ fn each_recommendation_has_its_condition() {
 }
 
 #[test]
-fn chown_is_suggested_for_data_of_root_in_another_users_folder() {
+fn chown_is_suggested_for_data_of_root_in_another_users_directory() {
     let suggest = |etcds: &str, data: &str, wal: Option<&str>| {
         let owner = |path: &Path| Some(if path == Path::new(etcds) { (998, 997) } else { (0, 0) });
         suggest_chown(data.as_ref(), wal.map(Path::new), owner)

@@ -138,7 +138,7 @@ fn lost_root_page_causes_no_findings_about_buckets() {
     let page = usize::try_from(root).unwrap() * fixture::PAGE;
     bytes[page..page + fixture::PAGE].fill(0);
     let lost = check_file(&BoltFile::open(&write_temp_database(&bytes).path).unwrap()).unwrap();
-    assert!(!lost.is_sound() && check_records(&lost).is_empty(), "{:?}", lost.findings);
+    assert!(!lost.is_valid() && check_records(&lost).is_empty(), "{:?}", lost.findings);
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn damage_has_a_position() {
     let mut buckets = odd();
     buckets[4].1[0].1 = b"\xff".to_vec();
     let mut damaged = checked(&buckets);
-    damaged.unlisted.insert((check::DamageSeverity::Error, "row_damaged"), 3);
-    damaged.unlisted.insert((check::DamageSeverity::Warning, "freelist_damaged"), 2);
+    damaged.unlisted.insert((check::CorruptionSeverity::Error, "row_damaged"), 3);
+    damaged.unlisted.insert((check::CorruptionSeverity::Warning, "freelist_damaged"), 2);
     let findings = std::mem::take(&mut damaged.findings);
     let findings = convert_findings(findings, &damaged);
     insta::assert_snapshot!(format_findings(&findings), @"

@@ -18,7 +18,7 @@ use super::page::{META_FLAG, u32_at, u64_at};
 use crate::codes;
 use crate::error::ErrorInfo;
 use crate::format::archive::DatabaseFile;
-use crate::format::encryption::{DecryptedFile, is_damage};
+use crate::format::encryption::{DecryptedFile, is_corruption};
 use crate::format::read_ahead::ReadControl;
 use crate::format::storage_error::{FileLocation, Result, SALVAGE_HELP, StorageError, StorageFileError};
 
@@ -102,7 +102,7 @@ impl PageSource {
         };
         read.map_err(|source| {
             let flaw = match source.kind() {
-                _ if self.decrypted.is_some() && is_damage(&source) => StorageFileError::Undecryptable,
+                _ if self.decrypted.is_some() && is_corruption(&source) => StorageFileError::Undecryptable,
                 std::io::ErrorKind::UnexpectedEof => StorageFileError::Changed,
                 _ => StorageFileError::Read(source),
             };
@@ -157,7 +157,7 @@ impl BoltFile {
         let _ = file.unlock();
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
         let ((file, length), (front, _)) = (PageSource::open(&source, &stamp)?, PageSource::open(&source, &stamp)?);
-        let metas = read_metas(path, &file, length).inspect_err(|_| source.mark_damaged())?;
+        let metas = read_metas(path, &file, length).inspect_err(|_| source.mark_corrupt())?;
         let image = BoltFile {
             source: source.clone(),
             file,
@@ -234,12 +234,12 @@ impl BoltFile {
     /// # Errors
     /// The file cannot be read, or became shorter.
     pub(in crate::format) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_damaged())
+        self.file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_corrupt())
     }
 
     /// Fills the buffer like [`BoltFile::read_at`], for reading the file from front to back.
     pub(in crate::format) fn read_sequential(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.sequential_file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_damaged())
+        self.sequential_file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_corrupt())
     }
 
     /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
@@ -252,7 +252,7 @@ impl BoltFile {
     /// # Errors
     /// A part was skipped.
     pub(in crate::format) fn check_nothing_skipped(&self) -> Result<()> {
-        if self.control.has_skipped_damage() {
+        if self.control.has_skipped_corruption() {
             Err(StorageError::new(self.file_location(), StorageFileError::NothingReadable))
         } else {
             Ok(())

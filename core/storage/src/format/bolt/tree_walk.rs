@@ -47,7 +47,7 @@ pub struct TreeWalk<'w> {
     branches: ReadWindow,
     shape: TreeShape,
     /// Damaged parts are skipped, and branches with damaged keys are followed.
-    skips_damage: bool,
+    skips_corruption: bool,
 }
 
 /// A branch above the current page.
@@ -127,7 +127,7 @@ impl<'w> TreeWalk<'w> {
             leaves: ReadWindow::default(),
             branches: ReadWindow::default(),
             shape: TreeShape::default(),
-            skips_damage: image.read_control().skips_damage(),
+            skips_corruption: image.read_control().skips_corruption(),
         }
     }
 
@@ -224,7 +224,7 @@ impl<'w> TreeWalk<'w> {
 
     /// Leaves the current leaf. If branches may be damaged, later rows must be greater than its last row.
     fn leave_leaf(&mut self) {
-        let last = self.leaf.as_ref().filter(|_| self.skips_damage).and_then(|leaf| leaf.last.clone());
+        let last = self.leaf.as_ref().filter(|_| self.skips_corruption).and_then(|leaf| leaf.last.clone());
         if let Some(last) = last.and_then(|last| self.leaf_bytes().get(last)) {
             self.bounds.lower = [last, &[0]].concat();
         }
@@ -249,7 +249,7 @@ impl<'w> TreeWalk<'w> {
             _ => {}
         }
         // The keys of the page are in order, so that checking the last one is enough.
-        let is_last = self.skips_damage || leaf.is_some_and(|leaf| leaf.next == leaf.count);
+        let is_last = self.skips_corruption || leaf.is_some_and(|leaf| leaf.next == leaf.count);
         match &self.bounds.upper {
             Some(upper) if is_last && key >= &**upper => Err(BoltError::AboveBranch),
             _ => Ok(element),
@@ -259,7 +259,7 @@ impl<'w> TreeWalk<'w> {
     /// Reads an element of the lowest branch, checks that its key is in order, and sets the bounds for its child.
     fn read_child(&mut self, index: u16) -> Result<u64, BoltError> {
         let Some(level) = self.levels.last_mut() else { return Err(BoltError::EmptyBranch) };
-        if self.skips_damage {
+        if self.skips_corruption {
             self.bounds.upper = level.salvage_upper_bound(index);
             return BranchElement::read_child(&level.bytes, index);
         }
@@ -324,7 +324,7 @@ impl<'w> TreeWalk<'w> {
             let bytes = self.read_range(is_leaf, offset, bytes, <[u8]>::to_vec)?;
             self.shape.branch_pages += 1;
             let first = BranchElement::read(&bytes, 0).ok().and_then(|first| bytes.get(first.key));
-            if !self.skips_damage && first.is_some_and(|first| first < self.bounds.lower.as_slice()) {
+            if !self.skips_corruption && first.is_some_and(|first| first < self.bounds.lower.as_slice()) {
                 return Err(self.error_at(page, Some(0), BoltError::BelowBranch));
             }
             let (room, upper) = (PageSpace::after_elements(&bytes, header.count), self.bounds.upper.clone());

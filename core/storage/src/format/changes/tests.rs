@@ -43,22 +43,22 @@ fn cut_model(model: &ModelStore, last: i64) -> ModelStore {
 
 /// A base and segments in a folder.
 struct TestChain {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     base: BoltFile,
     segments: Vec<SegmentFile>,
 }
 
 impl TestChain {
     fn new(base: &ModelStore, segments: &[&[u8]]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: String, bytes: &[u8]| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, bytes).unwrap();
             path
         };
         let base = BoltFile::open(&write("base".to_owned(), &with_hash(base.to_file()))).unwrap();
         let segments = segments.iter().enumerate().map(|(at, bytes)| SegmentFile::new(&write(at.to_string(), bytes)));
-        TestChain { segments: segments.collect(), folder, base }
+        TestChain { segments: segments.collect(), directory, base }
     }
 
     fn open_store(&self, until: PastLimit) -> PastStore<'_> {
@@ -66,7 +66,7 @@ impl TestChain {
     }
 
     fn extract(&self, until: PastLimit, compaction: PastCompaction) -> Result<(PastSnapshot, BoltFile)> {
-        let file = tempfile::NamedTempFile::new_in(self.folder.path()).unwrap();
+        let file = tempfile::NamedTempFile::new_in(self.directory.path()).unwrap();
         let snapshot = self.open_store(until).write_snapshot(file.as_file(), file.path(), compaction)?;
         Ok((snapshot, BoltFile::open(&file.keep().unwrap().1).unwrap()))
     }
@@ -103,7 +103,7 @@ fn base_and_changes_give_the_rows_and_hashes_of_the_model() {
         let (by_number, image) = chain.extract(PastLimit::Revision(revision), PastCompaction::Keep).unwrap();
         assert_eq!(list_rows(&image), list_rows(&live), "{revision}");
         let checked = check_file(&image).unwrap();
-        assert!(checked.is_sound() && checked.figures.unwrap().sha256 == by_number.sha256);
+        assert!(checked.is_valid() && checked.figures.unwrap().sha256 == by_number.sha256);
         assert_eq!((by_number.revision, by_number.time), (revision, Some(UtcTimestamp(10 * revision))));
         for time in [10 * revision, 10 * revision + 9] {
             assert_eq!(chain.extract(PastLimit::Time(UtcTimestamp(time)), PastCompaction::Keep).unwrap().0, by_number);
@@ -115,7 +115,7 @@ fn base_and_changes_give_the_rows_and_hashes_of_the_model() {
             assert_eq!(compute_hashkv(&compacted, None, None).unwrap(), hash, "{revision} {at}");
             let deletions = expected.changes.iter().filter(|change| change.rev.main == at && change.is_tombstone());
             assert_eq!(list_rows(&compacted).len(), expected.compact(at).changes.len() + deletions.count());
-            assert!(check_file(&compacted).unwrap().is_sound());
+            assert!(check_file(&compacted).unwrap().is_valid());
         }
     }
 }

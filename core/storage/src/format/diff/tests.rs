@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::error::ErrorInfo;
-use crate::fixtures::{ModelStore, for_each_damaged_copy};
+use crate::fixtures::{ModelStore, for_each_corrupt_copy};
 use crate::fixtures::{NumberGenerator, write_temp_database};
 use crate::format::mvcc::MvccRevision;
 use crate::format::view::StoredKey;
@@ -201,7 +201,7 @@ fn damaged_files_do_not_panic() {
     let file = write_temp_database(&model.to_file());
     let other = BoltFile::open(&file.path).unwrap();
     model.add_transactions(&mut dice, 30, 5);
-    for_each_damaged_copy(&model.to_file(), 0xF4, |image| {
+    for_each_corrupt_copy(&model.to_file(), 0xF4, |image| {
         let _ = compare_stores(&other, image, &DiffOptions::default(), |_| true);
         let _ = compare_stores_with(image, &other, &DiffOptions::default(), (0, 900), |_| true);
     });

@@ -185,8 +185,8 @@ impl<T: Copy + Default> FingerprintTable<T> {
         )
     }
 
-    fn with_entries(places: usize) -> Self {
-        FingerprintTable { prints: vec![FREE; places], facts: vec![T::default(); places], used: 0 }
+    fn with_entries(dirs: usize) -> Self {
+        FingerprintTable { prints: vec![FREE; dirs], facts: vec![T::default(); dirs], used: 0 }
     }
 
     /// Returns the number of fingerprints that fit into so many bytes.

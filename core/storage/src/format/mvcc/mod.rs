@@ -289,7 +289,7 @@ impl StoreRows<'_> {
     /// Returns the next row. Only its revision is decoded.
     pub(in crate::format) fn next_row(&mut self) -> Result<Option<StoreRow<'_>>> {
         let Some(walk) = &mut self.walk else { return self.image.check_nothing_skipped().map(|()| None) };
-        let (image, is_picky) = (self.image, self.image.read_control().skips_damage());
+        let (image, is_picky) = (self.image, self.image.read_control().skips_corruption());
         if self.is_first && walk.is_at_end() {
             self.is_first = false;
             let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));

@@ -65,10 +65,10 @@ fn check_location<T>(name: &str, result: Result<T>) -> Option<T> {
 fn run_all_readers(name: &str, image: &BoltFile, other: &BoltFile) {
     let checked = check_file(image).unwrap();
     let is_wrong = |finding: &super::super::check::FileFinding| {
-        finding.severity == DamageSeverity::Error
+        finding.severity == CorruptionSeverity::Error
             && !matches!(finding.problem.error_kind(), StorageErrorKind::Trailer(_))
     };
-    let is_sound = !checked.findings.iter().any(is_wrong);
+    let is_valid = !checked.findings.iter().any(is_wrong);
     for finding in checked.findings {
         check_location::<()>(name, Err(finding.problem));
     }
@@ -91,7 +91,7 @@ fn run_all_readers(name: &str, image: &BoltFile, other: &BoltFile) {
         // A file without findings can be read. A requested revision can be missing nevertheless.
         let is_read =
             result.as_ref().err().is_none_or(|problem| matches!(problem.error_kind(), StorageErrorKind::Row(_)));
-        assert!(is_read || !is_sound, "{name}: {result:?}");
+        assert!(is_read || !is_valid, "{name}: {result:?}");
         check_location(name, result);
     }
 }
@@ -118,7 +118,7 @@ fn restore_of_a_sound_corpus_file_is_sound() {
         let Ok(image) = BoltFile::open_with_control(&file.path, Arc::new(ReadControl::new(true, false))) else {
             return;
         };
-        let is_sound = check_file(&image).unwrap().is_sound();
+        let is_valid = check_file(&image).unwrap().is_valid();
         for rewrite in [false, true] {
             let dir = file.path.with_extension(if rewrite { "anew" } else { "copied" });
             let spec = crate::restore::RestoreSpec {
@@ -131,7 +131,7 @@ fn restore_of_a_sound_corpus_file_is_sound() {
             match crate::restore::restore_data_dir(&image, &spec) {
                 Ok(restored) => {
                     let restored = check_file(&BoltFile::open(&restored.db).unwrap()).unwrap();
-                    assert!(restored.is_sound() || !is_sound, "{name}: {:?}", restored.findings);
+                    assert!(restored.is_valid() || !is_valid, "{name}: {:?}", restored.findings);
                 }
                 Err(_) => assert!(!dir.exists(), "{name}"),
             }
@@ -146,11 +146,11 @@ fn corpus_does_not_break_wal_readers() {
             let _ = wal::find_metadata(&bytes);
             let (first, second) = bytes.split_at(cut);
             for files in [&[(FIRST, &bytes[..])][..], &[(SECOND, &bytes)], &[(FIRST, first), (SECOND, second)]] {
-                let folder = tempfile::tempdir().unwrap();
-                files.iter().for_each(|(name, bytes)| std::fs::write(folder.path().join(name), bytes).unwrap());
-                let summary = wal::summarize_wal(folder.path()).unwrap();
+                let directory = tempfile::tempdir().unwrap();
+                files.iter().for_each(|(name, bytes)| std::fs::write(directory.path().join(name), bytes).unwrap());
+                let summary = wal::summarize_wal(directory.path()).unwrap();
                 check_location(name, summary.read_error.map_or(Ok(()), Err));
-                let mut log = wal::WalReader::open(folder.path()).unwrap();
+                let mut log = wal::WalReader::open(directory.path()).unwrap();
                 while let Ok(Some(record)) = log.next_record() {
                     if let wal::RecordContent::Entry(entry) = record.item {
                         let _ = entry.decode_change();

@@ -72,7 +72,7 @@ fn damage_elsewhere_does_not_hide_keys() {
                 keys += page.len();
                 true
             };
-            (read_keys(&image, KeyQuery::default(), take).is_ok(), keys, image.read_control().has_skipped_damage())
+            (read_keys(&image, KeyQuery::default(), take).is_ok(), keys, image.read_control().has_skipped_corruption())
         };
         assert_eq!((read(false), read(true)), ((false, 0, false), (true, 48, true)), "{name}");
     }
@@ -90,7 +90,7 @@ fn intact_data_of_a_damaged_file_can_be_read() {
             true
         };
         let done = read_keys(&image, KeyQuery::default(), take).is_ok();
-        Some((done, keys, image.read_control().has_skipped_damage()))
+        Some((done, keys, image.read_control().has_skipped_corruption()))
     };
     let (done, all, left_out) = read(&bytes, true).unwrap();
     assert!(done && !left_out);

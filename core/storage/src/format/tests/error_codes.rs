@@ -90,11 +90,11 @@ fn unusable_databases_are_refused() {
 
 #[test]
 fn unreadable_files_are_refused() {
-    let folder = BoltFile::open(Path::new("/")).unwrap_err().into_error_kind();
+    let directory = BoltFile::open(Path::new("/")).unwrap_err().into_error_kind();
     let nothing = BoltFile::open(Path::new("/nowhere/file.db")).unwrap_err().into_error_kind();
     let denied = StorageFileError::Read(std::io::ErrorKind::PermissionDenied.into()).into();
     let own = [StorageFileError::InUse, StorageFileError::Changed, StorageFileError::NothingReadable].map(Into::into);
-    insta::assert_snapshot!(summarize([folder, nothing, denied].into_iter().chain(own)), @"
+    insta::assert_snapshot!(summarize([directory, nothing, denied].into_iter().chain(own)), @"
     not_a_file:
       help:
     file_unreadable:

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::bolt::fixture::{self, FixtureRows, PAGE};
 use super::bolt::{BoltBucket, BoltError, BoltFile, BucketRoot, MetaPageError, PageSet, TreeWalk};
-use super::check::{DamageSeverity, FileCheckReport, check_file};
+use super::check::{CorruptionSeverity, FileCheckReport, check_file};
 use super::mvcc::ExistingKeyCounter;
 use super::mvcc::{BoundedKeyMap, RowError, StoredKeyValue, for_each_row};
 use super::read_ahead::ReadControl;
@@ -112,13 +112,13 @@ fn keys_are_counted_in_shares_if_there_are_many() {
 #[test]
 fn sound_snapshot_has_no_findings_and_database_copy_has_one() {
     let sound = check_bytes(&sample_snapshot()).unwrap();
-    assert_eq!((sound.is_sound(), list_findings(&sound)), (true, String::new()));
+    assert_eq!((sound.is_valid(), list_findings(&sound)), (true, String::new()));
     assert_eq!(sound.used_pages, (sample_snapshot().len() / PAGE) as u64);
     // A member's database has preallocated space and no SHA-256.
     let mut copied = fixture::database_file(&sample_buckets());
     copied.extend(vec![0; 4 * PAGE]);
     let copied = check_bytes(&copied).unwrap();
-    assert!(copied.is_sound() && copied.figures.is_some());
+    assert!(copied.is_valid() && copied.figures.is_some());
     assert_eq!(list_findings(&copied), "Warning sha256_missing (None, None, None, None)\n");
 }
 
@@ -158,7 +158,7 @@ fn every_flipped_bit_of_a_snapshot_is_refused() {
         let before = file.replace_bytes(&[(at, whole[at] ^ 1 << bit)]);
         let refused = BoltFile::open(&file.path).and_then(|image| {
             let status = read_snapshot_stats(&image).map(|_| ());
-            assert_eq!(check_file(&image).unwrap().is_sound(), status.is_ok());
+            assert_eq!(check_file(&image).unwrap().is_valid(), status.is_ok());
             status
         });
         assert!(refused.is_err(), "byte {at}, bit {bit}");
@@ -176,7 +176,7 @@ fn damaged_files_without_sha256_can_be_checked() {
         let before = file.replace_bytes(&[any(), any(), any()]);
         if let Ok(image) = BoltFile::open(&file.path) {
             let checked = check_file(&image).unwrap();
-            assert!(read_snapshot_stats(&image).is_ok() || !checked.is_sound());
+            assert!(read_snapshot_stats(&image).is_ok() || !checked.is_valid());
             let _ = super::hashkv::compute_hashkv(&image, None, Some(9));
         }
         file.replace_bytes(&before);
@@ -242,7 +242,7 @@ fn missing_revisions_are_reported() {
         true
     };
     for_each_row(&BoltFile::open_with_control(&file.path, Arc::clone(&control)).unwrap(), None, count).unwrap();
-    assert_eq!((left, control.has_skipped_damage()), (62, true));
+    assert_eq!((left, control.has_skipped_corruption()), (62, true));
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn findings_of_one_kind_are_limited() {
     let checked = check_bytes(&fixture::database_file(&buckets)).unwrap();
     assert_eq!(
         (checked.findings.len(), checked.unlisted),
-        (16 + 1, [((DamageSeverity::Error, "row_damaged"), 76)].into())
+        (16 + 1, [((CorruptionSeverity::Error, "row_damaged"), 76)].into())
     );
 }
 
@@ -261,7 +261,7 @@ fn one_valid_meta_page_is_enough() {
     let mut file = fixture::database_file(&sample_buckets());
     file[PAGE + 30] ^= 1;
     let checked = check_bytes(&fixture::with_hash(file)).unwrap();
-    assert_eq!(checked.findings[0].severity, DamageSeverity::Warning);
+    assert_eq!(checked.findings[0].severity, CorruptionSeverity::Warning);
     assert_eq!(list_findings(&checked), "Warning meta_damaged (None, Some(1), None, None)\n");
     let cause = checked.findings[0].problem.error_kind();
     assert!(matches!(cause, StorageErrorKind::Bolt(BoltError::OneMeta(MetaPageError::Checksum))), "{cause:?}");
@@ -272,7 +272,7 @@ fn sha256_has_to_follow_the_data() {
     let mut file = fixture::database_file(&sample_buckets());
     file.extend(vec![0; PAGE]);
     let checked = check_bytes(&fixture::with_hash(file)).unwrap();
-    assert!(!checked.is_sound());
+    assert!(!checked.is_valid());
     assert_eq!(list_findings(&checked), "Error sha256_apart (None, None, None, None)\n");
     let apart = SnapshotHashError::NotAfterData { data: 9216, trailer: 10240 };
     assert!(matches!(checked.findings[0].problem.error_kind(), StorageErrorKind::Trailer(flaw) if *flaw == apart));

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::error::ErrorInfo;
-use crate::fixtures::{ModelStore, for_each_damaged_copy};
+use crate::fixtures::{ModelStore, for_each_corrupt_copy};
 use crate::fixtures::{NumberGenerator, write_temp_database};
 use crate::format::mvcc::MvccRevision;
 
@@ -111,7 +111,7 @@ fn empty_store_uses_no_space() {
 
 #[test]
 fn damaged_files_do_not_panic() {
-    for_each_damaged_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF2, |image| {
+    for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF2, |image| {
         let _ = measure_usage(image, KeyGrouping::default());
     });
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::error::ErrorInfo;
 use crate::fixtures::row_key;
-use crate::fixtures::{ModelChange, ModelStore, for_each_damaged_copy};
+use crate::fixtures::{ModelChange, ModelStore, for_each_corrupt_copy};
 use crate::fixtures::{NumberGenerator, write_temp_database};
 use crate::format::bolt::fixture;
 use crate::format::mvcc::{MvccRevision, RowError};
@@ -207,7 +207,7 @@ fn changed_file_and_interrupted_read() {
 
 #[test]
 fn damaged_files_do_not_panic() {
-    for_each_damaged_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF1, |image| {
+    for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF1, |image| {
         let _ = read_all(image, &KeyQuery::default(), 1000);
         let _ = read_key_history(image, b"a/000", |_, _| true);
     });

@@ -49,10 +49,10 @@ pub struct WalSegment {
 ///
 /// # Errors
 /// The folder cannot be read, or has no WAL files.
-fn list_segments(folder: &Path) -> Result<Vec<WalSegment>> {
-    let failed = |source| StorageError::new(FileLocation::for_file(folder), StorageFileError::Read(source));
+fn list_segments(directory: &Path) -> Result<Vec<WalSegment>> {
+    let failed = |source| StorageError::new(FileLocation::for_file(directory), StorageFileError::Read(source));
     let mut segments = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
+    for entry in std::fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| parse_file_name(name, ".wal"));
         if let Some((sequence, index)) = name {
@@ -61,7 +61,7 @@ fn list_segments(folder: &Path) -> Result<Vec<WalSegment>> {
     }
     segments.sort();
     if segments.is_empty() {
-        return Err(StorageError::new(FileLocation::for_file(folder), WalError::NoSegments));
+        return Err(StorageError::new(FileLocation::for_file(directory), WalError::NoSegments));
     }
     Ok(segments)
 }
@@ -218,8 +218,8 @@ impl WalReader {
     ///
     /// # Errors
     /// The folder cannot be read, or has no WAL files.
-    pub(crate) fn open(folder: &Path) -> Result<Self> {
-        let segments = list_segments(folder)?;
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
+        let segments = list_segments(directory)?;
         // The checksums start at 0 in the very first file.
         let crc = segments.first().filter(|first| first.sequence == 0).map(|_| 0);
         Ok(WalReader { segments, next_segment: 0, open_segment: None, crc, metadata: None, record: Vec::new() })
@@ -229,8 +229,8 @@ impl WalReader {
     ///
     /// # Errors
     /// The folder cannot be read, or has no WAL files.
-    fn open_after(folder: &Path, index: u64) -> Result<Self> {
-        let log = Self::open(folder)?;
+    fn open_after(directory: &Path, index: u64) -> Result<Self> {
+        let log = Self::open(directory)?;
         let next = log.segments.iter().rposition(|segment| segment.index <= index.saturating_add(1)).unwrap_or(0);
         Ok(WalReader { next_segment: next, crc: log.crc.filter(|_| next == 0), ..log })
     }
@@ -466,8 +466,8 @@ fn add_usage(amounts: &mut BTreeMap<&'static str, RecordUsage>, what: &'static s
 ///
 /// # Errors
 /// The folder has no WAL files, or they cannot be read. A damaged record is part of the summary instead.
-pub fn summarize_wal(folder: &Path) -> Result<WalSummary> {
-    let mut log = WalReader::open(folder)?;
+pub fn summarize_wal(directory: &Path) -> Result<WalSummary> {
+    let mut log = WalReader::open(directory)?;
     let mut summary = WalSummary {
         segments: log.segments().to_vec(),
         metadata: None,
@@ -504,11 +504,11 @@ pub fn summarize_wal(folder: &Path) -> Result<WalSummary> {
 /// # Errors
 /// The folder has no WAL files, or they cannot be read.
 pub fn collect_entries<T>(
-    folder: &Path,
+    directory: &Path,
     behind: u64,
     mut take: impl FnMut(&WalEntry<'_>) -> Option<T>,
 ) -> Result<Vec<(u64, T)>> {
-    let mut log = WalReader::open_after(folder, behind)?;
+    let mut log = WalReader::open_after(directory, behind)?;
     let mut found: Vec<(u64, T)> = Vec::new();
     loop {
         let record = match log.next_record() {
@@ -530,9 +530,9 @@ pub fn collect_entries<T>(
 ///
 /// # Errors
 /// The errors of [`collect_entries`].
-pub fn count_unapplied_writes(folder: &Path, applied: u64) -> Result<usize> {
+pub fn count_unapplied_writes(directory: &Path, applied: u64) -> Result<usize> {
     let is_missing = |entry: &WalEntry<'_>| entry.kind == EntryKind::Normal && is_data_write(entry.data);
-    Ok(collect_entries(folder, applied, |entry| is_missing(entry).then_some(()))?.len())
+    Ok(collect_entries(directory, applied, |entry| is_missing(entry).then_some(()))?.len())
 }
 
 // Writes the beginning of a WAL file like etcd. The rest of the file is zeros.

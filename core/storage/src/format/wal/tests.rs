@@ -35,19 +35,19 @@ pub(crate) fn fix_checksums(file: &[u8]) -> (Vec<u8>, usize) {
     (written, head)
 }
 
-fn summarize_files(folder: &Path, files: &[(&str, &[u8])]) -> Result<WalSummary, StorageError> {
+fn summarize_files(directory: &Path, files: &[(&str, &[u8])]) -> Result<WalSummary, StorageError> {
     for (name, bytes) in files {
-        std::fs::write(folder.join(name), bytes).unwrap();
+        std::fs::write(directory.join(name), bytes).unwrap();
     }
-    summarize_wal(folder)
+    summarize_wal(directory)
 }
 
 #[test]
 fn wal_with_two_files_is_read() {
     let (first, second, _) = two_wal_files();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let files = [(FIRST, first.as_slice()), (SECOND, &second), ("0.tmp", b"?"), ("x.wal.broken", b"?")];
-    let summary = summarize_files(folder.path(), &files).unwrap();
+    let summary = summarize_files(directory.path(), &files).unwrap();
     let WalSummary { metadata, hard_state, first, last, last_term, records, entries, read_error: broken, .. } =
         &summary;
     insta::assert_debug_snapshot!((metadata, hard_state, first, last, last_term, records, entries, broken), @r#"
@@ -111,7 +111,7 @@ fn wal_with_two_files_is_read() {
     "#);
     let valid = summary.find_valid_snapshot().unwrap();
     assert_eq!((valid.index, summary.snapshots.len(), summary.segments.len()), (3, 3, 2));
-    let mut log = WalReader::open(folder.path()).unwrap();
+    let mut log = WalReader::open(directory.path()).unwrap();
     let mut changes = Vec::new();
     while let Some(record) = log.next_record().unwrap() {
         if let RecordContent::Entry(entry) = record.item {
@@ -146,9 +146,9 @@ fn written_records_are_read_back() {
     let items: Vec<RecordContent<'_>> = items.into_iter().chain(changes_made).chain(ends).collect();
     let mut writer = WalWriter::default();
     items.iter().for_each(|item| writer.push_record(item));
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join(FIRST), writer.take_bytes()).unwrap();
-    let mut log = WalReader::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join(FIRST), writer.take_bytes()).unwrap();
+    let mut log = WalReader::open(directory.path()).unwrap();
     let (mut read, mut read_changes) = (0, Vec::new());
     while let Some(record) = log.next_record().unwrap() {
         assert_eq!(record.item, items[read]);
@@ -165,9 +165,9 @@ fn wal_from_etcds_tests_is_read_and_written() {
     let mut log = TestWal::default();
     log.push_record(4, b"").push_record(1, b"somedata").push_record(5, b"\x08\0\x10\0");
     assert_eq!(log.bytes, hex(FIXTURE));
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join(FIRST), hex(FIXTURE)).unwrap();
-    let mut log = WalReader::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join(FIRST), hex(FIXTURE)).unwrap();
+    let mut log = WalReader::open(directory.path()).unwrap();
     assert_eq!(log.next_record().unwrap().unwrap().item, RecordContent::Checksum(0));
     // Its metadata is not a protobuf message of etcd, although its checksum is correct.
     let problem = log.next_record().unwrap_err();
@@ -179,26 +179,26 @@ fn wal_from_etcds_tests_is_read_and_written() {
 #[test]
 fn cut_at_any_byte_ends_the_wal_there() {
     let (first, second, _) = two_wal_files();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let used = second.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     for length in 0..used {
-        let summary = summarize_files(folder.path(), &[(FIRST, &first), (SECOND, &second[..length])]).unwrap();
+        let summary = summarize_files(directory.path(), &[(FIRST, &first), (SECOND, &second[..length])]).unwrap();
         assert!(summary.last <= Some(3) && (length > 0 || summary.read_error.is_some()), "{length}");
         if let Some(broken) = summary.read_error {
             assert!(matches!(broken.error_kind(), StorageErrorKind::Wal(WalError::Torn)), "{length}: {broken}");
         }
     }
     for length in 0..first.len() {
-        let summary = summarize_files(folder.path(), &[(FIRST, &first[..length]), (SECOND, &second)]).unwrap();
+        let summary = summarize_files(directory.path(), &[(FIRST, &first[..length]), (SECOND, &second)]).unwrap();
         assert!(summary.read_error.is_some(), "{length}");
     }
 }
 
 #[test]
 fn single_empty_file_has_an_invalid_head() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for bytes in [&[][..], &[0; 4096]] {
-        let broken = summarize_files(folder.path(), &[(FIRST, bytes)]).unwrap().read_error.unwrap();
+        let broken = summarize_files(directory.path(), &[(FIRST, bytes)]).unwrap().read_error.unwrap();
         assert!(matches!(broken.error_kind(), StorageErrorKind::Wal(WalError::InvalidHead)), "{broken}");
         assert_eq!(broken.file_location().offset, Some(0));
     }
@@ -207,14 +207,14 @@ fn single_empty_file_has_an_invalid_head() {
 #[test]
 fn every_flipped_bit_of_data_is_detected() {
     let (first, second, kinds) = two_wal_files();
-    let folder = tempfile::tempdir().unwrap();
-    let whole = summarize_files(folder.path(), &[(FIRST, &first), (SECOND, &second)]).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let whole = summarize_files(directory.path(), &[(FIRST, &first), (SECOND, &second)]).unwrap();
     let describe =
         |summary: &WalSummary| format!("{:?} {:?} {:?}", summary.hard_state, summary.snapshots, summary.entries);
     for bit in (0..first.len() * 8).filter(|bit| !kinds.contains(&(bit / 8))) {
         let mut flipped = first.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let summary = summarize_files(folder.path(), &[(FIRST, &flipped), (SECOND, &second)]).unwrap();
+        let summary = summarize_files(directory.path(), &[(FIRST, &flipped), (SECOND, &second)]).unwrap();
         // No checksum covers the padding, which has no meaning.
         assert!(summary.read_error.is_some() || describe(&summary) == describe(&whole), "bit {bit}");
     }
@@ -230,8 +230,8 @@ fn incomplete_record_is_torn_and_changed_record_is_damaged() {
         log.push_record(2, &data);
     }
     let read_error = |bytes: &[u8]| {
-        let folder = tempfile::tempdir().unwrap();
-        summarize_files(folder.path(), &[(FIRST, bytes)]).unwrap().read_error.unwrap()
+        let directory = tempfile::tempdir().unwrap();
+        summarize_files(directory.path(), &[(FIRST, bytes)]).unwrap().read_error.unwrap()
     };
     let mut torn = log.bytes.clone();
     torn[512..1024].fill(0);
@@ -249,17 +249,17 @@ fn incomplete_record_is_torn_and_changed_record_is_damaged() {
 
 #[test]
 fn missing_file_is_reported() {
-    let folder = tempfile::tempdir().unwrap();
-    let empty = summarize_files(folder.path(), &[("0.tmp", b"")]).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let empty = summarize_files(directory.path(), &[("0.tmp", b"")]).unwrap_err();
     assert_eq!(empty.code(), "no_log");
     let third = "0000000000000002-0000000000000009.wal";
     // The files before the missing one are read.
     let (first, second, _) = two_wal_files();
-    let summary = summarize_files(folder.path(), &[(FIRST, &first), (third, &second)]).unwrap();
+    let summary = summarize_files(directory.path(), &[(FIRST, &first), (third, &second)]).unwrap();
     let broken = summary.read_error.unwrap();
     assert!(matches!(broken.error_kind(), StorageErrorKind::Wal(WalError::MissingSegment { wanted: 1, found: 2 })));
     assert_eq!(
         (summary.last, summary.segments.len(), broken.file_location()),
-        (Some(2), 2, &FileLocation::for_file(&folder.path().join(third)).at_offset(0))
+        (Some(2), 2, &FileLocation::for_file(&directory.path().join(third)).at_offset(0))
     );
 }

@@ -13,23 +13,23 @@ use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
 /// A data dir with the log of member 7.
 fn data_dir() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let (wal, snap) = (folder.path().join("member/wal"), folder.path().join("member/snap"));
+    let directory = tempfile::tempdir().unwrap();
+    let (wal, snap) = (directory.path().join("member/wal"), directory.path().join("member/snap"));
     std::fs::create_dir_all(&wal).unwrap();
     std::fs::create_dir_all(&snap).unwrap();
     let (first, second, _) = two_wal_files();
     std::fs::write(wal.join(FIRST), first).unwrap();
     std::fs::write(wal.join(SECOND), second).unwrap();
     std::fs::write(snap.join("0000000000000002-0000000000000003.snap"), b"broken").unwrap();
-    folder
+    directory
 }
 
 #[test]
 fn wal_that_does_not_match_its_database_is_a_finding() {
-    let folder = data_dir();
+    let directory = data_dir();
     let mut records = checked(&odd()).records;
     (records.applied.consistent_index, records.applied.term) = (Some(258), Some(9));
-    let findings = check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let findings = check_wal_and_snap(directory.path(), None, &records).unwrap();
     insta::assert_snapshot!(format_findings(&findings), @"
     warning snap_damaged (0000000000000002-0000000000000003.snap)
     error log_behind
@@ -43,7 +43,7 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     invalid_argument (wal_dir):
       help:
     ");
-    let wal = folder.path().join("member/wal");
+    let wal = directory.path().join("member/wal");
     insta::assert_snapshot!(format_findings(find_unapplied_entries(&wal, &records).as_slice()), @"
     warning log_ahead
     ");
@@ -52,28 +52,31 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     records.applied.consistent_index = Some(3);
     assert!(find_unapplied_entries(&wal, &records).is_none());
     records.members.iter_mut().for_each(|member| member.id = MemberId(7));
-    let fits = check_wal_and_snap(&folder.path().join("member"), None, &records).unwrap();
+    let fits = check_wal_and_snap(&directory.path().join("member"), None, &records).unwrap();
     assert_eq!(fits.iter().map(|finding| finding.code.as_str()).collect::<Vec<_>>(), ["snap_damaged"]);
     // etcd 3.4 saves the applied index of a member change only with the next write of a key.
     let mut old = records.clone();
     (old.applied.consistent_index, old.applied.term) = (None, None);
     assert!(
-        check_wal_and_snap(folder.path(), None, &old).unwrap().iter().all(|finding| finding.code != "members_differ")
+        check_wal_and_snap(directory.path(), None, &old)
+            .unwrap()
+            .iter()
+            .all(|finding| finding.code != "members_differ")
     );
-    let elsewhere = check_wal_and_snap(folder.path(), Some(Path::new("/no/such/wal")), &records).unwrap();
+    let elsewhere = check_wal_and_snap(directory.path(), Some(Path::new("/no/such/wal")), &records).unwrap();
     insta::assert_snapshot!(format_findings(&elsewhere[1..]), @"
     warning log_missing
     ");
     assert_mentions(&elsewhere[1..], &["no such wal"]);
     std::fs::write(wal.join(FIRST), b"damaged and more than one frame long").unwrap();
-    let damaged = check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let damaged = check_wal_and_snap(directory.path(), None, &records).unwrap();
     assert_eq!(damaged[1].severity, VerifySeverity::Error, "{damaged:?}");
     // With a missing file, a WAL that ends before the database is no separate finding.
     let (first, second, _) = two_wal_files();
     std::fs::write(wal.join(FIRST), first).unwrap();
     std::fs::remove_file(wal.join(SECOND)).unwrap();
     std::fs::write(wal.join("0000000000000002-0000000000000009.wal"), second).unwrap();
-    let missing = check_wal_and_snap(folder.path(), None, &records).unwrap();
+    let missing = check_wal_and_snap(directory.path(), None, &records).unwrap();
     insta::assert_snapshot!(format_findings(&missing[1..]), @"
     error log_incomplete (byte 0)
     ");
@@ -82,14 +85,14 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
 
 #[test]
 fn v2_data_are_a_finding() {
-    let folder = data_dir();
+    let directory = data_dir();
     let store = br#"{"Root":{"Children":{"1":{"Children":{"a":{"Value":"x"}}}}}}"#.to_vec();
     let snap = SnapFile { term: 2, index: 3, conf_state: ConfState::default(), store };
-    let wal_dir = folder.path().join("member/wal");
+    let wal_dir = directory.path().join("member/wal");
     let summary = wal::summarize_wal(&wal_dir).unwrap();
     let mut records = ClusterRecords::default();
     let findings = [
-        check_positions(&records, &summary, Some(&snap), folder.path()),
+        check_positions(&records, &summary, Some(&snap), directory.path()),
         check_v2_store(&records, &summary, Some(&snap), &wal_dir).unwrap(),
         check_v2_store(&records, &summary, Some(&SnapFile { store: b"{".to_vec(), ..snap.clone() }), &wal_dir).unwrap(),
     ];
@@ -100,8 +103,8 @@ fn v2_data_are_a_finding() {
     ");
     assert_mentions(&findings[0], &["3 0"]);
     // The member has received a database from its leader, and not installed it yet.
-    std::fs::write(folder.path().join("0000000000000003.snap.db"), b"").unwrap();
-    assert!(check_positions(&records, &summary, Some(&snap), folder.path()).is_empty());
+    std::fs::write(directory.path().join("0000000000000003.snap.db"), b"").unwrap();
+    assert!(check_positions(&records, &summary, Some(&snap), directory.path()).is_empty());
     // etcd reads the WAL from the entry of the .snap file on.
     assert_eq!(
         (check_first_entry(&summary, Some(&snap)).is_none(), check_first_entry(&summary, None).is_none()),
@@ -118,13 +121,16 @@ fn v2_data_are_a_finding() {
     assert_mentions(&found, &["3 4", "0 4"]);
     (records.applied.storage_version, records.applied.consistent_index) = (Some("3.7.0".to_owned()), Some(3));
     assert!(
-        check_wal_and_snap(folder.path(), None, &records).unwrap().iter().all(|finding| finding.code == "snap_damaged")
+        check_wal_and_snap(directory.path(), None, &records)
+            .unwrap()
+            .iter()
+            .all(|finding| finding.code == "snap_damaged")
     );
 }
 
 #[test]
 fn rejected_member_change_in_the_wal_is_ignored() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let member = |id: u64, url: &str, is_learner: bool| Member {
         id: MemberId(id),
         name: String::new(),
@@ -147,13 +153,13 @@ fn rejected_member_change_in_the_wal_is_ignored() {
             data: &data,
         }));
     }
-    std::fs::write(folder.path().join(FIRST), log.take_bytes()).unwrap();
+    std::fs::write(directory.path().join(FIRST), log.take_bytes()).unwrap();
     let mut records = ClusterRecords::default();
     records.applied.consistent_index = Some(4);
-    let summary = wal::summarize_wal(folder.path()).unwrap();
+    let summary = wal::summarize_wal(directory.path()).unwrap();
     let mut count = |stored: &[u64]| {
         records.members = added.iter().filter(|member| stored.contains(&member.id.0)).cloned().collect();
-        check_v2_store(&records, &summary, None, folder.path()).unwrap().len()
+        check_v2_store(&records, &summary, None, directory.path()).unwrap().len()
     };
     // The servers may allow more learners.
     assert_eq!([count(&[1, 3]), count(&[1, 3, 4]), count(&[1]), count(&[1, 2, 3])], [0, 0, 1, 1]);

@@ -1,0 +1,114 @@
+//! The findings as refusals of a plan. The guards count voters; these know what breaks at the next start of a member.
+
+use super::checks::run_checks;
+use super::facts::{ClusterFacts, PeerPort};
+use super::facts::{gather_ports, parse_peer_urls, probe_peer_url};
+use super::finding::{ClusterFinding, RefusedPlans};
+use crate::change::actions::add_member::{MAX_LEARNERS, depends_on_settings};
+use crate::change::actions::{AddMember, RemoveMember, RestartMember, UpdatePeerUrls};
+use crate::change::guard::{RefusalCode, StepRefusal, refuse_as_server, refuse_not_reached};
+use crate::change::view::{ClusterView, MemberVerdict, MemberView, same_urls};
+use crate::change::{ChangeAction, ChangePlan};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::event::OperationEvent;
+
+/// Adds to a plan what the findings have against it. Only plans that start or move a member cost requests.
+pub(crate) async fn add_refusals(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &mut ChangePlan,
+    is_dry_run: bool,
+) -> Result<()> {
+    let mut refusals = Vec::new();
+    let is_start =
+        |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
+    // Without a quorum, the guards refuse all that is more than a start.
+    if view.accepts_writes() && list_actions(view, plan).any(is_start) {
+        let facts = gather_ports(ctx, view).await?;
+        refusals.extend(refuse_by_findings(&facts, plan));
+        refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
+    }
+    refusals.extend(refuse_blind_removal(view, plan));
+    for action in list_actions(view, plan) {
+        if let ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) = action
+            && let Some(member) = view.get(*id).filter(|_| ctx.replay().is_none())
+        {
+            refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
+        }
+    }
+    plan.refusals.extend(refusals);
+    Ok(())
+}
+
+/// Returns the actions of a plan that are left to do.
+fn list_actions<'p>(view: &'p ClusterView, plan: &'p ChangePlan) -> impl Iterator<Item = &'p ChangeAction> {
+    plan.steps.iter().map(|step| &step.action).filter(|action| view.find_reason_to_skip(action).is_none())
+}
+
+/// Returns the findings that a plan would turn into an outage.
+pub(crate) fn refuse_by_findings(facts: &ClusterFacts, plan: &ChangePlan) -> Vec<StepRefusal> {
+    let to_refusal = |found: ClusterFinding| {
+        let ((code, plans), member) = (found.refusal?, facts.view.get(found.member_id?)?);
+        let message = format!("{}: {}", member.member.display_name(), found.message);
+        is_refused(&facts.view, plan, member, plans).then_some(StepRefusal { code, message, remedy: found.remedy })
+    };
+    run_checks(facts).into_iter().filter_map(to_refusal).collect()
+}
+
+fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans: RefusedPlans) -> bool {
+    let is_removed =
+        list_actions(view, plan).any(|action| *action == ChangeAction::from(RemoveMember { id: member.member.id }));
+    list_actions(view, plan).any(|action| match (action, plans) {
+        (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
+        // A member that is down has no link to lose.
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::NewLinks) => {
+            view.get(*id).is_some_and(|restarted| view.assess_member(restarted) != MemberVerdict::Down)
+        }
+        // A replacement at another address leaves the fault behind.
+        (ChangeAction::AddMember(AddMember { peer_urls, .. }), RefusedPlans::Joins | RefusedPlans::NewLinks) => {
+            !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
+        }
+        _ => false,
+    })
+}
+
+/// Refuses to remove a member that may be well. If too few voters are reached for a quorum, the guards do.
+fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
+    let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
+    (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
+}
+
+/// Predicts what the guards leave to the server, whose --max-learners may come from a variable or a file.
+fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<StepRefusal> {
+    let (view, [only]) = (&facts.view, plan.steps.as_slice()) else { return None };
+    let answer = only.action.check_accepted(view).err()?;
+    let limit = facts.members.iter().filter_map(|known| known.setting(&["max-learners"])?.parse().ok()).min();
+    let is_full = view.learners().count() >= limit.unwrap_or(MAX_LEARNERS);
+    (is_full && depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
+}
+
+/// Connects to the new peer URLs of a member. Silence is only a warning, because a member may be updated before it moves.
+async fn try_new_urls(ctx: &CallContext<'_>, member: &MemberView, urls: &[String]) -> Result<Option<StepRefusal>> {
+    let name = member.member.display_name();
+    for url in parse_peer_urls(member, urls) {
+        match probe_peer_url(ctx.require_cluster()?, &url, false).await {
+            PeerPort::OtherScheme(spoken) => {
+                return Ok(Some(StepRefusal {
+                    code: RefusalCode::PeerSchemeDiffers,
+                    message: format!("the port of {url} answers only as {spoken}"),
+                    remedy: format!("let {name} listen at the new URL first"),
+                }));
+            }
+            PeerPort::Failed(_) => {
+                let message = format!(
+                    "nobody answers this machine at {url}: {name} has to listen there before any other member restarts"
+                );
+                ctx.send_event(&OperationEvent::Warning { message });
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,150 @@
+//! Description of an operation as plain data. The front ends derive help, completion and the reference pages from it.
+
+/// Description of an operation.
+#[derive(Debug, Clone, Copy)]
+pub struct OperationSpec {
+    /// Name, for example `member add`. Nushell has `etcd member add`, Rhai has `etcd.member_add`.
+    pub name: &'static str,
+    /// One sentence in the imperative, with its full stop.
+    pub summary: &'static str,
+    /// Limits and risks that the user should know. May be empty.
+    pub details: &'static str,
+    /// Further search words.
+    pub search: &'static [&'static str],
+    /// Effect on its target.
+    pub effect: OperationEffect,
+    /// Capability that a script needs to call it.
+    pub capability: Capability,
+    /// Kind of target that it works on.
+    pub target: OperationTarget,
+    /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
+    pub reads_backup: bool,
+    /// Arguments that can be a past second of a followed cluster. `--at` applies to the first that is a folder.
+    pub read_at: &'static [&'static str],
+    /// It runs until Ctrl-C, which is then its usual end and no failure.
+    pub runs_until_stopped: bool,
+    /// Its way of running on many clusters in one call; `None` if it has none.
+    pub many: Option<MultiCluster>,
+    /// Example calls.
+    pub examples: &'static [OperationExample],
+    /// For completion: parameters, each with the operation whose first column lists its values.
+    pub listed_by: &'static [(&'static str, &'static str)],
+}
+
+impl OperationSpec {
+    /// Returns the card of a planned change. It does not compile if the card says that the operation only reads.
+    pub(crate) const fn for_change(self) -> Self {
+        assert!(!matches!(self.effect, OperationEffect::Reads), "the card of a change needs `changes` or `destroys`");
+        self
+    }
+
+    /// Returns the name as one identifier, for languages without spaces in names.
+    pub fn to_identifier(&self) -> String {
+        self.name.replace([' ', '-'], "_")
+    }
+}
+
+/// Effect of an operation on its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OperationEffect {
+    /// It only reads. Ctrl-C drops it at once.
+    Reads,
+    /// It makes changes. Ctrl-C stops it at the next safe point.
+    Changes,
+    /// It deletes something that cannot be restored.
+    Destroys,
+}
+
+crate::choice! {
+    /// A group of operations that the caller of a script allows or denies. It does not follow from the effect: saving a
+    /// snapshot only reads the cluster, but writes all its data to a file.
+    pub enum Capability {
+        /// Reading. It is allowed to every script.
+        Read = "read",
+        /// Writing a cluster's data to files.
+        Snapshot = "snapshot",
+        /// Maintenance: alarms, compaction, defragmentation, leadership.
+        Maintain = "maintain",
+        /// Changing keys and leases.
+        Write = "write",
+        /// Restoring or deleting Kubernetes objects that no API server can read.
+        Repair = "repair",
+        /// Changing the members of a cluster.
+        Membership = "membership",
+        /// Changing users, roles and authentication.
+        Auth = "auth",
+        /// Restoring a data dir or a cluster from saved data.
+        Restore = "restore",
+        /// Starting, breaking and stopping local test clusters.
+        Sandbox = "sandbox",
+        /// Starting programs on this machine.
+        Exec = "exec",
+        /// Writing files on this machine.
+        Files = "files",
+    }
+}
+
+/// Kind of target that an operation works on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OperationTarget {
+    /// A running cluster.
+    Cluster,
+    /// A running cluster, a snapshot, or the data dir of a stopped member.
+    ClusterOrFile,
+    /// A running cluster if one of these switches is on; otherwise only its arguments.
+    ClusterIf(&'static [&'static str]),
+    /// The settings of a cluster, without a connection, unless one of these arguments is given.
+    Settings(&'static [&'static str]),
+    /// Only its arguments.
+    Nothing,
+}
+
+/// The way in which an operation runs on the clusters that `--profiles` or `--label` select.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MultiCluster {
+    pub pace: ClusterPace,
+    /// Arguments with a folder. Each cluster gets its own folder below it, with the name of its profile.
+    pub directories: &'static [&'static str],
+    /// A switch with which it works on one cluster only.
+    pub single_switch: Option<&'static str>,
+}
+
+/// The number of clusters on which an operation runs at the same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClusterPace {
+    /// All of them.
+    AtOnce,
+    /// A few of those that answer, because it reads all their data.
+    FewAtOnce,
+    /// A few if this switch is on, because it reads whole files then; otherwise all.
+    FewAtOnceIf(&'static str),
+    /// One after the other, up to the first failure.
+    InTurn,
+}
+
+/// An example call. It is data, so that each front end writes it in its own language.
+#[derive(Debug, Clone, Copy)]
+pub struct OperationExample {
+    /// Purpose of the call.
+    pub about: &'static str,
+    /// Arguments by name, including positional ones.
+    pub args: &'static [(&'static str, ExampleValue)],
+}
+
+/// An argument in an example.
+#[derive(Debug, Clone, Copy)]
+pub enum ExampleValue {
+    /// Text, a path, a duration or a word.
+    Text(&'static str),
+    /// An integer.
+    Int(i64),
+    /// A switch that is on.
+    On,
+    /// A list of texts.
+    List(&'static [&'static str]),
+    /// A closure that reads its record and does nothing.
+    Closure,
+    /// A closure that hands a task on a member's host to a script.
+    HostClosure,
+}

@@ -1,0 +1,143 @@
+//! Completes plain commands with the grammar of the command line, and the commands of the shell.
+
+use std::ffi::OsString;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use etcdsh_core::args::Kind;
+use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::units::escape_word;
+
+use super::cli_line::{CliWord, WordsEnd, quote_word, scan_words, split_name};
+use super::complete::{Completion, CompletionItem, CompletionState, ValueCompletion};
+use super::dot_commands::{DOT_COMMANDS, find_dot_command, list_choices};
+use crate::commands::PROGRAM;
+use crate::commands::complete::typed_settings;
+use crate::commands::grammar::build_grammar;
+use crate::commands::params::{GrammarOptions, ValueSource};
+use crate::render::display::ColourRole;
+use crate::render::result_output::OutputFormat;
+use crate::render::rhai_syntax::translate_text;
+
+impl CompletionState {
+    /// Completes a plain command such as `member replace in`.
+    pub(super) fn complete_command(&self, command: &str) -> Option<Completion> {
+        let (mut words, end) = scan_words(command, None);
+        let begun = match end {
+            WordsEnd::Operator(at) => return Some(self.complete_path(command.split_at(at).1)),
+            WordsEnd::Invalid(_) => return Some(Completion::default()),
+            WordsEnd::Space => CliWord::default(),
+            WordsEnd::Word | WordsEnd::Unfinished(_) => words.pop().unwrap_or_default(),
+        };
+        let typed = if end == WordsEnd::Space { "" } else { command.get(begun.start..).unwrap_or_default() };
+        if let Some(completion) = self.complete_variable(typed) {
+            return Some(completion);
+        }
+        let texts = words.iter().chain([&begun]).map(|word| String::from_utf8_lossy(&word.bytes).into_owned());
+        let words: Vec<OsString> = std::iter::once(PROGRAM.to_owned()).chain(texts).map(OsString::from).collect();
+        // The grammar only tells which parameter is asked for, because its suggestions cannot hold any bytes.
+        let asked = Arc::new(Mutex::new(None));
+        let note = Arc::clone(&asked);
+        let values: ValueSource = Arc::new(move |wanted, item| {
+            note.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((wanted, item.len()));
+            Vec::new()
+        });
+        let mut grammar = build_grammar(&GrammarOptions { documented: true, values: Some(values) });
+        let (options, at) = (typed_settings(&words), words.len() - 1);
+        let lossy_length = words.last().map_or(0, |word| word.len());
+        let found =
+            clap_complete::engine::complete(&mut grammar, words, at, Some(&self.interpreter.session.setup.dirs.cwd));
+        let to_item = |candidate: clap_complete::CompletionCandidate| {
+            let value = candidate.get_value().as_encoded_bytes();
+            let word =
+                value.strip_prefix(b"~").map_or_else(|| quote_word(value), |rest| format!("~{}", quote_word(rest)));
+            CompletionItem::new(word, candidate.get_help().map(ToString::to_string).unwrap_or_default())
+        };
+        let mut items: Vec<_> = found.unwrap_or_default().into_iter().map(to_item).collect();
+        let asked = asked.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((wanted, length)) = asked.filter(|_| !begun.bytes.starts_with(b"-") || begun.bytes.contains(&b'='))
+        {
+            let (option, item) = begun.bytes.split_at_checked(lossy_length.saturating_sub(length)).unwrap_or_default();
+            let found = self.list_values(ValueCompletion { wanted, receiver: Some("etcd"), options, begun: item })?;
+            // A value that begins with a dash would be read as an option.
+            let write = |value: &[u8]| {
+                (!option.is_empty() || !value.starts_with(b"-")).then(|| quote_word(&[option, value].concat()))
+            };
+            let values = CompletionItem::from_found(found, item, typed, write);
+            // Options come up behind a dash.
+            if !values.is_empty() || wanted.kind == Kind::KeyBytes {
+                items = values;
+            }
+        }
+        Some(Completion { length: typed.len(), items })
+    }
+
+    /// Completes `$name` and `$name[0].field` at the end of a word.
+    fn complete_variable(&self, word: &str) -> Option<Completion> {
+        let (_, path) =
+            word.rsplit_once('$').filter(|(before, _)| !before.ends_with('\\') && !before.contains('\''))?;
+        let path = path.strip_prefix('{').unwrap_or(path);
+        if split_name(path).1.is_empty() {
+            let variables = self.variable_names();
+            return Some(Completion::fitting(
+                path,
+                variables.iter_raw().map(|(name, ..)| CompletionItem::new(name, "")),
+            ));
+        }
+        let (receiver, field) = path.split_at(path.rfind('.')? + 1);
+        let fields = self.find_form(receiver, |finder| finder.find_receiver())?.list_fields();
+        Some(Completion::fitting(field, fields.into_iter().map(|(name, about)| CompletionItem::new(name, about))))
+    }
+
+    /// Completes the last word of a text as a path.
+    pub(super) fn complete_path(&self, text: &str) -> Completion {
+        let (mut words, end) = scan_words(text, None);
+        let begun = match end {
+            WordsEnd::Operator(at) => return self.complete_path(text.split_at(at + 1).1),
+            WordsEnd::Space => CliWord { start: text.len(), ..CliWord::default() },
+            _ => words.pop().unwrap_or_default(),
+        };
+        let path = String::from_utf8_lossy(&begun.bytes);
+        let files = self.list_files(&path).into_iter().filter(|file| file.starts_with(&*path));
+        let write = |file: String| CompletionItem::new(quote_word(file.as_bytes()).replacen("\\~/", "~/", 1), "");
+        Completion { length: text.len() - begun.start, items: files.map(write).collect() }
+    }
+
+    /// Completes a command of the shell.
+    pub(super) fn complete_dot_command(&self, typed: &str) -> Option<Completion> {
+        let Some((name, rest)) = typed.split_once(' ') else {
+            return Some(Completion::fitting(
+                typed,
+                DOT_COMMANDS.iter().map(|(name, _, about)| CompletionItem::new(*name, *about)),
+            ));
+        };
+        let rest = rest.trim_start();
+        let words = match (find_dot_command(name).map_or("", |(name, ..)| name), rest.split_once(' ')) {
+            (".time", _) => return self.complete_input(rest),
+            (".every" | ".bind", Some((_, line))) => return self.complete_input(line),
+            (".run" | ".edit", _) => return Some(self.complete_path(rest)),
+            (".help", _) if rest.starts_with('.') => return self.complete_dot_command(rest),
+            (".help", _) => CATALOGUE.iter().map(|entry| entry.spec.name.to_owned()).collect(),
+            (".use", _) => {
+                self.list_local_values(Kind::Profile).into_iter().map(|(name, _)| escape_word(&name)).collect()
+            }
+            (".format", _) => list_choices::<OutputFormat>(),
+            (".colour", _) => list_choices::<ColourRole>(),
+            (".keys", _) => vec!["emacs".to_owned(), "vi".to_owned()],
+            _ => Vec::new(),
+        };
+        Some(Completion::fitting(rest, words.into_iter().map(|word| CompletionItem::new(word, ""))))
+    }
+}
+
+/// Returns the first words of plain commands.
+pub(super) fn operation_words() -> Vec<CompletionItem> {
+    let mut words: Vec<CompletionItem> = Vec::new();
+    for spec in CATALOGUE.iter().map(|entry| &entry.spec) {
+        let (word, rest) = spec.name.split_once(' ').unwrap_or((spec.name, ""));
+        let about = if rest.is_empty() { translate_text(spec.summary) } else { format!("{word} {rest}, …") };
+        if !words.iter().any(|known| known.text == word) {
+            words.push(CompletionItem::new(word, about));
+        }
+    }
+    words
+}

@@ -1,0 +1,184 @@
+//! The way to a real S3 server: CAs, proxies, credentials, headers, and a store that is silent or damages what it sends.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
+
+use etcdsh_tests::pages::work_tree_root;
+use etcdsh_tests::s3::{ACCESS_KEY, S3Fault, S3Proxy, S3Server, SECRET_KEY};
+use etcdsh_tests::{ProgramOutput, TestHome, UnresponsiveServer, find_program};
+
+type Variables = Vec<(&'static str, String)>;
+
+const BACKUPS: &str = "tests/stored/10ea7a7/backups";
+const OBJECT: &str = "s3://bucket/a b+c/old.db";
+
+/// Puts a snapshot into the store.
+fn put_snapshot(server: &S3Server) {
+    let path = server.path_of(OBJECT);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::copy(work_tree_root().join(BACKUPS).join("a8851d0ee819d26f-20261225T032426Z.db"), path).unwrap();
+}
+
+/// Runs a command with a table `store`, in a new home unless one is given.
+fn run(home: Option<&TestHome>, store: &str, variables: &Variables, words: &[&str]) -> ProgramOutput {
+    let new = TestHome::new();
+    let home = home.unwrap_or(&new);
+    home.write_file("system.toml", &format!("[stores.\"s3://bucket\"]\n{store}"));
+    let output = ProgramOutput::run(home.command(find_program("etcdsh")).envs(variables.clone()).args(words));
+    assert!(!format!("{output:?}").contains(SECRET_KEY), "{output:?}");
+    output
+}
+
+/// Reads the snapshot, and returns the code of the error, if any.
+fn read(home: Option<&TestHome>, store: &str, variables: &Variables) -> String {
+    let output = run(home, store, variables, &["snapshot", "status", OBJECT]);
+    let code = output.stderr.split_once("code: ").and_then(|(_, rest)| rest.split_whitespace().next());
+    assert_eq!(code.is_none(), output.status.success(), "{output:?}");
+    code.unwrap_or("ok").to_owned()
+}
+
+fn with(variables: &Variables, name: &'static str, value: impl Into<String>) -> Variables {
+    variables.iter().cloned().chain([(name, value.into())]).collect()
+}
+
+/// Starts a server on loopback that passes the head of each request, and its connection, to `serve`.
+fn start_server(serve: impl Fn(&str, TcpStream) + Clone + Send + 'static) -> (u16, Receiver<String>) {
+    let (listener, (sender, heads)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let lines = BufReader::with_capacity(1, &client).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).map(|line| line + "\r\n").collect();
+            let (serve, _) = (serve.clone(), sender.send(head.clone()));
+            std::thread::spawn(move || serve(&head, client));
+        }
+    });
+    (port, heads)
+}
+
+/// Starts an HTTP proxy for one port of this machine.
+fn start_proxy(target: u16) -> (u16, Receiver<String>) {
+    start_server(move |head, client| {
+        let server = TcpStream::connect(("127.0.0.1", target)).unwrap();
+        if head.starts_with("CONNECT") {
+            (&client).write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+        } else {
+            let head = head.replacen(&format!("http://127.0.0.1:{target}"), "", 1);
+            (&server).write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).unwrap();
+        }
+        let pass = |mut from: &TcpStream, mut to: &TcpStream| {
+            let _ = std::io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write));
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| pass(&client, &server));
+            pass(&server, &client);
+        });
+    })
+}
+
+#[test]
+fn store_with_a_private_ca_is_reached_directly_and_through_a_proxy() {
+    let server = S3Server::start_with_tls();
+    put_snapshot(&server);
+    let (variables, cacert) = (server.variables(), format!("cacert = {:?}", server.cacert.as_ref().unwrap()));
+    let without_ca = with(&variables, "AWS_CA_BUNDLE", "");
+    assert_eq!([read(None, "", &without_ca), read(None, &cacert, &without_ca)], ["store_tls", "ok"]);
+
+    let (port, heads) = start_proxy(server.port);
+    let proxied = with(&variables, "https_proxy", format!("http://ann:word@127.0.0.1:{port}"));
+    assert_eq!(read(None, "", &with(&proxied, "no_proxy", "127.0.0.1")), "ok");
+    assert_eq!(heads.try_recv().ok(), None);
+    assert_eq!(read(None, "", &with(&proxied, "no_proxy", "other")), "ok");
+    let head = heads.try_recv().unwrap();
+    assert!(
+        head.starts_with(&format!("CONNECT 127.0.0.1:{}", server.port)) && head.contains("Basic YW5uOndvcmQ="),
+        "{head}"
+    );
+
+    let home = TestHome::new();
+    let assignments: String = variables.iter().map(|(name, value)| format!("$env.{name} = {value:?}; ")).collect();
+    let path = home.run_nu(&format!("{assignments} etcd snapshot status '{OBJECT}' | get path | to json")).parse_json();
+    assert_eq!(path, OBJECT);
+}
+
+#[test]
+fn credentials_come_from_files_or_a_web_identity() {
+    let (server, home) = (S3Server::start(), TestHome::new());
+    put_snapshot(&server);
+    let endpoint = vec![("AWS_ENDPOINT_URL", server.endpoint())];
+    assert_eq!(read(Some(&home), "", &endpoint), "store_credentials_missing");
+    let keys =
+        format!("\u{feff}[etcd]\r\naws_access_key_id = {ACCESS_KEY}\r\n\r\naws_secret_access_key = {SECRET_KEY}\r\n");
+    home.write_file(".aws/credentials", &keys);
+    assert_eq!(read(Some(&home), "", &with(&endpoint, "AWS_PROFILE", "etcd")), "ok");
+    assert_eq!(read(None, "", &with(&server.variables(), "AWS_SECRET_ACCESS_KEY", "wrong")), "store_denied");
+    assert_eq!(read(None, "region = 'elsewhere'", &server.variables()), "store_region");
+
+    let (port, asked) = start_server(|_, mut client| {
+        let body = format!(
+            "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{ACCESS_KEY}</AccessKeyId><SecretAccessKey>\
+             {SECRET_KEY}</SecretAccessKey><SessionToken>SESSION</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>\
+             </Credentials></AssumeRoleWithWebIdentityResult></Response>"
+        );
+        write!(client, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len()).unwrap();
+    });
+    home.write_file("token", "OF-THE-POD");
+    let proxy = S3Proxy::start(&server);
+    let pod = vec![
+        ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", proxy.port)),
+        ("AWS_ENDPOINT_URL_STS", format!("http://127.0.0.1:{port}")),
+        ("AWS_ROLE_ARN", "arn:aws:iam::1:role/etcd".to_owned()),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", home.path().join("token").display().to_string()),
+    ];
+    assert_eq!((read(None, "", &pod), asked.try_recv().ok()), ("store_credentials_missing".to_owned(), None));
+    // This server knows no sessions, so only the request tells that the token was used.
+    let output = run(None, "credentials = 'web-identity'", &pod, &["snapshot", "status", OBJECT]);
+    assert!(asked.try_recv().unwrap().contains("WebIdentityToken=OF-THE-POD"), "{output:?}");
+    assert!(proxy.requests()[0].head.contains("x-amz-security-token: SESSION"), "{:?}", proxy.requests());
+    assert!(!output.stderr.contains("SESSION") && !output.stderr.contains("OF-THE-POD"), "{output:?}");
+}
+
+#[test]
+fn encryption_by_the_store_is_asked_for_in_headers() {
+    let (server, home) = (S3Server::start(), TestHome::new());
+    let (proxy, directory) = (S3Proxy::start(&server), work_tree_root().join(BACKUPS));
+    home.write_file("key", &"k".repeat(32));
+    for (number, (store, header)) in [
+        ("sse = 'AES256'", "encryption: AES256"),
+        ("sse_kms_key_id = 'ours'", "encryption-aws-kms-key-id: ours"),
+        ("sse_customer_key_file = 'key'", "encryption-customer-key: a2tr"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        proxy.clear();
+        let words = ["backup", "copy", directory.to_str().unwrap(), &format!("s3://bucket/{number}")];
+        let output = run(Some(&home), store, &proxy.variables(), &words);
+        let puts: Vec<_> = proxy.requests().into_iter().filter(|request| request.method == "PUT").collect();
+        let has_header = puts.iter().all(|put| put.head.contains(&format!("x-amz-server-side-{header}")));
+        assert!(!puts.is_empty() && has_header, "{puts:?} {output:?}");
+    }
+}
+
+#[test]
+fn silent_store_is_given_up_and_a_copy_that_was_damaged_on_its_way_is_not_kept() {
+    let (server, home, silent) = (S3Server::start(), TestHome::new(), UnresponsiveServer::new());
+    put_snapshot(&server);
+    let variables = with(&server.variables(), "AWS_ENDPOINT_URL", &silent.endpoint);
+    assert_eq!(read(None, "timeout = '200ms'", &variables), "store_unreachable");
+
+    let (port, heads) = start_proxy(server.port);
+    assert_eq!(read(None, &format!("proxy = 'http://127.0.0.1:{port}'"), &server.variables()), "ok");
+    assert!(heads.try_recv().unwrap().starts_with(&format!("HEAD {}/bucket/", server.endpoint())));
+
+    let proxy = S3Proxy::start(&server);
+    proxy.set_rule(|request| (request.method == "GET").then_some(S3Fault::FlipAnswer));
+    assert_eq!(read(Some(&home), "", &proxy.variables()), "sha256_mismatch");
+    proxy.clear();
+    assert_eq!([(); 2].map(|()| read(Some(&home), "", &proxy.variables())), ["ok"; 2]);
+    assert_eq!(
+        proxy.requests().iter().filter(|request| request.method == "GET" && request.target.ends_with(".db")).count(),
+        1
+    );
+}
