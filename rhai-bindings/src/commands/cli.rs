@@ -9,6 +9,7 @@ use etcdsh_core::error::find_similar_name;
 use etcdsh_core::spec::Capability;
 use etcdsh_core::value::Record;
 
+use crate::commands::help::OUTPUT_HEADING;
 use crate::commands::params::{GrammarOptions, ParamGroup};
 use crate::render::result_output::OutputFormat;
 use crate::script::cluster::merge_settings;
@@ -20,12 +21,12 @@ use crate::script::webhook::WebhookUrl;
 /// Run an operation, such as `etcdsh health` or `etcdsh member replace infra2 --dry-run`. Without a command, start the
 /// interactive shell, or run the Rhai script on standard input.
 #[derive(Debug, Parser)]
-#[command(name = "etcdsh", version, after_help = EXIT_CODES)]
+#[command(name = "etcdsh", version)]
 pub struct CliArgs {
     /// Connection flags.
     #[command(flatten)]
     pub connection: ConnectionFlags,
-    /// With the folder of `backup follow` in --db: the second to read.
+    /// Read the data as of this time; --db must be the location of a continuous backup.
     #[arg(long, value_name = "TIME", id = "db-at")]
     pub at: Option<String>,
     /// Capabilities of a script.
@@ -36,17 +37,12 @@ pub struct CliArgs {
     pub command: Option<CliCommand>,
 }
 
-/// Exit codes of all commands.
-const EXIT_CODES: &str = "\
-Exit codes: 0 done, 1 failed or not found, 2 misused, 3 the result has a warning, 4 it has an error, such as an unhealthy \
-member or a refused plan, 130 interrupted. `etcdsh COMMAND --help` shows parameters, examples and columns.";
-
 /// Commands of the binary, besides the operations.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
     /// Run a Rhai script.
     ///
-    /// A script can only read from clusters, unless --allow grants more. Options go before FILE. Everything after FILE
+    /// A script can only read from clusters, unless --allow gives it more capabilities. Options go before FILE. Everything after FILE
     /// is passed to the script.
     Run {
         /// Connection flags.
@@ -63,7 +59,7 @@ pub enum CliCommand {
         print_result: bool,
         /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
         /// thrown map.
-        #[arg(long)]
+        #[arg(long, help_heading = OUTPUT_HEADING)]
         events: bool,
         /// Script file, or `-` for standard input, followed by the arguments of the script.
         // This must be one list. Between two positional arguments, clap would look for its own options.
@@ -76,19 +72,21 @@ pub enum CliCommand {
         #[command(flatten)]
         connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value = "table")]
+        #[arg(short, long, value_enum, default_value = "table", help_heading = OUTPUT_HEADING)]
         output: OutputFormat,
         /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
         /// thrown map.
-        #[arg(long)]
+        #[arg(long, help_heading = OUTPUT_HEADING)]
         events: bool,
         /// Expression or statements to evaluate.
         expr: String,
     },
     /// Check Rhai scripts for mistakes without running them.
     ///
-    /// It finds unknown names, fields, options and codes, and values of the wrong type. With --allow, it also finds the calls
-    /// that need another grant; `--allow read` lists them all.
+    /// The check finds unknown names, fields, options and codes, and values of the wrong type.
+    ///
+    /// With --allow, it also reports calls that need a capability that is not listed. `--allow read` reports every call
+    /// that needs more than read access.
     Check {
         /// Connection flags.
         #[command(flatten)]
@@ -100,18 +98,20 @@ pub enum CliCommand {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Run the functions test_… of Rhai scripts, on a recording or a sandbox.
+    /// Run the tests of Rhai scripts against a recording or a sandbox.
     ///
-    /// Each test has its own state, and reaches no real cluster. Programs, webhooks and writes to files are held back. The exit
-    /// code is 1 if a test fails.
+    /// A test is a function whose name begins with `test_`. Each test has its own state and cannot reach a real cluster.
+    /// External commands, webhooks and file writes are recorded instead of executed.
+    ///
+    /// The exit code is 1 if a test fails.
     Test {
         /// Connection flags.
         #[command(flatten)]
         connection: ConnectionFlags,
-        /// Further capabilities of tests on a sandbox.
+        /// Additional capabilities of tests on a sandbox.
         #[command(flatten)]
         allow: AllowFlag,
-        /// Which tests run, and on what.
+        /// Test selection and target.
         #[command(flatten)]
         options: TestOptions,
     },
@@ -124,14 +124,17 @@ pub enum CliCommand {
         #[arg(long, value_enum, default_value = "markdown")]
         format: ReferenceFormat,
     },
-    /// Print the completion script for a shell: `source <(etcdsh completion bash)`.
+    /// Print the completion script for bash, zsh or fish.
+    ///
+    /// To enable completion in bash, run `source <(etcdsh completion bash)`.
     Completion {
-        /// Shell.
+        /// Shell to generate the script for.
         shell: CompletionShell,
     },
-    /// Write the manual pages of all commands into a folder, such as ~/.local/share/man/man1.
+    /// Write the manual pages of all commands into a directory, such as ~/.local/share/man/man1.
     Man {
-        /// Folder, which is created if it does not exist.
+        /// Target directory. It is created if it does not exist.
+        #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
 }
@@ -142,7 +145,7 @@ impl CliCommand {
         matches!(self, CliCommand::Run { events: true, .. } | CliCommand::Eval { events: true, .. })
     }
 
-    /// Takes the connection flags behind the command.
+    /// Takes the connection flags that follow the command.
     pub fn take_connection(&mut self) -> Record {
         match self {
             CliCommand::Run { connection, .. }
@@ -157,19 +160,19 @@ impl CliCommand {
 
 #[derive(Debug, Args)]
 pub struct TestOptions {
-    /// Script files, or folders with such files.
+    /// Script files, or directories that contain them.
     #[arg(default_value = ".")]
     pub files: Vec<PathBuf>,
-    /// Run only the tests with this text in their name.
-    #[arg(long, value_name = "TEXT")]
+    /// Run only the tests whose name contains this string.
+    #[arg(long, value_name = "STRING")]
     pub filter: Option<String>,
     /// Start a new cluster of three real members for each test.
     #[arg(long)]
     pub sandbox: bool,
-    /// Version or program of etcd for the sandbox.
+    /// etcd version or binary for the sandbox.
     #[arg(long, requires = "sandbox", value_name = "VERSION")]
     pub etcd: Option<String>,
-    /// Also show what the tests that pass have printed.
+    /// Also show the output of passing tests.
     #[arg(long)]
     pub show_output: bool,
 }
@@ -177,11 +180,8 @@ pub struct TestOptions {
 /// A shell with completion.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum CompletionShell {
-    /// Bash.
     Bash,
-    /// Zsh.
     Zsh,
-    /// Fish.
     Fish,
 }
 
@@ -199,7 +199,7 @@ impl CompletionShell {
 /// Format of the reference.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum ReferenceFormat {
-    /// Markdown.
+    /// The reference as Markdown.
     Markdown,
     /// Metadata of all functions as JSON, for editors.
     Json,
@@ -245,8 +245,9 @@ impl FromArgMatches for ConnectionFlags {
 /// The flag `--allow`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AllowFlag {
-    /// Grant a script more than reading: snapshot, maintain, write, repair, membership, auth, restore, sandbox, exec, files, or all
-    /// of these; and webhook=HOST for each address. Input in the shell and for `eval` may use everything.
+    /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth, restore,
+    /// sandbox, exec, files, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
+    /// capabilities.
     #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
     allow: Vec<AllowValue>,
 }
@@ -264,7 +265,7 @@ fn capability(text: &str) -> Result<AllowValue, String> {
     }
     if let Some(address) = text.strip_prefix("webhook") {
         let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_capability(address).ok());
-        let help = "name one address: webhook=HOST for https, or webhook=URL for all addresses below a URL";
+        let help = "specify the target: webhook=HOST for HTTPS requests to a host, or webhook=URL for all URLs with that prefix";
         return address.map(AllowValue::Webhook).ok_or_else(|| help.to_owned());
     }
     let found = Capability::ALL.iter().find(|capability| capability.word() == text);
@@ -277,7 +278,7 @@ fn capability(text: &str) -> Result<AllowValue, String> {
 }
 
 impl AllowFlag {
-    /// Reads the grants in the first line of a script, if that line runs etcdsh.
+    /// Reads the capabilities in the first line of a script, if that line runs etcdsh.
     pub fn from_shebang(script: &str) -> Option<Self> {
         let (_, options) = script.lines().next()?.strip_prefix("#!")?.split_once("etcdsh ")?;
         let lists =
@@ -300,8 +301,8 @@ impl AllowFlag {
     /// Returns the granted capabilities.
     pub fn to_capabilities(&self) -> GrantedCapabilities {
         let (mut granted, mut webhooks) = (Vec::new(), Vec::new());
-        for grant in &self.allow {
-            match grant {
+        for value in &self.allow {
+            match value {
                 AllowValue::All => granted.extend(Capability::ALL),
                 AllowValue::Webhook(address) => webhooks.push(address.clone()),
                 AllowValue::One(capability) => granted.push(*capability),

@@ -4,21 +4,24 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
 use etcdsh_core::args::Args;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
-use etcdsh_core::data_source::SelectionArgs;
+use etcdsh_core::data_source::{SelectionArgs, list_source_params};
+use etcdsh_core::multi_cluster::ClusterColumns;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{ColumnRole, ReportShape};
+use etcdsh_core::report::{ColumnRole, ReportShape, Row};
 use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
+use super::help::{CONNECTION_HEADING, OPTIONS_COMMAND, OUTPUT_HEADING, WIDTH, describe_first_word, format_heading};
 use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::commands::cli::CliArgs;
 use crate::render::cli_syntax::{format_command, translate_text};
+use crate::render::display::wrap_text;
 use crate::render::result_output::OutputFormat;
 
 /// IDs of the options that all operations have.
 pub(super) const OUTPUT: &str = "output";
 pub(super) const EVENTS: &str = "events";
-/// IDs of the options that leave out parts of a result.
+/// IDs of the options that select parts of a result.
 pub(super) const COLUMNS: &str = "columns";
 pub(super) const SORT_BY: &str = "sort-by";
 pub(super) const NO_HEADER: &str = "no-header";
@@ -32,6 +35,37 @@ pub fn build_grammar(options: &GrammarOptions) -> Command {
     first_words("")
         .into_iter()
         .fold(CliArgs::command(), |grammar, word| grammar.subcommand(build_command(word, word, options)))
+        .subcommand(build_options_command(options))
+}
+
+const EXIT_CODES: &str = "  0    Success
+  1    The command failed, or `get` found no key
+  2    Invalid command, option or value
+  3    The result has a warning
+  4    The result has an error, such as an unhealthy member or a refused plan
+  130  Interrupted by Ctrl-C";
+
+/// Builds the command whose help describes the options that other commands share.
+fn build_options_command(options: &GrammarOptions) -> Command {
+    let command = Command::new(OPTIONS_COMMAND).about(describe_first_word(OPTIONS_COMMAND).unwrap_or_default());
+    if !options.documented {
+        return command;
+    }
+    let connection = list_source_params().map(|param| ParamGroup::Connection.build_argument(None, param, options));
+    let before_command = CliArgs::command();
+    let before_command =
+        before_command.get_arguments().filter(|arg| arg.get_help_heading() != Some(CONNECTION_HEADING));
+    let table = ReportShape::Table(ClusterColumns::COLUMNS);
+    let arguments = connection.chain(build_output_options()).chain(build_choice_options(table));
+    command
+        .long_about(
+            "These options are shared by many commands. `etcdsh COMMAND --help` names the ones that a command accepts.\n\n\
+             Connection options override the ETCDCTL_* variables and the profile.",
+        )
+        .help_template("{about}\n\n{all-args}{after-help}")
+        .args(arguments.chain(build_verdict_options()))
+        .args(before_command.map(|arg| arg.clone().help_heading("Options for scripts, before the command")))
+        .after_help(format!("{}\n{EXIT_CODES}", format_heading("Exit codes")))
 }
 
 /// Returns the words that follow a prefix in the names of operations.
@@ -51,7 +85,10 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
     let command = Command::new(word).disable_help_subcommand(true);
     let command = match find_entry(name) {
         Some(entry) => add_operation(command, entry, options).subcommand_negates_reqs(!next.is_empty()),
-        None => command.about(next.join(", ")).subcommand_required(true).arg_required_else_help(true),
+        None => {
+            let about = describe_first_word(name).unwrap_or_default();
+            command.about(about).subcommand_required(true).arg_required_else_help(true)
+        }
     };
     next.into_iter()
         .fold(command, |command, word| command.subcommand(build_command(&format!("{name} {word}"), word, options)))
@@ -79,10 +116,11 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let details = translate_text(entry.spec.details);
     let about = translate_text(about);
     let long = if details.is_empty() { about.clone() } else { format!("{about}.\n\n{details}") };
-    command.about(about).long_about(long).after_long_help(describe_result(entry))
+    let command = command.about(about).long_about(format!("{long}\n\n{}", describe_examples(entry)));
+    if entry.shape.columns().is_empty() { command } else { command.after_long_help(describe_columns(entry)) }
 }
 
-/// Returns whether an operation judges.
+/// Returns whether an operation is a check, whose result decides the exit code.
 pub(super) fn has_verdict(entry: &CatalogueEntry) -> bool {
     entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict)
 }
@@ -92,15 +130,15 @@ fn build_verdict_options() -> [Arg; 2] {
         .long(OUTPUT_FILE)
         .value_name("FILE")
         .value_hint(clap::ValueHint::FilePath)
-        .help("Write the result to this file, which is replaced in one step")
-        .help_heading("Output");
+        .help("Write the result to this file, replacing it atomically")
+        .help_heading(OUTPUT_HEADING);
     let level = Arg::new(FAIL_ON)
         .long(FAIL_ON)
         .value_name("LEVEL")
         .value_parser(value_parser!(FailLevel))
         .default_value("warning")
-        .help("Verdict from which on the exit code is 3 or 4")
-        .help_heading("Output");
+        .help("Lowest severity that causes a non-zero exit code")
+        .help_heading(OUTPUT_HEADING);
     [level, file]
 }
 
@@ -112,55 +150,76 @@ fn build_output_options() -> [Arg; 2] {
         .value_parser(value_parser!(OutputFormat))
         .default_value("table")
         .help("Output format")
-        .help_heading("Output");
+        .help_heading(OUTPUT_HEADING);
     let events = Arg::new(EVENTS)
         .long("events")
         .action(ArgAction::SetTrue)
         .help("Write progress and errors to standard error as JSON, one object per line")
-        .help_heading("Output");
+        .help_heading(OUTPUT_HEADING);
     [output, events]
 }
 
-/// Builds the options that leave out parts of a result.
+/// Builds the options that select parts of a result.
 fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
-    let option = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).help_heading("Output");
+    let option =
+        |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).help_heading(OUTPUT_HEADING);
     let mut options = Vec::new();
     if !shape.columns().is_empty() {
         let names = PossibleValuesParser::new(shape.columns().iter().map(|column| column.name));
-        let columns = option(COLUMNS, "Write only these columns, in this order").value_name("NAME,…");
+        let columns = option(COLUMNS, "Print only these columns, in this order").value_name("NAME,…");
         options.push(columns.value_delimiter(',').value_parser(names).hide_possible_values(true));
-        options
-            .push(option(NO_HEADER, "Leave out the names of the columns in a table or CSV").action(ArgAction::SetTrue));
+        options.push(option(NO_HEADER, "Omit the header row of a table or CSV").action(ArgAction::SetTrue));
     }
     if let ReportShape::Table(columns) | ReportShape::Stream(columns) = shape {
         let descending = columns.iter().map(|column| PossibleValue::new(format!("-{}", column.name)).hide(true));
         let names = PossibleValuesParser::new(columns.iter().map(|column| column.name.into()).chain(descending));
         let sort =
-            option(SORT_BY, "Sort the rows by these columns; with -NAME, the largest come first").value_name("NAME,…");
+            option(SORT_BY, "Sort the rows by these columns; -NAME sorts in descending order").value_name("NAME,…");
         options
             .push(sort.value_delimiter(',').allow_hyphen_values(true).value_parser(names).hide_possible_values(true));
     }
     if !matches!(shape, ReportShape::Stream(_)) {
-        options.push(option(QUIET, "Write nothing unless something is wrong").short('q').action(ArgAction::SetTrue));
+        options
+            .push(option(QUIET, "Print only warnings, errors and failed checks").short('q').action(ArgAction::SetTrue));
     }
     options
 }
 
-/// Describes examples and columns, for the long help and the manual page.
-fn describe_result(entry: &CatalogueEntry) -> String {
-    let examples = entry.spec.examples.iter().map(|example| {
-        format!(
-            "  {}\n      {}",
-            translate_text(example.about),
-            format_command(&TextCommand::from_example(entry, example))
+fn describe_examples(entry: &CatalogueEntry) -> String {
+    let mut examples = Vec::new();
+    for example in entry.spec.examples {
+        let command = format_command(&TextCommand::from_example(entry, example));
+        examples.push(format!(
+            "  # {}
+  {command}",
+            translate_text(example.about)
+        ));
+    }
+    format!(
+        "{}
+{}",
+        format_heading("Examples"),
+        examples.join(
+            "
+
+"
         )
-    });
+    )
+}
+
+fn describe_columns(entry: &CatalogueEntry) -> String {
     let columns = entry.shape.columns();
     let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
-    let columns =
-        columns.iter().map(|column| format!("  {:width$}  {}", column.name, translate_text(column.doc.trim())));
-    let (examples, columns) = (examples.collect::<Vec<_>>().join("\n"), columns.collect::<Vec<_>>().join("\n"));
-    format!("Examples:\n{examples}\n\nColumns, for -o json, jsonl and csv:\n{columns}")
+    let mut text = format_heading("Columns");
+    for column in columns {
+        let line = format!("  {:width$}  {}", column.name, translate_text(column.doc.trim()));
+        text += &format!(
+            "
+{}",
+            wrap_text(&line, Some(WIDTH), width + 4)
+        );
+    }
+    text
 }
 
 /// Returns the words of all output formats.

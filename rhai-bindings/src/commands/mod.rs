@@ -1,16 +1,17 @@
-//! Operations as plain commands, for the command line and the shell: `etcdsh member replace infra2 --dry-run`. Names,
-//! parameters, help, completion and manual pages come from the operation cards.
+//! The command line, which the interactive shell accepts too: `etcdsh member replace infra2 --dry-run`. Names, parameters, help,
+//! completion and manual pages come from the specs of the operations.
 
 pub mod call;
 pub mod cli;
 pub mod complete;
 pub mod execute;
 pub mod grammar;
+mod help;
 pub mod monitor;
 pub mod output;
 pub mod params;
 pub mod parse;
 pub mod template;
 
-/// Words of a call that cannot be wrong in another place: `etcdsh` itself.
+/// The name of the binary, which is the first word of every command line.
 pub const PROGRAM: &str = "etcdsh";

@@ -8,19 +8,20 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
-use etcdsh_core::spec::OperationSpec;
+use etcdsh_core::spec::{OperationSpec, OperationTarget};
 use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
+use super::help::CONNECTION_HEADING;
 use crate::render::cli_syntax::translate_text;
 
 /// A suggested value and its description.
 pub type SuggestedValue = (String, String);
 
-/// Suggests the values of a kind, such as the members of the cluster. It also gets what is typed so far.
+/// Suggests the values of a kind, such as the members of the cluster. It also receives the text typed so far.
 pub type ValueSource = Arc<dyn Fn(WantedValue, &str) -> Vec<SuggestedValue> + Send + Sync>;
 
-/// What a parameter takes, or each item of it.
+/// The type of value that a parameter, or each of its items, accepts.
 #[derive(Debug, Clone, Copy)]
 pub struct WantedValue {
     /// Type of the value.
@@ -68,7 +69,7 @@ impl ParamGroup {
 
     /// Builds the argument of a parameter.
     pub fn build_argument(self, spec: Option<&OperationSpec>, param: &'static Param, options: &GrammarOptions) -> Arg {
-        let arg = Arg::new(self.argument_id(param)).value_name(placeholder(param));
+        let arg = Arg::new(self.argument_id(param)).value_name(choose_value_name(self, spec, param));
         let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")) };
         let arg = match param.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
@@ -77,7 +78,7 @@ impl ParamGroup {
         };
         let arg = match self {
             ParamGroup::Operation => arg.required(param.required),
-            ParamGroup::Connection => arg.help_heading("Connection"),
+            ParamGroup::Connection => arg.help_heading(CONNECTION_HEADING),
         };
         let arg = if options.documented { arg.help(describe(param)) } else { arg };
         match (&options.values, WantedValue::for_param(spec, param)) {
@@ -123,7 +124,7 @@ const HOST: &str = "host";
 pub(super) fn build_host_option(param: &Param) -> Option<Arg> {
     (param.positional && param.kind == Kind::Closure).then(|| {
         let option = Arg::new(HOST).long(HOST).value_name("COMMAND").value_parser(ValueParser::os_string());
-        option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("The same as the argument COMMAND")
+        option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("Same as the COMMAND argument")
     })
 }
 
@@ -145,29 +146,59 @@ fn read_value(param: &Param, text: &OsStr, templates: &mut Vec<String>) -> Resul
         (kind, Some(text)) => Ok(parse_value(kind, text)),
         // Keys may have any bytes.
         (Kind::KeyBytes | Kind::List(Kind::KeyBytes), None) => Ok(Value::Blob(text.as_bytes().to_vec())),
-        (_, None) => Err(BadArgument::invalid(param.name, "is not UTF-8", "rename the file, or use another name")),
+        (_, None) => Err(BadArgument::invalid(param.name, "is not valid UTF-8", "pass a value or file name in UTF-8")),
     }
 }
 
-fn placeholder(param: &Param) -> String {
-    let text = match param.kind {
-        Kind::Closure => "COMMAND",
-        _ if param.positional => return param.name.replace('_', "-").to_uppercase(),
-        Kind::Path | Kind::SecretFile => "FILE",
-        Kind::Elapsed => "DURATION",
-        Kind::Size => "SIZE",
-        Kind::Time => "TIME",
-        Kind::Int => "NUMBER",
-        Kind::Member | Kind::SandboxMember => "MEMBER",
-        Kind::List(Kind::Member) => "MEMBER,…",
-        Kind::Profile | Kind::Sandbox => "NAME",
-        Kind::List(Kind::Profile) => "PATTERN,…",
-        Kind::List(Kind::Choice(_)) => "CODE,…",
-        Kind::List(Kind::KeyBytes) => "KEY",
-        Kind::List(_) => "TEXT,…",
-        _ => "TEXT",
+/// Value names that say more than the type or the name of a parameter.
+const VALUE_NAMES: &[(&str, &[&str])] = &[
+    ("CODE,…", &["allow", "ignore"]),
+    ("DIR", &["data_dir", "data_dirs", "wal_dir", "units"]),
+    ("DOMAIN", &["discovery_srv"]),
+    ("EXPRESSION", &["rule"]),
+    ("ID", &["cluster_id", "lease"]),
+    ("LOCATION", &["backups"]),
+    ("LOCATION,…", &["also"]),
+    ("NAME", &["server_name", "discovery_srv_name"]),
+    ("NAME=URL,…", &["initial_cluster"]),
+    ("NAME=VALUE,…", &["label"]),
+    ("PATH", &["db", "snapshot", "against"]),
+    ("RECIPIENT,…", &["encrypt_to"]),
+    ("REVISION", &["revision", "revision_a", "revision_b", "from_revision", "to_revision"]),
+    ("SHA256", &["tls_pin"]),
+    ("TOKEN", &["initial_cluster_token"]),
+    ("URL,…", &["endpoints", "peer_urls", "initial_advertise_peer_urls"]),
+    ("VERSION", &["target_version", "expect_version"]),
+    ("VERSION|PATH", &["etcd"]),
+];
+
+fn choose_value_name(group: ParamGroup, spec: Option<&OperationSpec>, param: &Param) -> String {
+    let own_name = param.name.replace('_', "-").to_uppercase();
+    let listed = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name) && !param.positional);
+    let name = match (param.kind, listed) {
+        (Kind::Closure, _) => "COMMAND",
+        // Only the backup commands, which all have a default in the profile, accept a bucket too.
+        _ if param.name == "folder" && spec.is_some_and(|spec| spec.target != OperationTarget::Nothing) => "LOCATION",
+        _ if param.name == "folder" => "DIR",
+        _ if param.positional => &own_name,
+        _ if param.name == "user" && group == ParamGroup::Connection => "USER[:PASSWORD]",
+        (_, Some((name, _))) => name,
+        (Kind::Path | Kind::SecretFile, _) => "FILE",
+        (Kind::Elapsed, _) => "DURATION",
+        (Kind::Size, _) => "SIZE",
+        (Kind::Time, _) => "TIME",
+        (Kind::Int, _) => "NUMBER",
+        (Kind::Member | Kind::SandboxMember, _) => "MEMBER",
+        (Kind::List(Kind::Member), _) => "MEMBER,…",
+        (Kind::Profile | Kind::Sandbox, _) => "NAME",
+        (Kind::List(Kind::Profile), _) => "PATTERN,…",
+        (Kind::KeyBytes, _) if param.name == "prefix" => "PREFIX",
+        (Kind::KeyBytes | Kind::List(Kind::KeyBytes), _) => "KEY",
+        (Kind::Choice(words), _) => return words.join("|"),
+        (Kind::List(_), _) => return format!("{},…", own_name.trim_end_matches('S')),
+        _ => &own_name,
     };
-    text.to_owned()
+    name.to_owned()
 }
 
 /// Returns the help text of a parameter.
@@ -175,7 +206,8 @@ fn describe(param: &Param) -> String {
     let mut text = translate_text(param.trimmed_doc()).trim_end_matches('.').to_owned();
     if param.kind == Kind::Closure {
         text.push_str(
-            ". Here a command line, run without a shell. {name}, {member_id} and the other fields are replaced",
+            ". On the command line, pass a command instead of a closure. The command runs without a shell, and placeholders such as \
+             {name} and {member_id} are replaced",
         );
     }
     match param.default {

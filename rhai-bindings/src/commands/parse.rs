@@ -10,6 +10,7 @@ use etcdsh_core::foreign_words::{WordTranslation, translate_words};
 
 use super::PROGRAM;
 use super::grammar::build_grammar;
+use super::help::{OPTIONS_COMMAND, apply_help_layout};
 use super::params::GrammarOptions;
 use crate::render::cli_syntax::translate_text;
 
@@ -20,7 +21,14 @@ use crate::render::cli_syntax::translate_text;
 pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
     let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
-    let mut error = match build_grammar(&options).try_get_matches_from(words) {
+    let mut grammar = build_grammar(&options);
+    if options.documented {
+        grammar = apply_help_layout(grammar, !words.iter().any(|word| word == "-h"));
+    }
+    let mut error = match grammar.try_get_matches_from(words) {
+        Ok(matches) if matches.subcommand_name() == Some(OPTIONS_COMMAND) => {
+            return parse_words(&[PROGRAM, OPTIONS_COMMAND, "--help"].map(OsString::from));
+        }
         Err(error) if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             error
         }

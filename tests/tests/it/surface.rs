@@ -116,7 +116,8 @@ impl SurfaceList {
 
     /// Adds the options of `etcdsh` and its commands, from its help.
     fn add_command_line(&mut self) {
-        for command in ["", "run", "eval", "check", "docs"] {
+        let own = ["", "run", "eval", "check", "docs", "test", "completion", "man"];
+        for command in own.into_iter().chain(CATALOGUE.iter().map(|entry| entry.spec.name)) {
             let words: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
             for line in run(find_program("etcdsh"), &words).lines().map(str::trim).filter(|line| line.starts_with('-'))
             {

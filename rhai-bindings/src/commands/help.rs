@@ -1,0 +1,223 @@
+//! The layout of `--help`: commands under headings, and examples before options. The options that all commands share are only
+//! named, because `etcdsh options` describes them. Manual pages and completion use the grammar without this layout.
+
+use clap::builder::{Resettable, Styles};
+use clap::{Arg, Command};
+
+use crate::render::display::wrap_text;
+
+/// The command that describes the shared options.
+pub(super) const OPTIONS_COMMAND: &str = "options";
+pub(super) const CONNECTION_HEADING: &str = "Connection options";
+pub(super) const OUTPUT_HEADING: &str = "Output options";
+pub(super) const WIDTH: u16 = 80;
+
+/// The first words of all commands, each with a description that fits one line.
+const GROUPS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "Health",
+        &[
+            ("health", "Check whether each member serves requests"),
+            ("status", "Show the version, database size and raft state of members"),
+            ("quorum", "Show whether there is a quorum, and the failure tolerance"),
+            ("doctor", "Diagnose current and upcoming problems, with remedies"),
+            ("can", "Check whether a member can be stopped or removed safely"),
+            ("hash", "Compare the data of the members"),
+            ("alarm", "List and disarm alarms"),
+            ("report", "Write an HTML report about the cluster"),
+        ],
+    ),
+    (
+        "Data",
+        &[
+            ("get", "Read one key"),
+            ("keys", "List keys and their values"),
+            ("history", "List earlier versions and deletions of keys"),
+            ("watch", "Stream events of keys as they happen"),
+            ("put", "Write a key"),
+            ("delete", "Delete keys"),
+            ("undelete", "Restore deleted keys from the history or a backup"),
+            ("usage", "Show which key prefixes use the most space"),
+            ("lease", "List and revoke leases"),
+            ("kube", "Read and repair Kubernetes objects without an API server"),
+        ],
+    ),
+    (
+        "Backup and restore",
+        &[
+            ("backup", "Save, list and copy backups; point-in-time recovery"),
+            ("snapshot", "Save, verify, compare and restore snapshot files"),
+            ("restore", "Restore a whole cluster from a backup"),
+            ("wal", "Inspect the write-ahead log of a member"),
+        ],
+    ),
+    (
+        "Membership",
+        &[
+            ("member", "List, add, promote, update, remove and replace members"),
+            ("leader", "Transfer leadership to another member"),
+        ],
+    ),
+    (
+        "Maintenance",
+        &[
+            ("maintain", "Run or schedule backups, checks and defragmentation"),
+            ("rolling-restart", "Restart the members one at a time"),
+            ("compact", "Discard old revisions of keys"),
+            ("defrag", "Release the unused space of the members' databases"),
+            ("space", "Recover from an exceeded space quota (NOSPACE)"),
+            ("cluster", "Check whether the cluster is ready for an upgrade"),
+            ("downgrade", "Validate, enable, monitor and cancel a downgrade"),
+            ("change", "List, show, resume and undo the changes that etcdsh made"),
+        ],
+    ),
+    (
+        "Access",
+        &[
+            ("auth", "Show, enable and disable authentication"),
+            ("user", "Manage users, their passwords and their roles"),
+            ("role", "Manage roles and their permissions"),
+        ],
+    ),
+    (
+        "Scripting",
+        &[
+            ("run", "Run a Rhai script"),
+            ("eval", "Evaluate a Rhai expression and print its value"),
+            ("check", "Find mistakes in Rhai scripts without running them"),
+            ("test", "Run the tests of Rhai scripts"),
+            ("record", "Save the state of a cluster for tests and --replay"),
+            ("docs", "Print the reference of all Rhai functions"),
+        ],
+    ),
+    (
+        "Setup",
+        &[
+            ("profile", "List and show connection profiles"),
+            ("sandbox", "Start, break and stop local test clusters"),
+            ("completion", "Print the completion script for bash, zsh or fish"),
+            ("man", "Write the manual pages into a directory"),
+            (OPTIONS_COMMAND, "Describe the shared options and the exit codes"),
+        ],
+    ),
+];
+
+/// Returns the description of a first word, such as `member`.
+pub(super) fn describe_first_word(word: &str) -> Option<&'static str> {
+    GROUPS.iter().flat_map(|(_, commands)| *commands).find(|(name, _)| *name == word).map(|(_, about)| *about)
+}
+
+pub(super) fn format_heading(text: &str) -> String {
+    let style = *Styles::default().get_header();
+    format!("{style}{text}:{style:#}")
+}
+
+/// Prepares a grammar for printing help. Details, examples and columns are included if `is_long` is set.
+pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
+    let style = *Styles::default().get_literal();
+    let mut overview = String::new();
+    for (heading, commands) in GROUPS {
+        overview += &format!("\n\n{}", format_heading(heading));
+        for (name, about) in *commands {
+            overview += &format!("\n  {style}{name:16}{style:#} {about}");
+        }
+    }
+    let flags = list_flags(grammar.get_arguments());
+    let options = format!("{}\n{flags}", format_heading("Options (see `etcdsh options`)"));
+    let usage = "etcdsh COMMAND [ARGS]   run a command; `etcdsh COMMAND --help` describes it\n       \
+                 etcdsh                  start the interactive shell";
+    grammar
+        .help_template(format!(
+            "{{about}}\n\n{{usage-heading}} {usage}{overview}\n\n{options}, -h, --help, -V, --version\n"
+        ))
+        .long_about(Resettable::Reset)
+        .mut_subcommands(
+            |command| if command.get_name() == OPTIONS_COMMAND { command } else { lay_out(command, is_long) },
+        )
+}
+
+fn lay_out(command: Command, is_long: bool) -> Command {
+    let description = command.get_long_about().filter(|_| is_long).or(command.get_about());
+    let before = description.map(|text| text.ansi().to_string()).unwrap_or_default();
+    let mut after: Vec<String> = Vec::new();
+    for heading in [CONNECTION_HEADING, OUTPUT_HEADING] {
+        let flags = list_flags(command.get_arguments().filter(|arg| arg.get_help_heading() == Some(heading)));
+        if !flags.is_empty() {
+            after.push(format!("{}\n{flags}", format_heading(&format!("{heading} (see `etcdsh options`)"))));
+        }
+    }
+    after.extend(command.get_after_long_help().filter(|_| is_long).map(|columns| columns.ansi().to_string()));
+    let is_shared = |arg: &Arg| matches!(arg.get_help_heading(), Some(CONNECTION_HEADING | OUTPUT_HEADING));
+    command
+        .help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}")
+        .before_help(before)
+        .after_help(if after.is_empty() { Resettable::Reset } else { Resettable::Value(after.join("\n\n").into()) })
+        // With any long text, clap would give each option three lines.
+        .long_about(Resettable::Reset)
+        .after_long_help(Resettable::Reset)
+        .mut_args(|arg| if is_shared(&arg) { arg.hide(true).hide_possible_values(true) } else { arg })
+        .mut_subcommands(|command| lay_out(command, is_long))
+}
+
+/// Lists the names of options in a few indented lines.
+fn list_flags<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
+    let mut names = Vec::new();
+    for arg in arguments.filter(|arg| !arg.is_hide_set()) {
+        names.extend(arg.get_short().map(|short| format!("-{short}")));
+        names.extend(arg.get_long().map(|long| format!("--{long}")));
+    }
+    if names.is_empty() { String::new() } else { wrap_text(&format!("  {}", names.join(", ")), Some(WIDTH), 2) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::commands::grammar::build_grammar;
+    use crate::commands::params::GrammarOptions;
+    use crate::commands::parse::parse_words;
+
+    fn render_help(line: &str) -> String {
+        let words: Vec<_> = line.split(' ').map(Into::into).collect();
+        parse_words(&words).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn each_first_word_is_in_one_group() {
+        let listed: Vec<_> = GROUPS.iter().flat_map(|(_, commands)| *commands).map(|(name, _)| *name).collect();
+        let grammar = build_grammar(&GrammarOptions::default());
+        let words: BTreeSet<_> = grammar.get_subcommands().map(Command::get_name).collect();
+        assert_eq!((listed.len(), BTreeSet::from_iter(listed)), (words.len(), words));
+    }
+
+    #[test]
+    fn overview_fits_80_lines_of_80_columns() {
+        let help = render_help("etcdsh --help");
+        assert!(help.lines().count() <= 80, "{help}");
+        assert_eq!(help.lines().find(|line| line.chars().count() > 80), None);
+    }
+
+    #[test]
+    fn examples_come_before_own_options_and_shared_ones_are_only_named() {
+        let help = render_help("etcdsh member replace --help");
+        let order = ["Examples:", "\nOptions:", "Connection options", "--cacert", "Output options", "Columns"];
+        assert!(order.map(|text| help.find(text).unwrap_or_else(|| panic!("{text}: {help}"))).is_sorted(), "{help}");
+        assert!(!help.contains("--cacert <") && render_help("etcdsh options").contains("--cacert <FILE>"), "{help}");
+        assert!(!render_help("etcdsh member replace -h").contains("Examples:"));
+    }
+
+    #[test]
+    fn options_page_describes_every_shared_option() {
+        fn collect_shared(command: &Command, names: &mut BTreeSet<String>) {
+            let shared = command.get_arguments().filter(|arg| arg.get_help_heading().is_some());
+            names.extend(shared.filter_map(Arg::get_long).map(str::to_owned));
+            command.get_subcommands().for_each(|command| collect_shared(command, names));
+        }
+        let (mut names, page) = (BTreeSet::new(), render_help("etcdsh options"));
+        collect_shared(&build_grammar(&GrammarOptions::default()), &mut names);
+        assert!(names.contains("profiles") && names.contains("fail-on"));
+        names.retain(|name| !page.contains(&format!(" --{name}")));
+        assert_eq!(names, BTreeSet::new());
+    }
+}
