@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: compares time and memory with etcdctl and etcdutl, and checks the promised bounds.
+//! `cargo xtask bench`: compares time and memory with etcdctl and etcdutl, and checks the performance targets.
 
 mod files;
 mod measure;
@@ -54,7 +54,7 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     }
     let size = if options.contains(&"--quick") { QUICK } else { FULL };
     setup::run(settings, SetupScope::Test)?;
-    print_progress("build", "building the workspace for release; the first build takes some minutes");
+    print_progress("build", "building the workspace for release; the first build takes a few minutes");
     let programs = workspace::build_programs(settings, BuildProfile::Release)?;
     let home = settings.cache.join("bench");
     let loader = cluster::build_key_writer(settings, &home)?;
@@ -71,7 +71,7 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     println!("\n{}", report.format_table());
     println!(
-        "Medians of paired runs. `theirs` is etcdctl unless the row names another program. One member with TLS and {} keys with \
+        "Medians of paired runs. `theirs` is etcdctl unless the row names another tool. One member with TLS and {} keys with \
          values of {VALUE} bytes; calls on three members of 3.6; nu {}, {cores} cores, {}.",
         size.keys,
         setup::nu::VERSION,
@@ -117,7 +117,7 @@ impl BenchRun<'_> {
         self.interrupts.check_not_interrupted()
     }
 
-    /// Measures reads and snapshots of a member with much data.
+    /// Measures reads and snapshots of a member with a large database.
     fn measure_reads(&self, report: &mut BenchReport, version: ProgramVersion) -> Result<()> {
         let cluster = self.start_cluster(version, 1)?;
         let started = Instant::now();
@@ -182,7 +182,7 @@ impl BenchRun<'_> {
         let idle = peak_memory(cluster.cli_command(&["health"]))?;
         let growth = peak_memory(save())?.zip(idle).map(|(save, idle)| save.saturating_sub(idle));
         report.add_memory(
-            format!("{version} snapshot save: growth of memory"),
+            format!("{version} snapshot save: memory growth"),
             growth,
             peak_memory(other())?,
             32 * MEGABYTE,

@@ -1,11 +1,11 @@
-//! The cache folder. Each entry is created in `tmp` and renamed into place, so that an interrupted setup leaves no
+//! The cache directory. Each entry is created in `tmp` and renamed into place, so that an interrupted setup leaves no
 //! incomplete entry. A lock allows one setup at a time.
 //!
 //! ```text
 //! nu/0.115.1/nu
-//! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one folder per version
+//! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one directory per version
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
-//! debian-12/, debian-12.missing         the system of the test machines, or the reason why they cannot run
+//! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
 //! versitygw/1.8.0/versitygw
 //! tools/{versitygw,age,age-keygen,promtool}
 //! packagers/, image-base/, python/      the tools that make packages, and the libraries of the image
@@ -20,12 +20,12 @@ use crate::error::{Error, Result};
 use crate::setup::print_progress;
 use crate::version::ProgramVersion;
 
-/// Returns the folder of a cached nu.
+/// Returns the directory of a cached nu.
 pub(crate) fn nu_dir(cache: &Path, version: ProgramVersion) -> PathBuf {
     cache.join("nu").join(version.to_string())
 }
 
-/// Returns the folder of a cached etcd.
+/// Returns the directory of a cached etcd.
 pub(crate) fn etcd_dir(cache: &Path, version: ProgramVersion) -> PathBuf {
     cache.join("etcd").join(version.to_string())
 }
@@ -38,15 +38,16 @@ pub(crate) fn unavailable_reason_path(cache: &Path, version: ProgramVersion) -> 
 /// The cache, locked for writing until it is dropped.
 #[derive(Debug)]
 pub(crate) struct LockedCache {
-    /// The cache folder.
+    /// The cache directory.
     pub(crate) root: PathBuf,
     _lock: File,
 }
 
 impl LockedCache {
-    /// Creates the folder if it is missing, waits until no other setup runs, and deletes the remains of interrupted ones.
+    /// Creates the directory if it is missing, waits until no other setup runs, and deletes the remains of interrupted
+    /// ones.
     pub(crate) fn open(root: &Path) -> Result<Self> {
-        fs::create_dir_all(root).map_err(Error::io_error("create the cache folder", root))?;
+        fs::create_dir_all(root).map_err(Error::io_error("create the cache directory", root))?;
         let path = root.join("lock");
         let file = File::create(&path).map_err(Error::io_error("create", &path))?;
         match file.try_lock() {
@@ -62,7 +63,7 @@ impl LockedCache {
         Ok(cache)
     }
 
-    /// Creates an empty temporary folder for a new entry.
+    /// Creates an empty temporary directory for a new entry.
     pub(crate) fn create_staging_dir(&self, name: &str) -> Result<PathBuf> {
         let directory = self.root.join("tmp").join(name);
         remove_if_exists(&directory)?;
@@ -71,41 +72,41 @@ impl LockedCache {
     }
 
     /// Moves a complete entry to its path, and replaces the old one.
-    pub(crate) fn publish_entry(&self, made: &Path, place: &Path) -> Result<()> {
-        if let Some(parent) = place.parent() {
+    pub(crate) fn publish_entry(&self, made: &Path, destination: &Path) -> Result<()> {
+        if let Some(parent) = destination.parent() {
             fs::create_dir_all(parent).map_err(Error::io_error("create", parent))?;
         }
-        remove_if_exists(place)?;
-        fs::rename(made, place).map_err(Error::io_error("create", place))
+        remove_if_exists(destination)?;
+        fs::rename(made, destination).map_err(Error::io_error("create", destination))
     }
 
-    /// Deletes all temporary folders.
+    /// Deletes all temporary directories.
     pub(crate) fn delete_staging_dirs(&self) -> Result<()> {
         remove_if_exists(&self.root.join("tmp"))
     }
 
-    /// Makes `place` a link to `target`, unless it already is that link or the target itself. `PATH` and
-    /// `ETCDSH_ETCD_DIR` may contain folders of this cache.
-    pub(crate) fn link_entry(&self, target: &Path, place: &Path) -> Result<()> {
+    /// Makes `destination` a link to `target`, unless it already is that link or the target itself. `PATH` and
+    /// `ETCDSH_ETCD_DIR` may contain directories of this cache.
+    pub(crate) fn link_entry(&self, target: &Path, destination: &Path) -> Result<()> {
         let real = target.canonicalize().map_err(Error::io_error("find", target))?;
-        if place.canonicalize().is_ok_and(|found| found == real) {
+        if destination.canonicalize().is_ok_and(|found| found == real) {
             return Ok(());
         }
         // Two threads may link different entries at once.
-        let name = format!("link-{}", place.file_name().unwrap_or_default().display());
+        let name = format!("link-{}", destination.file_name().unwrap_or_default().display());
         let link = self.create_staging_dir(&name)?.join("link");
         symlink(&real, &link).map_err(Error::io_error("create", &link))?;
-        self.publish_entry(&link, place)
+        self.publish_entry(&link, destination)
     }
 }
 
-/// Returns whether the folder and these files in it exist and are not links.
+/// Returns whether the directory and these files in it exist and are not links.
 pub(crate) fn has_own_files(directory: &Path, files: &[&str]) -> bool {
     let own = |file: &&str| directory.join(file).symlink_metadata().is_ok_and(|found| found.is_file());
     !directory.is_symlink() && files.iter().all(own)
 }
 
-/// Deletes a file, a link or a folder, if it exists.
+/// Deletes a file, a link or a directory, if it exists.
 pub(crate) fn remove_if_exists(path: &Path) -> Result<()> {
     let Ok(found) = path.symlink_metadata() else {
         return Ok(());
@@ -128,25 +129,25 @@ mod tests {
         let cache = LockedCache::open(&root).unwrap();
         assert!(!root.join("tmp").exists());
 
-        let place = etcd_dir(&root, ProgramVersion::new(3, 6, 16));
+        let destination = etcd_dir(&root, ProgramVersion::new(3, 6, 16));
         let made = cache.create_staging_dir("piece").unwrap();
         fs::write(made.join("etcd"), "").unwrap();
-        cache.publish_entry(&made, &place).unwrap();
-        assert!(has_own_files(&place, &["etcd"]));
-        assert!(!has_own_files(&place, &["etcd", "etcdctl"]));
+        cache.publish_entry(&made, &destination).unwrap();
+        assert!(has_own_files(&destination, &["etcd"]));
+        assert!(!has_own_files(&destination, &["etcd", "etcdctl"]));
 
         let elsewhere = root.join("elsewhere");
         fs::create_dir(&elsewhere).unwrap();
         fs::write(elsewhere.join("etcd"), "").unwrap();
-        cache.link_entry(&elsewhere, &place).unwrap();
-        cache.link_entry(&elsewhere, &place).unwrap();
-        assert!(place.join("etcd").is_file());
-        assert!(!has_own_files(&place, &["etcd"]), "a link does not count as a cached folder");
+        cache.link_entry(&elsewhere, &destination).unwrap();
+        cache.link_entry(&elsewhere, &destination).unwrap();
+        assert!(destination.join("etcd").is_file());
+        assert!(!has_own_files(&destination, &["etcd"]), "a link does not count as a cached directory");
 
         let made = cache.create_staging_dir("piece").unwrap();
-        cache.publish_entry(&made, &place).unwrap();
-        cache.link_entry(&place, &place).unwrap();
-        assert!(has_own_files(&place, &[]), "an entry is never linked to itself");
+        cache.publish_entry(&made, &destination).unwrap();
+        cache.link_entry(&destination, &destination).unwrap();
+        assert!(has_own_files(&destination, &[]), "an entry is never linked to itself");
         assert!(elsewhere.join("etcd").is_file(), "the target of a replaced link is unchanged");
         fs::remove_dir_all(&root).unwrap();
     }

@@ -1,4 +1,5 @@
-//! The sandbox clusters of `bench` and `package --test`. They have their own state folder, so that the user's sandboxes stay as they are.
+//! The sandbox clusters of `bench` and `package --test`. They have their own state directory, so that the user's
+//! sandboxes stay as they are.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ impl<'a> TaskCluster<'a> {
         Ok(cluster)
     }
 
-    /// Returns a plain command of `etcdsh`, with one JSON line per row.
+    /// Returns a CLI command of `etcdsh`, with one JSON line per row.
     pub(crate) fn cli_command(&self, words: &[&str]) -> Command {
         self.runner.etcdsh_command(["--profile", NAME].iter().chain(words).chain(&["--output", "jsonl"]))
     }
@@ -103,11 +104,11 @@ fn stop_cluster(runner: &ProgramRunner) -> Result<()> {
     process::read_output(&mut runner.etcdsh_command(["eval", &script])).map(drop)
 }
 
-/// Builds the program that writes the keys, from the Go module of etcd 3.6.
+/// Builds the tool that writes the keys, from the Go module of etcd 3.6.
 pub(crate) fn build_key_writer(settings: &TaskSettings, home: &Path) -> Result<PathBuf> {
     let go = settings
         .find_on_path("go")
-        .ok_or_else(|| Error::new("Go is not on PATH; it is needed to build the program that writes keys"))?;
+        .ok_or_else(|| Error::new("Go is not on PATH; it is needed to build the tool that writes keys"))?;
     fs::create_dir_all(home).map_err(Error::io_error("create", home))?;
     let loader = home.join("load");
     let mut build = Command::new(go);

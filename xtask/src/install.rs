@@ -1,5 +1,5 @@
-//! `cargo xtask install`: both programs from one build. Two runs of `cargo install` choose different features for shared
-//! dependencies, and so compile those and core twice.
+//! `cargo xtask install`: both binaries from one build. Two runs of `cargo install` choose different features for
+//! shared dependencies, and so compile those and core twice.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,11 @@ use crate::process;
 use crate::settings::TaskSettings;
 use crate::workspace::{BuildProfile, build_programs, cargo_command};
 
-/// Builds the programs and puts them into `bin` below `root`, by default where `cargo install` puts them.
+/// Builds the binaries and puts them into `bin` below `root`, by default where `cargo install` puts them.
 pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> {
     let root = root.or_else(|| settings.install_root.clone());
-    let root = root.ok_or_else(|| Error::new("HOME is not set; name a folder with --root"))?;
-    // Before the build, so that a folder without rights is found at once.
+    let root = root.ok_or_else(|| Error::new("HOME is not set; pass a directory with --root"))?;
+    // Created before the build, so that missing permissions are reported immediately.
     let bin = root.join("bin");
     fs::create_dir_all(&bin).map_err(Error::io_error("create", &bin))?;
     let programs = build_programs(settings, BuildProfile::Release)?;
@@ -29,14 +29,14 @@ pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> 
     Ok(())
 }
 
-/// Copies a program and enters it in cargo's list, so that `cargo install` replaces it and `cargo uninstall` removes it.
+/// Copies a binary and registers it with cargo, so that `cargo install` replaces it and `cargo uninstall` removes it.
 fn install_program(root: &Path, name: &str, program: &Path, package: &str) -> Result<()> {
-    // A program that runs cannot be written to, but another file can take its name.
+    // A running binary cannot be overwritten, but another file can be renamed over it.
     let (part, installed) = (root.join(format!("bin/.{name}.part")), root.join("bin").join(name));
     fs::copy(program, &part).map_err(Error::io_error("write", &part))?;
     fs::rename(&part, &installed).map_err(Error::io_error("replace", &installed))?;
 
-    let (source, version) = package.rsplit_once('#').ok_or_else(|| Error::new(format!("no package ID: {package}")))?;
+    let (source, version) = package.rsplit_once('#').ok_or_else(|| Error::new(format!("invalid package ID: {package}")))?;
     let version = version.rsplit('@').next().unwrap_or(version);
     let list = root.join(".crates.toml");
     let entries = match fs::read_to_string(&list) {

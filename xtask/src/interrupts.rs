@@ -1,4 +1,5 @@
-//! Ctrl-C while a cluster runs. The started program gets the signal too and ends; then this program stops the cluster.
+//! Handles Ctrl-C while a cluster runs. The child process receives the signal too and exits; then xtask stops the
+//! cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,12 +8,12 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::error::{Error, Result};
 
-/// The last signal that asked this program to end.
+/// The last signal that asked xtask to exit.
 #[derive(Debug, Clone)]
 pub(crate) struct ReceivedSignal(Arc<AtomicUsize>);
 
 impl ReceivedSignal {
-    /// From now on, records SIGHUP, SIGINT and SIGTERM instead of ending the program.
+    /// From now on, records SIGHUP, SIGINT and SIGTERM instead of exiting.
     pub(crate) fn record_signals() -> Result<Self> {
         let last = Arc::new(AtomicUsize::new(0));
         for signal in [SIGHUP, SIGINT, SIGTERM] {

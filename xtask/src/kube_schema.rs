@@ -25,7 +25,7 @@ pub(crate) fn run(settings: &TaskSettings, release: &str) -> Result<()> {
         .parse()
         .ok()
         .filter(|version: &ProgramVersion| version.major == 1)
-        .ok_or_else(|| Error::usage_error(&format!("`{release}` is no Kubernetes release such as 1.37.3")))?;
+        .ok_or_else(|| Error::usage_error(&format!("`{release}` is not a Kubernetes release such as 1.37.3")))?;
     let generated = SchemaTable { release: Some(version), ..SchemaTable::parse(&generate_table(settings, version)?)? };
     let path = settings.root.join(TABLE_PATH);
     let known = SchemaTable::parse(&fs::read_to_string(&path).map_err(Error::io_error("read", &path))?)?;
@@ -42,7 +42,7 @@ pub(crate) fn run(settings: &TaskSettings, release: &str) -> Result<()> {
 /// Runs the generator with the Go types of a release.
 fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<String> {
     let go =
-        settings.find_on_path("go").ok_or_else(|| Error::new("Go is not on PATH; it reads the types of Kubernetes"))?;
+        settings.find_on_path("go").ok_or_else(|| Error::new("Go is not on PATH; it is needed to read the Kubernetes types"))?;
     let cache = LockedCache::open(&settings.cache)?;
     let directory = cache.create_staging_dir("kube-schema")?;
     let (source, copy, module) =

@@ -29,7 +29,7 @@ cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and pu
 cargo xtask package [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
                                      with --test, install, use and remove each in Debian 11, which needs root;
-                                     with --quick, compress little; with --programs, pack those in DIR and build nothing
+                                     with --quick, use fast compression; with --programs, package the binaries in DIR without building
 cargo xtask setup [--for try|test]   install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
@@ -40,8 +40,8 @@ cargo xtask bench [--quick] [--check]
 cargo xtask kube-schema VERSION      add a Kubernetes release, such as 1.37.3, to the schema with which objects are decoded
 
 environment:
-  ETCDSH_CACHE      cache folder; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
-  ETCDSH_ETCD_DIR   folders with etcd, etcdctl and etcdutl, or with one such folder per version; separated by colons
+  ETCDSH_CACHE      cache directory; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
+  ETCDSH_ETCD_DIR   directories with etcd, etcdctl and etcdutl, or with one such directory per version; separated by colons
   CI=true           fail if an etcd version cannot be installed";
 
 fn main() -> ExitCode {

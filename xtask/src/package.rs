@@ -1,4 +1,4 @@
-//! `cargo xtask package`: both programs from one build, as an archive, a .deb, an .rpm, a wheel and an image.
+//! `cargo xtask package`: both binaries from one build, as an archive, a .deb, an .rpm, a wheel and an image.
 
 mod contents;
 mod files;
@@ -29,7 +29,7 @@ const CHECKSUMS: &str = "SHA256SUMS";
 /// The time of all files outside a git checkout: 1980, the first year of a zip file.
 const FALLBACK_TIME: u64 = 315_532_800;
 
-/// The names of a processor.
+/// The names of a CPU architecture.
 #[derive(Debug, Clone, Copy)]
 struct CpuNames {
     /// For Rust, rpm and pip.
@@ -51,18 +51,18 @@ struct PackageJob<'a> {
     settings: &'a TaskSettings,
     tools: PackagingTools,
     cpu: CpuNames,
-    /// The oldest glibc with which the programs start.
+    /// The oldest glibc with which the binaries start.
     glibc: ProgramVersion,
     files: Vec<PackedFile>,
     /// The time of every file, so that the same input gives the same bytes.
     time: u64,
-    /// Compress little, for packages that are only checked.
+    /// Use fast compression, for packages that are only checked.
     is_quick: bool,
     output: PathBuf,
     scratch: PathBuf,
 }
 
-/// Builds the programs, packs them, and checks the packages.
+/// Builds the binaries, packs them, and checks the packages.
 pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     let (mut is_test, mut is_quick, mut directory) = (false, false, None);
     let mut options = options.iter();
@@ -71,12 +71,12 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
             "--test" => is_test = true,
             "--quick" => is_quick = true,
             "--programs" => {
-                directory = Some(options.next().ok_or_else(|| Error::usage_error("--programs needs a folder"))?)
+                directory = Some(options.next().ok_or_else(|| Error::usage_error("--programs requires a directory"))?)
             }
             _ => return Err(Error::usage_error(&format!("unknown option `{option}`; see `cargo xtask help`"))),
         }
     }
-    // All that can be missing is found before the long build.
+    // Check all prerequisites before the long build.
     let cpu = find_cpu()?;
     let tools = packagers::prepare(settings)?;
     let old_system = is_test.then(|| trial::prepare(settings)).transpose()?;
@@ -93,7 +93,7 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Packs the programs that the tests built, checks the contents of the packages, and deletes them.
+/// Packs the binaries that the tests built, checks the contents of the packages, and deletes them.
 pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
     if packagers::report_unavailable(settings) {
         return Ok(());
@@ -123,7 +123,7 @@ fn make_packages<'a>(
         format.write_package(&job)?;
         contents::check_package(&job, format)?;
         let (name, size) = (format.name_file(&job), read_size(&job.locate_package(format))?.div_ceil(1_000_000));
-        print_progress(format.word(), &format!("{name}: {size} MB, made and checked in {}", format_elapsed(started)));
+        print_progress(format.word(), &format!("{name}: {size} MB, built and checked in {}", format_elapsed(started)));
     }
     let names = PackageFormat::ALL.map(|format| format.name_file(&job));
     let sums = process::read_output(Command::new("sha256sum").args(names).current_dir(&job.output))?;
@@ -136,7 +136,7 @@ impl PackageJob<'_> {
         self.output.join(format.name_file(self))
     }
 
-    /// Returns an empty folder for intermediate files.
+    /// Returns an empty directory for intermediate files.
     fn create_scratch_dir(&self, name: &str) -> Result<PathBuf> {
         let directory = self.scratch.join(name);
         remove_if_exists(&directory)?;
@@ -168,13 +168,13 @@ fn create_dir(directory: &Path) -> Result<()> {
     fs::create_dir_all(directory).map_err(Error::io_error("create", directory))
 }
 
-/// Writes a file, and creates the folders above it.
+/// Writes a file, and creates its parent directories.
 fn write_file(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     path.parent().map_or(Ok(()), create_dir)?;
     fs::write(path, content).map_err(Error::io_error("write", path))
 }
 
-/// Copies a file, and creates the folders above it.
+/// Copies a file, and creates its parent directories.
 fn copy_file(source: &Path, path: &Path) -> Result<()> {
     path.parent().map_or(Ok(()), create_dir)?;
     fs::copy(source, path).map(drop).map_err(Error::io_error("copy", source))

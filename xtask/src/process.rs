@@ -1,4 +1,4 @@
-//! Runs other programs. They stay in this program's process group, so that Ctrl-C reaches them too.
+//! Runs child processes. They stay in the process group of xtask, so that Ctrl-C reaches them too.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus};
 use crate::error::{Error, Result};
 use crate::version::ProgramVersion;
 
-/// Runs a program and waits until it ends. It inherits stdout and stderr.
+/// Runs a program and waits until it exits. It inherits stdout and stderr.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.status().map_err(|error| start_error(command, &error))?;
     check_status(command, status)
@@ -19,7 +19,7 @@ pub(crate) fn check_status(command: &Command, status: ExitStatus) -> Result<()> 
     if status.success() {
         return Ok(());
     }
-    Err(Error { message: format!("`{}` ended with {status}", command_line(command)), code: exit_code(status) })
+    Err(Error { message: format!("`{}` failed with {status}", command_line(command)), code: exit_code(status) })
 }
 
 /// Runs a program and returns its stdout. If it fails, the error has the last line of its stderr.
@@ -32,7 +32,7 @@ pub(crate) fn read_output(command: &mut Command) -> Result<String> {
     let reason = stderr.lines().rfind(|line| !line.trim().is_empty());
     Err(Error {
         message: format!(
-            "`{}` ended with {}: {}",
+            "`{}` failed with {}: {}",
             command_line(command),
             output.status,
             reason.unwrap_or("no message on stderr")
@@ -44,7 +44,7 @@ pub(crate) fn read_output(command: &mut Command) -> Result<String> {
 /// Returns the version that a program prints for `--version`.
 pub(crate) fn read_version(program: &Path) -> Result<ProgramVersion> {
     let text = read_output(Command::new(program).arg("--version"))?;
-    ProgramVersion::find_in(&text).ok_or_else(|| Error::new(format!("{} prints no version", program.display())))
+    ProgramVersion::find_in(&text).ok_or_else(|| Error::new(format!("{} did not print a version", program.display())))
 }
 
 /// Returns the command line for a message. It is not quoted for a shell.

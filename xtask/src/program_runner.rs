@@ -1,5 +1,5 @@
-//! Runs the built programs, etcdsh and the nu plugin, without the user's own cluster settings. Otherwise, a tour could break
-//! a member of a real cluster whose endpoints are exported.
+//! Runs the built binaries, etcdsh and the nu plugin, without the user's own cluster settings. Otherwise, a tour could
+//! break a member of a real cluster whose endpoints are exported.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -11,7 +11,7 @@ use crate::settings::TaskSettings;
 use crate::setup;
 use crate::workspace::BuiltPrograms;
 
-/// The built programs, and the environment to run them in.
+/// The built binaries, and the environment to run them in.
 #[derive(Debug)]
 pub(crate) struct ProgramRunner {
     nu: PathBuf,
@@ -21,7 +21,7 @@ pub(crate) struct ProgramRunner {
 }
 
 impl ProgramRunner {
-    /// Creates a runner. Configuration, nu plugins and nu history are in `home`, not in the user's folders.
+    /// Creates a runner. Configuration, nu plugins and nu history are in `home`, not in the user's directories.
     pub(crate) fn new(settings: &TaskSettings, programs: BuiltPrograms, home: &Path) -> Result<Self> {
         let join =
             |directories: Vec<PathBuf>| env::join_paths(directories).map_err(|error| Error::new(error.to_string()));

@@ -14,13 +14,13 @@ pub(crate) struct TaskSettings {
     pub(crate) root: PathBuf,
     /// The cargo that runs this task, so that every stage uses the same toolchain.
     pub(crate) cargo: PathBuf,
-    /// The cache folder, as an absolute path.
+    /// The cache directory, as an absolute path.
     pub(crate) cache: PathBuf,
-    /// The folder in whose `bin` cargo installs programs.
+    /// The directory in whose `bin` cargo installs programs.
     pub(crate) install_root: Option<PathBuf>,
-    /// The folders of `PATH`.
+    /// The directories of `PATH`.
     pub(crate) path: Vec<PathBuf>,
-    /// The folders of `ETCDSH_ETCD_DIR`, as absolute paths.
+    /// The directories of `ETCDSH_ETCD_DIR`, as absolute paths.
     pub(crate) etcd_dirs: Vec<PathBuf>,
     /// The names of the set variables that select a cluster.
     pub(crate) cluster_variables: Vec<OsString>,
@@ -38,7 +38,7 @@ impl TaskSettings {
             .and_then(|directory| Some(Path::new(&directory).parent()?.to_owned()))
             .ok_or_else(|| Error::new("run `cargo xtask` in the work tree"))?;
         let cache = find_cache_path(set("ETCDSH_CACHE"), set("XDG_CACHE_HOME"), set("HOME"))
-            .ok_or_else(|| Error::new("HOME is not set; set ETCDSH_CACHE to a folder"))?;
+            .ok_or_else(|| Error::new("HOME is not set; set ETCDSH_CACHE to a directory"))?;
         Ok(Self {
             root,
             cargo: set("CARGO").map_or_else(|| "cargo".into(), PathBuf::from),
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn search_returns_first_executable_file() {
         let base = env::temp_dir().join(format!("xtask-search-{}", std::process::id()));
-        let directories: Vec<_> = ["folder", "plain", "good", "later"].map(|name| base.join(name)).into();
+        let directories: Vec<_> = ["directory", "not-executable", "good", "later"].map(|name| base.join(name)).into();
         for directory in &directories {
             fs::create_dir_all(directory).unwrap();
         }

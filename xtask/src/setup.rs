@@ -19,7 +19,8 @@ use crate::settings::TaskSettings;
 pub(crate) enum SetupScope {
     /// Nushell and any one etcd.
     Try,
-    /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the system of the test machines.
+    /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
+    /// file system of the test hosts.
     Test,
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     Ok(())
 }
 
-/// Downloads in a second thread, while Go keeps the processors busy.
+/// Downloads in a second thread, while Go keeps the CPUs busy.
 fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Vec<Result<()>> {
     std::thread::scope(|scope| {
         let downloads = scope.spawn(|| {

@@ -11,9 +11,10 @@ use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed};
 use crate::workspace::cargo_command;
 
-/// Arguments of cargo for each stage. All is built before the tests: lints take less time, and the tests start the programs. A build of the
-/// programs alone would build dependencies again with other features. `it` needs etcd, so cargo builds and runs it by its name only. Its tests
-/// that write constantly and measure the time run last, one by one.
+/// Arguments of cargo for each stage. Everything is built before the tests, because lints fail faster and the tests
+/// start the binaries. Building the binaries alone would rebuild dependencies with other features. The test target `it`
+/// needs etcd, so cargo builds and runs it only when it is named. Its tests that write continuously and measure time
+/// run last, one at a time.
 const STAGES: [&[&str]; 6] = [
     &["fmt", "--all", "--check"],
     &["build", "--workspace", "--all-targets"],
@@ -39,7 +40,7 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
     setup::run(settings, SetupScope::Test)?;
     for stage in STAGES {
         let is_under_load = stage.ends_with(&[UNDER_LOAD]);
-        // Arguments choose tests themselves.
+        // If the user passed arguments, they select the tests.
         if is_under_load && !args.is_empty() {
             continue;
         }
@@ -70,7 +71,7 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
             package::check_with_debug_programs(settings)?;
         }
     }
-    eprintln!("\nall passed in {}", format_elapsed(started));
+    eprintln!("\nall checks passed in {}", format_elapsed(started));
     // Repeats the message of the setup, because it has scrolled away.
     setup::etcd::report_unavailable(settings);
     setup::machines::report_unavailable(settings);

@@ -39,7 +39,7 @@ const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = 
 /// Installs what is missing, runs the tour and, on a terminal, opens a shell.
 pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
     setup::run(settings, SetupScope::Try)?;
-    print_progress("build", "building the workspace; the first build takes some minutes");
+    print_progress("build", "building the workspace; the first build takes a few minutes");
     let programs = workspace::build_programs(settings, BuildProfile::Debug)?;
     let home = settings.cache.join("try");
     fs::create_dir_all(&home).map_err(Error::io_error("create", &home))?;
@@ -96,7 +96,7 @@ impl SandboxTour {
     /// Starts the sandbox, runs the tour and stops the sandbox. Only a failed tour keeps its files.
     fn run_on_new_sandbox(&self, terminal: bool) -> Result<()> {
         let interrupts = ReceivedSignal::record_signals()?;
-        println!("\n# Start three members on this machine: real etcd processes with TLS.\n> {START}");
+        println!("\n# Start three members on this host: real etcd processes with TLS.\n> {START}");
         self.run_nu(START)?;
         let toured = process::run(self.runner.nu_command([&self.script]).current_dir(&self.home));
         if let Err(error) = interrupts.check_not_interrupted().and(toured) {
@@ -116,8 +116,8 @@ impl SandboxTour {
     fn keep_after_failure(&self, error: Error) -> Error {
         let logs = process::read_output(&mut self.runner.nu_command(["-c", "etcd sandbox list | get log | to text"]));
         let stopped = match self.run_nu("etcd sandbox stop --keep | ignore") {
-            Ok(()) => "its members are stopped; remove it with `etcd sandbox stop`",
-            Err(_) => "its members may still run; stop and remove it with `etcd sandbox stop`",
+            Ok(()) => "its members are stopped; remove the sandbox with `etcd sandbox stop`",
+            Err(_) => "its members may still be running; stop and remove the sandbox with `etcd sandbox stop`",
         };
         let logs = logs.unwrap_or_else(|error| error.message);
         let message =

@@ -7,8 +7,8 @@ use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
 
-/// `--workspace`, because a build of single packages would build dependencies again with other features. Only these programs,
-/// because each test program takes minutes to build with all optimizations.
+/// `--workspace`, because a build of single packages would build dependencies again with other features. Only these
+/// binaries, because each test binary takes minutes to build with all optimizations.
 pub(crate) const PROGRAM_ARGS: [&str; 6] = ["--workspace", "--locked", "--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
 
 /// The cargo profile of a build.
@@ -20,23 +20,23 @@ pub(crate) enum BuildProfile {
     Release,
 }
 
-/// The built programs of the workspace.
+/// The built binaries of the workspace.
 #[derive(Debug)]
 pub(crate) struct BuiltPrograms {
     pub(crate) directory: PathBuf,
-    /// The Rhai shell.
+    /// The CLI and the Rhai shell.
     pub(crate) etcdsh: PathBuf,
     /// The Nushell plugin.
     pub(crate) plugin: PathBuf,
 }
 
 impl BuiltPrograms {
-    /// Fails unless both programs are in the folder.
+    /// Fails unless both binaries are in the directory.
     pub(crate) fn find_in(directory: &Path) -> Result<Self> {
         let directory = std::path::absolute(directory).map_err(Error::io_error("resolve", directory))?;
         let find = |name| {
             let program = directory.join(name);
-            let missing = || Error::new(format!("there is no program {}", program.display()));
+            let missing = || Error::new(format!("the binary {} does not exist", program.display()));
             if program.is_file() { Ok(program) } else { Err(missing()) }
         };
         Ok(Self { etcdsh: find("etcdsh")?, plugin: find("nu_plugin_etcd")?, directory })
@@ -50,7 +50,7 @@ pub(crate) fn cargo_command(settings: &TaskSettings, args: &[&str]) -> Command {
     cargo
 }
 
-/// Builds the programs, and shows cargo's progress.
+/// Builds the binaries, and shows cargo's progress.
 pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Result<BuiltPrograms> {
     let (profile, name) = match build {
         BuildProfile::Debug => ("dev", "debug"),
@@ -60,9 +60,9 @@ pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Re
     BuiltPrograms::find_in(&find_target_dir()?.join(name))
 }
 
-/// Returns cargo's target folder. Cargo built this program too, so it is in there.
+/// Returns cargo's target directory, which also contains the xtask binary.
 pub(crate) fn find_target_dir() -> Result<PathBuf> {
     let own = std::env::current_exe()
-        .map_err(|error| Error::new(format!("cannot find the path of this program: {error}")))?;
-    own.ancestors().nth(2).map(Path::to_owned).ok_or_else(|| Error::new("this program is not in a target folder"))
+        .map_err(|error| Error::new(format!("cannot find the path of the xtask binary: {error}")))?;
+    own.ancestors().nth(2).map(Path::to_owned).ok_or_else(|| Error::new("the xtask binary is not in a target directory"))
 }

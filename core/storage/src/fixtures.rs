@@ -1,4 +1,4 @@
-//! Small files of each kind, for the tests of this crate and of those above it.
+//! Small sample files for the tests of this crate and of the crates that depend on it.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "only tests use this")]
 #![expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the numbers of tests are small")]
@@ -14,7 +14,7 @@ use crate::format::view::StoredKey;
 use crate::format::wal::WalWriter;
 use crate::restore::{KeptAlarms, RestoreSpec};
 
-/// A database file in its own temporary folder.
+/// A database file in its own temporary directory.
 pub struct TempDatabase {
     _dir: tempfile::TempDir,
     pub path: PathBuf,
@@ -217,7 +217,7 @@ pub fn protobuf_value(api_version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
     [crate::kube::stored_value::PROTOBUF_PREFIX, &envelope.into_bytes()].concat()
 }
 
-/// A change of a key. The version 0 is a deletion.
+/// A put or a deletion of a key. Version 0 marks a deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelChange {
     pub rev: MvccRevision,
@@ -249,26 +249,26 @@ pub struct ModelStore {
 
 impl ModelStore {
     /// Creates a history of some transactions on some keys with three prefixes.
-    pub fn random(dice: &mut NumberGenerator, keys: usize, transactions: usize) -> Self {
+    pub fn random(rng: &mut NumberGenerator, keys: usize, transactions: usize) -> Self {
         let mut model = ModelStore { leases: (1..=5).collect(), ..ModelStore::default() };
-        model.add_transactions(dice, keys, transactions);
+        model.add_transactions(rng, keys, transactions);
         model
     }
 
     /// Adds further transactions.
-    pub fn add_transactions(&mut self, dice: &mut NumberGenerator, keys: usize, transactions: usize) {
+    pub fn add_transactions(&mut self, rng: &mut NumberGenerator, keys: usize, transactions: usize) {
         for _ in 0..transactions {
             let main = self.newest_revision() + 1;
-            let mut changed: Vec<usize> = (0..=dice.next_below(3)).map(|_| dice.next_below(keys)).collect();
+            let mut changed: Vec<usize> = (0..=rng.next_below(3)).map(|_| rng.next_below(keys)).collect();
             changed.sort_unstable();
             changed.dedup();
             let mut sub = 0;
             for number in changed {
                 let directory = ["a", "b/c", "/d/e"][number % 3];
                 let key = format!("{directory}/{:03}", number * 7 % 1000);
-                let value = vec![b'v'; if dice.next_below(50) == 0 { 3000 } else { dice.next_below(20) }];
-                let lease = if dice.next_below(4) == 0 { (dice.next_below(7) + 1).try_into().unwrap() } else { 0 };
-                let is_put = dice.next_below(4) > 0;
+                let value = vec![b'v'; if rng.next_below(50) == 0 { 3000 } else { rng.next_below(20) }];
+                let lease = if rng.next_below(4) == 0 { (rng.next_below(7) + 1).try_into().unwrap() } else { 0 };
+                let is_put = rng.next_below(4) > 0;
                 if self.change_key(MvccRevision { main, sub }, key.as_bytes(), is_put.then_some(value), lease) {
                     sub += 1;
                 }
@@ -329,15 +329,15 @@ impl ModelStore {
     }
 }
 
-/// Changes random bytes of a file again and again, and runs `look` each time, which must not panic.
-pub fn for_each_corrupt_copy(bytes: &[u8], seed: u64, mut look: impl FnMut(&crate::format::bolt::BoltFile)) {
+/// Repeatedly corrupts random bytes of a file, and runs `inspect` on each result. `inspect` must not panic.
+pub fn for_each_corrupt_copy(bytes: &[u8], seed: u64, mut inspect: impl FnMut(&crate::format::bolt::BoltFile)) {
     let file = write_temp_database(bytes);
-    let mut dice = NumberGenerator::new(seed);
+    let mut rng = NumberGenerator::new(seed);
     for _ in 0..250 {
-        let mut any = || (dice.next_below(bytes.len()), dice.next_below(256).to_le_bytes()[0]);
+        let mut any = || (rng.next_below(bytes.len()), rng.next_below(256).to_le_bytes()[0]);
         let before = file.replace_bytes(&[any(), any(), any()]);
         if let Ok(image) = crate::format::bolt::BoltFile::open(&file.path) {
-            look(&image);
+            inspect(&image);
         }
         file.replace_bytes(&before);
     }

@@ -1,5 +1,5 @@
-//! etcd's files, without async code and without the network: [`mod@format`] reads and writes them, [`restore`] makes a data dir of a
-//! snapshot, and [`kube`] reads what Kubernetes stores in them.
+//! etcd's files, without async code and without the network: [`mod@format`] reads and writes them, [`restore`] creates
+//! a data directory from a snapshot, and [`kube`] reads what Kubernetes stores in them.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 

@@ -95,9 +95,9 @@ impl BenchRun<'_> {
             );
             self.interrupts.check_not_interrupted()?;
         }
-        for place in [&made, &copy] {
-            let removed = if place.is_dir() { fs::remove_dir_all(place) } else { fs::remove_file(place) };
-            removed.map_err(Error::io_error("remove", place))?;
+        for output in [&made, &copy] {
+            let removed = if output.is_dir() { fs::remove_dir_all(output) } else { fs::remove_file(output) };
+            removed.map_err(Error::io_error("remove", output))?;
         }
         let (ours, theirs) = (peak_memory(eval(&restore))?, {
             fs::remove_dir_all(&made).map_err(Error::io_error("remove", &made))?;

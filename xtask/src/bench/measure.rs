@@ -71,11 +71,11 @@ pub(super) fn time_to_first_output(runs: usize, mut command: Command) -> Result<
         let mut child = start_without_stdin(command.stdout(Stdio::piped()))?;
         let read = child.stdout.take().map(|mut out| out.read_exact(&mut [0]));
         let took = started.elapsed();
-        // The command may have ended already.
+        // The command may have exited already.
         let _ = child.kill().and_then(|()| child.wait());
         match read {
             Some(Ok(())) => Ok(took),
-            _ => Err(Error::new(format!("`{}` wrote nothing", process::command_line(command)))),
+            _ => Err(Error::new(format!("`{}` produced no output", process::command_line(command)))),
         }
     };
     let times = (0..runs).map(|_| once(&mut command)).collect::<Result<Vec<_>>>()?;

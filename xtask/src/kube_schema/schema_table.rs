@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::version::ProgramVersion;
 
 /// Kinds of fields that are not types of the table.
-const PLAIN_KINDS: [&str; 10] = ["", "string", "bool", "int", "bytes", "time", "micro", "quantity", "intstr", "raw"];
+const SCALAR_KINDS: [&str; 10] = ["", "string", "bool", "int", "bytes", "time", "micro", "quantity", "intstr", "raw"];
 
 /// Kinds, and the fields of their types.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) struct TableField {
     name: String,
     /// Signs for lists and maps before the kind.
     shape: String,
-    /// Plain kind, or the name of a type.
+    /// Scalar kind, or the name of a type.
     kind: String,
 }
 
@@ -55,7 +55,7 @@ impl SchemaTable {
         Ok(table)
     }
 
-    /// Adds what only an older table has. Of a field number, the meaning in this table counts.
+    /// Adds what only an older table has. If both tables use a field number, this table takes precedence.
     pub(crate) fn merge_older(&self, older: &SchemaTable) -> SchemaTable {
         let merged = SchemaTable { release: self.release, ..SchemaTable::default() };
         let mut merge = TableMerge { newer: self, older, merged };
@@ -119,7 +119,7 @@ impl SchemaTable {
     }
 }
 
-/// Types with the same place in both tables are merged. Their names may differ, because equal types were joined.
+/// Types with the same position in both tables are merged. Their names may differ, because equal types were joined.
 struct TableMerge<'t> {
     newer: &'t SchemaTable,
     older: &'t SchemaTable,
@@ -134,7 +134,7 @@ impl TableMerge<'_> {
             newer.or_else(|| older.filter(|name| self.newer.types.contains_key(*name))),
             older.or_else(|| newer.filter(|name| self.older.types.contains_key(*name))),
         );
-        // A type of one table can have the place of several types of the other.
+        // A type of one table can correspond to several types of the other.
         let name = match (newer, older) {
             (Some(newer), Some(older)) if newer != older => format!("{newer}+{older}"),
             (Some(newer), Some(_)) => newer.to_owned(),
@@ -152,7 +152,7 @@ impl TableMerge<'_> {
         let mut fields = Vec::new();
         for field in new_fields {
             let same = old_fields.iter().find(|old| old.number == field.number && old.shape == field.shape);
-            let old_type = same.map(|old| old.kind.as_str()).filter(|kind| !PLAIN_KINDS.contains(kind));
+            let old_type = same.map(|old| old.kind.as_str()).filter(|kind| !SCALAR_KINDS.contains(kind));
             fields.push(self.merge_field(field, Some(&field.kind), old_type));
         }
         let (numbers, names): (BTreeSet<_>, BTreeSet<_>) =
@@ -173,7 +173,7 @@ impl TableMerge<'_> {
 
     fn merge_field(&mut self, field: &TableField, newer: Option<&str>, older: Option<&str>) -> TableField {
         let mut field = field.clone();
-        if !PLAIN_KINDS.contains(&field.kind.as_str())
+        if !SCALAR_KINDS.contains(&field.kind.as_str())
             && let Some(merged) = self.merge_types((newer, older))
         {
             field.kind = merged;

@@ -1,4 +1,4 @@
-//! Checks the contents of packages. Each is unpacked by a tool of its format, which needs no rights.
+//! Checks the contents of packages. Each is unpacked by a tool of its format, which needs no privileges.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -27,7 +27,7 @@ const EXPECTED: [(&str, &str); 12] = [
     (UNIT_DIR, ".timer"),
 ];
 
-/// Checks that the list has every kind of file, and that the program accepts the packed configuration.
+/// Checks that the list has every kind of file, and that the binary accepts the packed configuration.
 pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
     for (start, end) in EXPECTED {
         if !job.files.iter().any(|file| file.path.starts_with(start) && file.path.ends_with(end)) {
@@ -43,7 +43,7 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
     };
     let config = job.fill_template("config.toml")?;
     if show_profile(&config)? != show_profile("")? {
-        return Err(Error::new("packaging/config.toml must set nothing: all its lines are comments"));
+        return Err(Error::new("packaging/config.toml must not set anything: all of its lines must be comments"));
     }
     check_has("the profile of packaging/config.toml", &show_profile(&uncomment_settings(&config))?, &["10.0.0.1:2379"])
 }
@@ -59,20 +59,20 @@ pub(super) fn check_package(job: &PackageJob<'_>, format: PackageFormat) -> Resu
     let (root, name) = (unpack_package(job, format)?, format.name_file(job));
     let mut others = list_files(&root)?;
     for file in &job.files {
-        let place = format.place_file(&file.path);
-        let path = root.join(&place);
+        let packed_path = format.place_file(&file.path);
+        let path = root.join(&packed_path);
         let mode = path.metadata().map_err(Error::io_error("find", &path))?.permissions().mode() & 0o7777;
         if mode != if file.is_program() { 0o755 } else { 0o644 } {
-            return Err(Error::new(format!("{place} in {name} has the mode {mode:o}")));
+            return Err(Error::new(format!("{packed_path} in {name} has the mode {mode:o}")));
         }
         if read_bytes(&path)? != read_bytes(&file.source)? {
-            return Err(Error::new(format!("{place} in {name} differs from {}", file.source.display())));
+            return Err(Error::new(format!("{packed_path} in {name} differs from {}", file.source.display())));
         }
-        others.retain(|other| *other != place);
+        others.retain(|other| *other != packed_path);
     }
     others.retain(|other| !is_part_of_format(format, other));
     if !others.is_empty() {
-        return Err(Error::new(format!("{name} has files that are not on the list: {}", others.join(", "))));
+        return Err(Error::new(format!("{name} has files that are not in the file list: {}", others.join(", "))));
     }
     check_description(job, format, &root)
 }
@@ -115,7 +115,7 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
             check_has(&name, &runtime, &image::VARIABLES)?;
             check_has(&name, &runtime, &[&format!("\"uid\": {}", image::USER)])?;
             check_has(&name, &read_text(&root.join(image::CA_FILE))?, &["-----END CERTIFICATE-----\n-----BEGIN"])?;
-            // The image's own loader and libraries start the program.
+            // The image's own loader and libraries start the binary.
             let mut start = Command::new(root.join(job.cpu.loader));
             start.arg("--list").arg(root.join("usr/bin/etcdsh"));
             start.env("LD_LIBRARY_PATH", root.join(format!("lib/{}-linux-gnu", job.cpu.linux)));
@@ -129,7 +129,7 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
     }
 }
 
-/// Unpacks a package, and returns the folder with its files.
+/// Unpacks a package, and returns the directory with its files.
 pub(super) fn unpack_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<PathBuf> {
     let (package, directory) = (job.locate_package(format), job.create_scratch_dir("unpacked")?);
     let extract = |archive: &Path, directory: &Path| {

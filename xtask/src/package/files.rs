@@ -15,7 +15,7 @@ pub(super) const CONFIG_FILE: &str = "etc/etcdsh/config.toml";
 pub(super) const UNIT_DIR: &str = "usr/lib/systemd/system";
 pub(super) const ZSH_DIR: &str = "usr/share/zsh/site-functions";
 
-/// Files and folders of the checkout, and their paths in a system.
+/// Files and directories of the checkout, and their paths in a system.
 const FROM_CHECKOUT: [(&str, &str); 9] = [
     ("packaging/config.toml", CONFIG_FILE),
     ("packaging/systemd", UNIT_DIR),
@@ -50,7 +50,7 @@ impl PackedFile {
     }
 }
 
-/// Lists all files. Those that the program writes are put into `generated`.
+/// Lists all files. Those that the binary writes are put into `generated`.
 pub(super) fn collect_files(
     checkout: &Path,
     programs: &BuiltPrograms,
@@ -89,7 +89,7 @@ pub(super) fn collect_files(
     Ok(files)
 }
 
-/// Lists the paths below a folder, sorted. A folder's path ends with a slash. Links are not followed.
+/// Lists the paths below a directory, sorted. A directory's path ends with a slash. Links are not followed.
 pub(super) fn list_tree(directory: &Path) -> Result<Vec<String>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory).map_err(Error::io_error("read", directory))? {
@@ -106,12 +106,12 @@ pub(super) fn list_tree(directory: &Path) -> Result<Vec<String>> {
     Ok(paths)
 }
 
-/// Lists the paths below a folder, except those of folders.
+/// Lists the paths below a directory, except those of directories.
 pub(super) fn list_files(directory: &Path) -> Result<Vec<String>> {
     Ok(list_tree(directory)?.into_iter().filter(|path| !path.ends_with('/')).collect())
 }
 
-/// Gives a folder and all below it one time, and modes that do not depend on the umask. Programs stay executable.
+/// Gives a directory and all below it one time, and modes that do not depend on the umask. Programs stay executable.
 pub(super) fn normalize_tree(directory: &Path, time: u64) -> Result<()> {
     for name in list_tree(directory)?.iter().map(String::as_str).chain([""]) {
         let path = directory.join(name);

@@ -1,4 +1,4 @@
-//! The kinds of packages: their names, the places of their files, and the tools that write them.
+//! The kinds of packages: their names, the paths of their files, and the tools that write them.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::cache::remove_if_exists;
 use crate::error::Result;
 use crate::process;
 
-/// Folders that other rpm packages own, some with other modes.
+/// Directories that other rpm packages own, some with other modes.
 const RPM_SYSTEM_DIRS: [&str; 10] = [
     "etc/",
     "usr/",
@@ -59,7 +59,7 @@ impl PackageFormat {
 
     /// Returns the path in this package of a file that has `path` in a system.
     pub(super) fn place_file(self, path: &str) -> String {
-        // Outside the system's own folders, the configuration and the units are examples.
+        // Outside the system's own directories, the configuration and the units are examples.
         let relocated = path.replace("etc/etcdsh/", "share/etcdsh/").replace(UNIT_DIR, "share/etcdsh/systemd");
         let relocated = relocated.trim_start_matches("usr/");
         match (self, relocated.strip_prefix("bin/")) {
@@ -108,7 +108,7 @@ pub(super) fn choose_gzip_level(job: &PackageJob<'_>) -> &'static str {
     if job.is_quick { "-1" } else { "-6" }
 }
 
-/// Packs no folders, so that tar leaves the modes and links of existing ones alone.
+/// Packs no directories, so that tar does not change the modes and links of existing ones.
 fn write_archive(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()> {
     normalize_tree(tree, job.time)?;
     let gzip = format!("--use-compress-program=gzip --no-name {}", choose_gzip_level(job));

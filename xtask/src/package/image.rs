@@ -16,7 +16,7 @@ pub(super) const VARIABLES: [&str; 3] = ["PATH=/usr/bin", "HOME=/var/lib/etcdsh"
 pub(super) const STATE_DIR: &str = "var/lib/etcdsh/";
 pub(super) const CA_FILE: &str = "etc/ssl/certs/ca-certificates.crt";
 
-/// The libraries that the programs link, and those that glibc loads to resolve names.
+/// The libraries that the binaries link, and those that glibc loads to resolve names.
 const LIBRARIES: [&str; 9] = [
     "libc.so.6",
     "libm.so.6",
@@ -73,18 +73,18 @@ fn add_system_files(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     let base = job.tools.locate_image_base();
     let library_dir = format!("lib/{}-linux-gnu", job.cpu.linux);
     let dirs = LIBRARIES.map(|name| format!("{library_dir}/{name}"));
-    for place in dirs.iter().map(String::as_str).chain([job.cpu.loader]) {
-        let path = format!("{library_dir}/{}", place.rsplit('/').next().unwrap_or(place));
+    for destination in dirs.iter().map(String::as_str).chain([job.cpu.loader]) {
+        let path = format!("{library_dir}/{}", destination.rsplit('/').next().unwrap_or(destination));
         // Newer systems have their libraries below `usr`.
         let source = if base.join(&path).exists() { base.join(path) } else { base.join("usr").join(path) };
-        copy_file(&source, &tree.join(place))?;
+        copy_file(&source, &tree.join(destination))?;
     }
     for license in ["usr/share/doc/libc6/copyright", "usr/share/doc/ca-certificates/copyright"] {
         copy_file(&base.join(license), &tree.join(license))?;
     }
-    let authorities = base.join("usr/share/ca-certificates");
-    let names = list_files(&authorities)?;
-    let certificates = names.iter().map(|name| Ok(read_text(&authorities.join(name))?.trim_end().to_owned() + "\n"));
+    let ca_dir = base.join("usr/share/ca-certificates");
+    let names = list_files(&ca_dir)?;
+    let certificates = names.iter().map(|name| Ok(read_text(&ca_dir.join(name))?.trim_end().to_owned() + "\n"));
     write_file(&tree.join(CA_FILE), certificates.collect::<Result<String>>()?)?;
     write_file(&tree.join("etc/passwd"), format!("root:x:0:0::/:\netcdsh:x:{USER}:{USER}::/var/lib/etcdsh:\n"))?;
     write_file(&tree.join("etc/group"), format!("root:x:0:\netcdsh:x:{USER}:\n"))?;

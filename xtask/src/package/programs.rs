@@ -1,4 +1,4 @@
-//! Builds the programs against an old glibc, with Zig as C compiler and linker.
+//! Builds the binaries against an old glibc, with Zig as C compiler and linker.
 
 use std::process::Command;
 
@@ -13,12 +13,12 @@ use crate::workspace::{self, BuiltPrograms, PROGRAM_ARGS};
 /// The glibc of RHEL 7, and the oldest that Rust supports.
 pub(super) const OLDEST_GLIBC: ProgramVersion = ProgramVersion::new(2, 17, 0);
 
-/// Builds both programs for release, and checks that they start with [`OLDEST_GLIBC`].
+/// Builds both binaries for release, and checks that they start with [`OLDEST_GLIBC`].
 pub(super) fn build_portable(settings: &TaskSettings, cpu: CpuNames) -> Result<BuiltPrograms> {
     let (builder, zig) = packagers::install_zig(settings)?;
     let target = format!("{}-unknown-linux-gnu", cpu.linux);
     let glibc = format!("{}.{}", OLDEST_GLIBC.major, OLDEST_GLIBC.minor);
-    print_progress("build", &format!("building both programs for glibc {glibc}"));
+    print_progress("build", &format!("building both binaries for glibc {glibc}"));
     let mut build = Command::new(builder);
     build
         .args(["zigbuild", "--target", &format!("{target}.{glibc}"), "--profile", "release"])
@@ -31,12 +31,12 @@ pub(super) fn build_portable(settings: &TaskSettings, cpu: CpuNames) -> Result<B
     let programs = BuiltPrograms::find_in(&workspace::find_target_dir()?.join(target).join("release"))?;
     let needed = read_needed_glibc(&programs)?;
     if needed > OLDEST_GLIBC {
-        return Err(Error::new(format!("the programs were built for glibc {glibc}, but need {needed}")));
+        return Err(Error::new(format!("the binaries were built for glibc {glibc}, but need {needed}")));
     }
     Ok(programs)
 }
 
-/// Returns the newest version of glibc that a symbol of the programs needs, and at least [`OLDEST_GLIBC`].
+/// Returns the newest version of glibc that a symbol of the binaries needs, and at least [`OLDEST_GLIBC`].
 pub(super) fn read_needed_glibc(programs: &BuiltPrograms) -> Result<ProgramVersion> {
     let mut headers = Command::new("objdump");
     Ok(find_newest_glibc(&process::read_output(headers.arg("-p").args([&programs.etcdsh, &programs.plugin]))?))

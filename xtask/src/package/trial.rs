@@ -36,24 +36,24 @@ mount -t proc proc "$root/proc"
 mount -o "remount,bind,$mode" "$root"
 exec "$@""#;
 
-/// Returns the old system, which is built once.
+/// Returns the root file system of Debian 11, which is built once.
 pub(super) fn prepare(settings: &TaskSettings) -> Result<PathBuf> {
     if process::read_output(Command::new("unshare").args(["--mount", "true"])).is_err() {
-        return Err(Error::new("`--test` installs the packages with chroot and mount; run it as root"));
+        return Err(Error::new("`--test` installs the packages with chroot and mount; run the task as root"));
     }
     setup::run(settings, SetupScope::Test)?;
     let cache = LockedCache::open(&settings.cache)?;
-    let place = cache.root.join("debian-11");
-    if !place.exists() {
+    let destination = cache.root.join("debian-11");
+    if !destination.exists() {
         print_progress("packages", "building Debian 11 with rpm, pip and systemd");
-        machines::build_debian(settings, &cache, "bullseye", "rpm,python3-pip,systemd", &place)?;
+        machines::build_debian(settings, &cache, "bullseye", "rpm,python3-pip,systemd", &destination)?;
     }
-    Ok(place)
+    Ok(destination)
 }
 
 pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_system: &Path) -> Result<()> {
     if job.glibc > DEBIAN_11_GLIBC {
-        return Err(Error::new(format!("the programs need glibc {}, and cannot start on Debian 11", job.glibc)));
+        return Err(Error::new(format!("the binaries need glibc {}, and cannot start on Debian 11", job.glibc)));
     }
     process::read_output(Command::new("sha256sum").args(["--check", CHECKSUMS]).current_dir(&job.output))?;
     let home = job.settings.cache.join("package-test");
@@ -68,7 +68,7 @@ pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_sy
             None => try_image(job, &cluster),
         };
         let took = took.map_err(|error| Error::new(format!("{}: {error}", format.name_file(job))))?;
-        let message = format!("{:.1} s from the file to the first `health`", took.as_secs_f64());
+        let message = format!("{:.1} s from the start of the installation to the first `health`", took.as_secs_f64());
         if took > FIRST_HEALTH {
             return Err(Error::new(format!("{}: {message}; the limit is {FIRST_HEALTH:?}", format.name_file(job))));
         }
@@ -81,7 +81,7 @@ pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_sy
 struct InstallSteps {
     install: String,
     remove: String,
-    /// The folder with `bin` and `share`.
+    /// The directory with `bin` and `share`.
     prefix: String,
 }
 
@@ -135,10 +135,10 @@ fn try_on_system(
     root.check_backup_exists().map(|()| took)
 }
 
-/// Checks the configuration and the units, and leaves a timer on for the removal.
+/// Checks the configuration and the units, and leaves a timer enabled to test the removal.
 fn try_system_files(root: &TrialRoot, format: PackageFormat, steps: &InstallSteps) -> Result<()> {
     if let Some(link) = list_tree(&root.directory.join("etc/systemd"))?.iter().find(|path| path.contains("etcdsh")) {
-        return Err(Error::new(format!("the install has turned on {link}")));
+        return Err(Error::new(format!("the installation enabled {link}")));
     }
     root.run_shell("systemctl enable etcdsh-maintain@prod.timer")?;
     let config = root.directory.join(CONFIG_FILE);
@@ -157,11 +157,11 @@ fn try_system_files(root: &TrialRoot, format: PackageFormat, steps: &InstallStep
 fn check_no_trace(before: &[String], after: &[String]) -> Result<()> {
     let is_new = |path: &&String| before.binary_search(path).is_err() && !path.starts_with("mnt/");
     let is_lost = |path: &&String| after.binary_search(path).is_err() && !path.ends_with('/');
-    // Installers leave empty folders that others share, such as `man1`.
+    // Installers leave empty directories that others share, such as `man1`.
     let is_own = |path: &&String| !path.ends_with('/') || path.contains("etcdsh");
     let changed = after.iter().filter(is_new).filter(is_own).chain(before.iter().filter(is_lost));
     let traces: Vec<_> = changed.filter(|path| !KEPT_PATHS.iter().any(|kept| path.starts_with(kept))).collect();
-    if traces.is_empty() { Ok(()) } else { Err(Error::new(format!("the removal has left or deleted {traces:?}"))) }
+    if traces.is_empty() { Ok(()) } else { Err(Error::new(format!("removing the package left behind or wrongly deleted {traces:?}"))) }
 }
 
 fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration> {
@@ -174,7 +174,7 @@ fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration
     root.check_backup_exists().map(|()| took)
 }
 
-/// A folder in which programs run as in a system of their own. It is read-only for users other than root, except `/mnt`.
+/// A directory that is used as a chroot. It is read-only for users other than root, except `/mnt`.
 struct TrialRoot {
     directory: PathBuf,
     user: u32,
@@ -211,7 +211,7 @@ impl TrialRoot {
         let output = output.map_err(|error| process::start_error(&command, &error))?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         if !output.status.success() {
-            return Err(Error::new(format!("`{}` ended with {}:\n{stdout}{stderr}", words.join(" "), output.status)));
+            return Err(Error::new(format!("`{}` failed with {}:\n{stdout}{stderr}", words.join(" "), output.status)));
         }
         Ok(stdout.into_owned())
     }
@@ -232,7 +232,7 @@ impl TrialRoot {
 
     fn check_backup_exists(&self) -> Result<()> {
         check_has(
-            "the folder of backups",
+            "the backup directory",
             &list_files(&self.directory.join("mnt/backups"))?.join("\n"),
             &[".db", ".json"],
         )
@@ -243,7 +243,7 @@ fn check_all_healthy(json: &str) -> Result<()> {
     if json.matches("\"healthy\"").count() == MEMBERS {
         return Ok(());
     }
-    Err(Error::new(format!("`health` shows no {MEMBERS} healthy members:\n{json}")))
+    Err(Error::new(format!("`health` does not show {MEMBERS} healthy members:\n{json}")))
 }
 
 #[cfg(test)]

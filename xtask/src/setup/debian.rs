@@ -9,7 +9,7 @@ use crate::process;
 use crate::settings::TaskSettings;
 use crate::version::ProgramVersion;
 
-/// Unpacks etcd and etcdctl into a folder in `stage`, and returns that folder.
+/// Unpacks etcd and etcdctl into a directory in `stage`, and returns that directory.
 pub(super) fn unpack_etcd(settings: &TaskSettings, version: ProgramVersion, stage: &Path) -> Result<PathBuf> {
     // Any Debian revision of the version will do.
     let names = ["etcd-server", "etcd-client"].map(|name| format!("{name}={version}-*"));
@@ -22,12 +22,12 @@ pub(super) fn unpack_etcd(settings: &TaskSettings, version: ProgramVersion, stag
     Ok(made)
 }
 
-/// Unpacks packages into a folder in `stage`, and returns that folder.
+/// Unpacks packages into a directory in `stage`, and returns that directory.
 pub(super) fn unpack_packages(settings: &TaskSettings, names: &[String], stage: &Path) -> Result<PathBuf> {
     unpack_chosen(settings, stage, |_| Ok(names.to_vec()))
 }
 
-/// Like [`unpack_packages`], for all that apt would add to this machine to install these packages.
+/// Like [`unpack_packages`], for all that apt would add to this host to install these packages.
 pub(super) fn unpack_missing(settings: &TaskSettings, names: &[&str], stage: &Path) -> Result<PathBuf> {
     unpack_chosen(settings, stage, |mut apt| {
         apt.args(["--simulate", "--no-install-recommends", "--no-upgrade", "install"]).args(names);
@@ -54,7 +54,7 @@ fn unpack_chosen(
         fs::create_dir(directory).map_err(Error::io_error("create", directory))?;
     }
     if download_packages(&apt, &choose, &packages, &[]).is_err() {
-        // The package lists of the machine may be empty or old. Updating them needs root, so use temporary lists.
+        // The package lists of the host may be empty or old. Updating them needs root, so use temporary lists.
         let lists = update_temporary_lists(&apt, stage)?;
         download_packages(&apt, &choose, &packages, &lists)?;
     }
@@ -92,7 +92,7 @@ fn update_temporary_lists(apt: &Path, stage: &Path) -> Result<Vec<String>> {
     let options = vec![
         format!("-oDir::State::Lists={}", state.display()),
         format!("-oDir::Cache={}", cache.display()),
-        // When run as root, apt downloads as another user by default, which cannot write to this folder.
+        // When run as root, apt downloads as another user by default, which cannot write to this directory.
         format!("-oAPT::Sandbox::User={}", user.trim()),
     ];
     process::read_output(Command::new(apt).args(&options).args(["-qq", "update"]))?;

@@ -21,7 +21,7 @@ const BUILT_MINORS: [(&str, &str); 3] = [
     ("3.7", include_str!("../../etcd/3.7/go.mod")),
 ];
 
-/// The minor version to build for `try` if the machine has no etcd.
+/// The minor version to build for `try` if the host has no etcd.
 const TRY_MINOR: &str = "3.6";
 
 /// The time until setup tries again to install a version that was unavailable.
@@ -34,14 +34,14 @@ struct EtcdRelease {
     version: ProgramVersion,
 }
 
-/// An etcd that is already on the machine.
+/// An etcd that is already on the host.
 #[derive(Debug)]
 struct ExistingEtcd {
     version: ProgramVersion,
     directory: PathBuf,
 }
 
-/// Ensures that there is one etcd: one on the machine, or else a built one.
+/// Ensures that there is one etcd: one on the host, or else a built one.
 pub(super) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
     let on_path = || {
         let program = settings.find_on_path("etcd")?;
@@ -96,55 +96,55 @@ fn build_missing(settings: &TaskSettings, cache: &LockedCache, missing: &[EtcdRe
     let go = go::find_go(settings, &versions)?;
     for EtcdRelease { minor, version } in missing {
         let started = Instant::now();
-        let piece = format!("etcd {version}");
-        print_progress(&piece, "building with Go; the first version takes two to three minutes, the others less");
+        let label = format!("etcd {version}");
+        print_progress(&label, "building with Go; the first version takes two to three minutes, the others less");
         let stage = cache.create_staging_dir("etcd")?;
         let module = settings.root.join("xtask/etcd").join(minor);
         go::build_etcd(&go, &module, *version, &stage)?;
         check_version(&stage, *version)?;
         cache.publish_entry(&stage, &cache::etcd_dir(&cache.root, *version))?;
-        print_progress(&piece, &format!("built in {}", format_elapsed(started)));
+        print_progress(&label, &format!("built in {}", format_elapsed(started)));
     }
     Ok(())
 }
 
-/// Installs the version from Debian packages. They are not available on every machine, so a failure is only reported,
+/// Installs the version from Debian packages. They are not available on every host, so a failure is only reported,
 /// except in CI, which must test the whole matrix.
 fn install_from_packages(settings: &TaskSettings, cache: &LockedCache, version: ProgramVersion) -> Result<()> {
     if is_cached(cache, version) {
         return Ok(());
     }
-    let piece = format!("etcd {version}");
-    let note = cache::unavailable_reason_path(&cache.root, version);
-    if let Some(reason) = read_recent_reason(&note).filter(|_| !settings.ci) {
-        print_progress(&piece, &format!("NOT TESTED: {}", reason.trim()));
+    let label = format!("etcd {version}");
+    let reason_file = cache::unavailable_reason_path(&cache.root, version);
+    if let Some(reason) = read_recent_reason(&reason_file).filter(|_| !settings.ci) {
+        print_progress(&label, &format!("NOT TESTED: {}", reason.trim()));
         return Ok(());
     }
     let started = Instant::now();
-    print_progress(&piece, "downloading Debian packages, about 13 MB");
+    print_progress(&label, "downloading Debian packages, about 13 MB");
     let stage = cache.create_staging_dir("etcd")?;
     let made =
         debian::unpack_etcd(settings, version, &stage).and_then(|made| check_version(&made, version).map(|()| made));
     match made {
         Ok(made) => {
             cache.publish_entry(&made, &cache::etcd_dir(&cache.root, version))?;
-            print_progress(&piece, &format!("unpacked in {}", format_elapsed(started)));
-            cache::remove_if_exists(&note)
+            print_progress(&label, &format!("unpacked in {}", format_elapsed(started)));
+            cache::remove_if_exists(&reason_file)
         }
-        Err(error) => record_unavailable(settings, &piece, &note, &error),
+        Err(error) => record_unavailable(settings, &label, &reason_file, &error),
     }
 }
 
-fn record_unavailable(settings: &TaskSettings, piece: &str, note: &Path, error: &Error) -> Result<()> {
-    let reason = format!("{error}; or set ETCDSH_ETCD_DIR to a folder with its etcd and etcdctl");
+fn record_unavailable(settings: &TaskSettings, label: &str, reason_file: &Path, error: &Error) -> Result<()> {
+    let reason = format!("{error}; or set ETCDSH_ETCD_DIR to a directory with etcd and etcdctl of this version");
     if settings.ci {
-        return Err(Error::new(format!("{piece} cannot be tested: {reason}")));
+        return Err(Error::new(format!("{label} cannot be tested: {reason}")));
     }
-    print_progress(piece, &format!("NOT TESTED: {reason}"));
-    if let Some(parent) = note.parent() {
+    print_progress(label, &format!("NOT TESTED: {reason}"));
+    if let Some(parent) = reason_file.parent() {
         fs::create_dir_all(parent).map_err(Error::io_error("create", parent))?;
     }
-    fs::write(note, format!("{reason}\n")).map_err(Error::io_error("write", note))
+    fs::write(reason_file, format!("{reason}\n")).map_err(Error::io_error("write", reason_file))
 }
 
 /// Prints again which version the last setup could not install, and why.
@@ -155,9 +155,9 @@ pub(crate) fn report_unavailable(settings: &TaskSettings) {
 }
 
 /// Reads the reason from the file, if it is less than a day old.
-fn read_recent_reason(note: &Path) -> Option<String> {
-    let age = note.metadata().ok()?.modified().ok()?.elapsed().ok()?;
-    (age < RETRY_INTERVAL).then(|| fs::read_to_string(note).ok())?
+fn read_recent_reason(reason_file: &Path) -> Option<String> {
+    let age = reason_file.metadata().ok()?.modified().ok()?.elapsed().ok()?;
+    (age < RETRY_INTERVAL).then(|| fs::read_to_string(reason_file).ok())?
 }
 
 fn link_existing(cache: &LockedCache, etcd: &ExistingEtcd) -> Result<()> {
@@ -167,16 +167,17 @@ fn link_existing(cache: &LockedCache, etcd: &ExistingEtcd) -> Result<()> {
 }
 
 fn report_existing(etcd: &ExistingEtcd) {
-    let piece = format!("etcd {}", etcd.version);
-    print_progress(&piece, &format!("from {}", etcd.directory.display()));
+    let label = format!("etcd {}", etcd.version);
+    print_progress(&label, &format!("from {}", etcd.directory.display()));
 }
 
-/// Finds etcd in the folders of `ETCDSH_ETCD_DIR` and in their direct subfolders. A folder without etcd is an error.
+/// Finds etcd in the directories of `ETCDSH_ETCD_DIR` and in their direct subdirectories. A directory without etcd is
+/// an error.
 fn find_existing(settings: &TaskSettings) -> Result<Vec<ExistingEtcd>> {
     let mut existing = Vec::new();
     for directory in &settings.etcd_dirs {
         let entries =
-            fs::read_dir(directory).map_err(Error::io_error("read a folder of ETCDSH_ETCD_DIR:", directory))?;
+            fs::read_dir(directory).map_err(Error::io_error("read the ETCDSH_ETCD_DIR entry", directory))?;
         let mut below: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         below.sort();
         let before = existing.len();
@@ -190,7 +191,7 @@ fn find_existing(settings: &TaskSettings) -> Result<Vec<ExistingEtcd>> {
     Ok(existing)
 }
 
-/// Returns the etcd in a folder, if there is one that runs.
+/// Returns the etcd in a directory, if there is one that runs.
 fn inspect_dir(directory: &Path) -> Option<ExistingEtcd> {
     let program = directory.join("etcd");
     if !settings::is_program(&program) {
@@ -205,7 +206,7 @@ fn inspect_dir(directory: &Path) -> Option<ExistingEtcd> {
     }
 }
 
-/// Finds the first etcd of this version with all its programs in the same folder.
+/// Finds the first etcd of this version with all its programs in the same directory.
 fn find_complete(existing: &[ExistingEtcd], version: ProgramVersion) -> Option<&ExistingEtcd> {
     existing.iter().filter(|existing| existing.version == version).find(|existing| {
         let missing = |name: &&&str| !settings::is_program(&existing.directory.join(name));
@@ -213,7 +214,7 @@ fn find_complete(existing: &[ExistingEtcd], version: ProgramVersion) -> Option<&
             return true;
         };
         let directory = existing.directory.display();
-        print_progress(&format!("etcd {version}"), &format!("skipped {directory}: it has no {missing}"));
+        print_progress(&format!("etcd {version}"), &format!("skipped {directory}: {missing} is missing"));
         false
     })
 }
@@ -223,7 +224,7 @@ fn program_names(version: ProgramVersion) -> &'static [&'static str] {
     if version < ProgramVersion::new(3, 5, 0) { &["etcd", "etcdctl"] } else { &["etcd", "etcdctl", "etcdutl"] }
 }
 
-/// Checks that etcd in a folder runs and has the expected version.
+/// Checks that etcd in a directory runs and has the expected version.
 fn check_version(directory: &Path, version: ProgramVersion) -> Result<()> {
     let actual = process::read_version(&directory.join("etcd"))?;
     if actual != version {

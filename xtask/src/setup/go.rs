@@ -17,17 +17,17 @@ pub(super) fn find_go(settings: &TaskSettings, versions: &[ProgramVersion]) -> R
         let versions = versions.join(", ");
         Error::new(format!(
             "cannot build etcd {versions}: Go is not on PATH; install it with `{command}`, or set \
-             ETCDSH_ETCD_DIR to folders with these versions"
+             ETCDSH_ETCD_DIR to directories with these versions"
         ))
     })
 }
 
-/// Builds etcd, etcdctl and etcdutl from the Go module in `module`, and installs them in `folder`.
+/// Builds etcd, etcdctl and etcdutl from the Go module in `module`, and installs them in `directory`.
 pub(super) fn build_etcd(go: &Path, module: &Path, version: ProgramVersion, directory: &Path) -> Result<()> {
     process::run(install_command(go).arg("tool").current_dir(module).env("GOBIN", directory)).map_err(|error| {
         let own = process::read_output(Command::new(go).arg("version")).unwrap_or_default();
         Error::new(format!(
-            "cannot build etcd {version}: {error}; this is {}; if {}/go.mod requires a newer Go, run \
+            "cannot build etcd {version}: {error}; found {}; if {}/go.mod requires a newer Go, run \
              `go env -w GOTOOLCHAIN=auto`",
             own.trim(),
             module.display()
@@ -42,7 +42,8 @@ pub(super) fn download_sources(go: &Path, package: &str) {
     let _ = process::read_output(install_command(go).args(["-n", package]));
 }
 
-/// Builds `PACKAGE@VERSION` into `folder`, in less time. The standard library, with its hashes and ciphers, stays optimized.
+/// Builds `PACKAGE@VERSION` into `directory` without optimizations, which is faster. The standard library, with its
+/// hashes and ciphers, stays optimized.
 pub(super) fn build_unoptimized(go: &Path, package: &str, directory: &Path) -> Result<()> {
     process::run(
         install_command(go).args(["-gcflags=github.com/...=-N -l -dwarf=false", package]).env("GOBIN", directory),
@@ -54,7 +55,7 @@ fn install_command(go: &Path) -> Command {
     install
         .args(["install", "-trimpath", "-ldflags=-s -w"])
         .env("CGO_ENABLED", "0")
-        // A `go.work` in a parent folder would override the versions of the module.
+        // A `go.work` in a parent directory would override the versions of the module.
         .env("GOWORK", "off");
     install
 }

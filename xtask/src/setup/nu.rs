@@ -23,13 +23,13 @@ pub(crate) fn program_path(settings: &TaskSettings) -> PathBuf {
 
 /// Links nu from `PATH` into the cache. Without one, installs it from npm, or else builds it with cargo.
 pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    let place = cache::nu_dir(&cache.root, VERSION);
+    let destination = cache::nu_dir(&cache.root, VERSION);
     if let Some((program, version)) = find_installed(settings) {
         let from = program.display();
         print_progress("nu", &format!("{version} from {from}"));
-        return cache.link_entry(&program, &place.join("nu"));
+        return cache.link_entry(&program, &destination.join("nu"));
     }
-    if cache::has_own_files(&place, &["nu"]) {
+    if cache::has_own_files(&destination, &["nu"]) {
         print_progress("nu", &format!("{VERSION} ready"));
         return Ok(());
     }
@@ -40,7 +40,7 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()
     if version != VERSION {
         return Err(Error::new(format!("expected nu {VERSION}, but got {version}")));
     }
-    cache.publish_entry(&made, &place)?;
+    cache.publish_entry(&made, &destination)?;
     print_progress("nu", &format!("{VERSION} installed in {}", format_elapsed(started)));
     Ok(())
 }
@@ -82,7 +82,7 @@ fn install_from_npm(settings: &TaskSettings, stage: &Path) -> Result<PathBuf> {
         .unwrap_or_else(|| Err(Error::new("npm has no nu for this platform")))
 }
 
-/// Moves a program into its own folder.
+/// Moves a program into its own directory.
 fn move_to_own_dir(program: &Path, stage: &Path) -> Result<PathBuf> {
     let directory = stage.join("alone");
     fs::create_dir(&directory).map_err(Error::io_error("create", &directory))?;
@@ -98,7 +98,7 @@ fn build_from_source(settings: &TaskSettings, stage: &Path, reason: &Error) -> R
         .arg(VERSION.to_string())
         .arg("--root")
         .arg(stage)
-        // In the shared target folder, the build would leave gigabytes that nothing else uses.
+        // In the shared target directory, the build would leave gigabytes that nothing else uses.
         .env("CARGO_TARGET_DIR", stage.join("target"));
     process::run(&mut install).map_err(|error| {
         Error::new(format!(

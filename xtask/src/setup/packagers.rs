@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
 
-/// Programs that the machine must have, and their Debian packages.
+/// Programs that the host must have, and their Debian packages.
 const PROGRAMS: [(&str, &str); 3] = [("objdump", "binutils"), ("strip", "binutils"), ("python3", "python3-pip")];
 
 /// The packages from which the image takes its libraries and CA certificates.
@@ -22,7 +22,7 @@ const ZIGBUILD: (&str, &str) = ("cargo-zigbuild", "0.24.1");
 /// The installed tools.
 #[derive(Debug)]
 pub(crate) struct PackagingTools {
-    /// The unpacked rpm and umoci, with the libraries that the machine lacks.
+    /// The unpacked rpm and umoci, with the libraries that the host lacks.
     debian: PathBuf,
     image_base: PathBuf,
     wheel: PathBuf,
@@ -54,7 +54,7 @@ impl PackagingTools {
         &self.image_base
     }
 
-    /// A program that was not unpacked is installed on the machine.
+    /// A program that was not unpacked is installed on the host.
     fn debian_command(&self, name: &str) -> Command {
         let unpacked = self.debian.join("usr/bin").join(name);
         let mut command = if unpacked.exists() { Command::new(unpacked) } else { Command::new(name) };
@@ -63,12 +63,12 @@ impl PackagingTools {
     }
 }
 
-/// Installs the tools, or fails with what the machine lacks.
+/// Installs the tools, or fails with what the host lacks.
 pub(crate) fn prepare(settings: &TaskSettings) -> Result<PackagingTools> {
     install(settings, &LockedCache::open(&settings.cache)?)
 }
 
-/// Installs the tools where packages can be made. CI must be such a machine.
+/// Installs the tools if packages can be built on this host. In CI, that is required.
 pub(super) fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
     if !settings.ci && report_unavailable(settings) {
         return Ok(());
@@ -76,9 +76,9 @@ pub(super) fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) ->
     install(settings, cache).map(drop)
 }
 
-/// Says so and returns true if packages cannot be made on this machine.
+/// Prints a message and returns true if packages cannot be built on this host.
 pub(crate) fn report_unavailable(settings: &TaskSettings) -> bool {
-    find_obstacle(settings).inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}"))).is_some()
+    find_missing_prerequisite(settings).inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}"))).is_some()
 }
 
 /// Installs cargo-zigbuild and Zig, and returns the paths of these programs.
@@ -89,7 +89,7 @@ pub(crate) fn install_zig(settings: &TaskSettings) -> Result<(PathBuf, PathBuf)>
 }
 
 fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTools> {
-    if let Some(reason) = find_obstacle(settings) {
+    if let Some(reason) = find_missing_prerequisite(settings) {
         return Err(Error::new(reason));
     }
     let (debian, image_base) = (cache.root.join("packagers"), cache.root.join("image-base"));
@@ -107,27 +107,27 @@ fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTool
 }
 
 fn install_from_pip(cache: &LockedCache, (name, version): (&str, &str)) -> Result<PathBuf> {
-    let place = cache.root.join("python").join(format!("{name}-{version}"));
-    if place.exists() {
-        return Ok(place);
+    let destination = cache.root.join("python").join(format!("{name}-{version}"));
+    if destination.exists() {
+        return Ok(destination);
     }
     print_progress("packages", &format!("downloading {name} {version} with pip"));
     let stage = cache.create_staging_dir(name)?;
     let mut install = Command::new("python3");
     install.args(["-m", "pip", "install", "--no-deps", "--only-binary=:all:", "--no-compile", "--target"]);
     process::read_output(install.arg(&stage).arg(format!("{name}=={version}")))?;
-    cache.publish_entry(&stage, &place)?;
-    Ok(place)
+    cache.publish_entry(&stage, &destination)?;
+    Ok(destination)
 }
 
-fn find_obstacle(settings: &TaskSettings) -> Option<String> {
+fn find_missing_prerequisite(settings: &TaskSettings) -> Option<String> {
     if ["apt-get", "dpkg-deb"].iter().any(|name| settings.find_on_path(name).is_none()) {
         return Some(
-            "packages are made on Debian or Ubuntu, also in a container; here, use `cargo xtask install`".to_owned(),
+            "building packages requires Debian or Ubuntu (a container works); on this host, use `cargo xtask install`".to_owned(),
         );
     }
     let has_no_pip = || process::read_output(Command::new("python3").args(["-c", "import pip"])).is_err();
     let missing = PROGRAMS.into_iter().find(|(name, _)| settings.find_on_path(name).is_none());
     let (name, package) = missing.or_else(|| has_no_pip().then_some(("pip", "python3-pip")))?;
-    Some(format!("packages need {name}; install it with `sudo apt install {package}`"))
+    Some(format!("building packages requires {name}; install it with `sudo apt install {package}`"))
 }

@@ -1,4 +1,5 @@
-//! Installs the other programs that tests run: an S3 server, age and promtool. All are in the folder `tools` of the cache.
+//! Installs the other programs that tests run: an S3 server, age and promtool. All are in the directory `tools` of the
+//! cache.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -50,7 +51,7 @@ fn install_packaged(settings: &TaskSettings, cache: &LockedCache, package: &str,
             .try_for_each(|(file, name)| cache.link_entry(file, &locate_tool(cache, name)));
     }
     let names = programs.join(" and ");
-    print_progress(package, &format!("taking {names} from the Debian package"));
+    print_progress(package, &format!("extracting {names} from the Debian package"));
     let root = debian::unpack_packages(settings, &[package.to_owned()], &cache.create_staging_dir(package)?)
         .map_err(|error| Error::new(format!("cannot install {names}: {error}; or put {names} on PATH")))?;
     programs

@@ -23,7 +23,7 @@ use crate::file::{FileWriteError, check_free_space, is_abandoned, is_random_suff
 
 /// The largest unpacked size in bytes. etcd recommends at most 8 GiB for its databases.
 const MAX_UNPACKED_SIZE: u64 = 64 << 30;
-/// The same for a file in memory.
+/// The largest unpacked size of a file in memory, in bytes.
 const MAX_SIZE_IN_MEMORY: u64 = 8 << 30;
 /// The bytes unpacked at a time.
 const UNPACK_CHUNK_SIZE: usize = 1 << 20;
@@ -72,24 +72,24 @@ impl ArchiveKind {
 
     fn read_content(self, source: &DatabaseFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
         let path = source.path();
-        let damaged = |source| ArchiveError::Damaged { path: path.to_owned(), source };
+        let corrupt = |source| ArchiveError::Corrupt { path: path.to_owned(), source };
         let file = source.open_data()?;
-        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &|error| damaged(error).into());
+        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &|error| corrupt(error).into());
         match self {
             ArchiveKind::Gzip => pieces(&mut MultiGzDecoder::new(with_progress(file, control))).map(drop),
             ArchiveKind::Zstd => {
                 let mut archive = with_progress(file, control);
                 // Tools that compress on several cores write several frames.
-                while !archive.fill_buf().map_err(damaged)?.is_empty() {
+                while !archive.fill_buf().map_err(corrupt)?.is_empty() {
                     let frame = StreamingDecoder::new(&mut archive).map_err(io::Error::other);
-                    if !pieces(&mut frame.map_err(damaged)?)? {
+                    if !pieces(&mut frame.map_err(corrupt)?)? {
                         break;
                     }
                 }
                 Ok(())
             }
             ArchiveKind::Zip => {
-                let wrong = |error| damaged(io::Error::other::<rawzip::Error>(error));
+                let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
                 let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
                 let archive = ZipArchive::from_file(file, &mut buffer).map_err(wrong)?;
                 let (mut entries, mut files) = (archive.entries(&mut buffer), Vec::new());
@@ -108,7 +108,7 @@ impl ArchiveKind {
                     CompressionMethod::DEFLATE => {
                         pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))).map(drop)
                     }
-                    other => Err(damaged(io::Error::other(format!("it is compressed with {other:?}"))).into()),
+                    other => Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported"))).into()),
                 }
             }
         }
@@ -162,12 +162,12 @@ impl<R: Read> Read for ProgressReader<'_, R> {
     }
 }
 
-/// A database file: the path or address that the user passed, and the local file with its data, if that is another one.
+/// A database file: the path or URL that the user passed, and the local file that holds its data, if that differs.
 #[derive(Debug, Clone)]
 pub struct DatabaseFile {
     path: PathBuf,
     local: Option<Arc<LocalFile>>,
-    /// The keys, if the data are encrypted.
+    /// The keys, if the data is encrypted.
     identities: Option<Identities>,
 }
 
@@ -178,7 +178,7 @@ impl<P: AsRef<Path>> From<&P> for DatabaseFile {
 }
 
 impl DatabaseFile {
-    /// Returns the local copy of an object. It keeps the open file, and so its lock.
+    /// Wraps the local copy of a downloaded object. The file stays open, so that it stays locked.
     pub fn from_copy(address: &Path, copy: PathBuf, file: File) -> Self {
         Self::from_local(
             address,
@@ -190,7 +190,7 @@ impl DatabaseFile {
         DatabaseFile { path: path.to_owned(), local: Some(Arc::new(local)), identities: None }
     }
 
-    /// Creates an empty file that stands for `shown_path`: in a folder, or in memory if its content was encrypted.
+    /// Creates an empty file that stands for `shown_path`: in a directory, or in memory if its content was encrypted.
     ///
     /// # Errors
     /// The file cannot be created.
@@ -199,12 +199,12 @@ impl DatabaseFile {
         Ok(Self::from_local(shown_path, local))
     }
 
-    /// Returns true if the data are encrypted, and have not got their keys yet.
+    /// Returns true if the data is encrypted and no keys have been attached yet.
     pub fn needs_key(&self) -> bool {
         self.identities.is_none() && encryption::is_encrypted(&read_head(self.data_path()))
     }
 
-    /// Returns true if the data are encrypted or compressed.
+    /// Returns true if the data is encrypted or compressed.
     pub fn is_wrapped(&self) -> bool {
         self.needs_key() || ArchiveKind::detect_format(self.data_path()).is_some()
     }
@@ -217,7 +217,7 @@ impl DatabaseFile {
     /// Returns the database within an encrypted or compressed file. `control` shows the progress, and can stop it.
     ///
     /// # Errors
-    /// No key fits; the file is damaged, too large, or has several files; or the disk is full.
+    /// No key matches; the file is corrupt, too large, or has several files; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let is_corruption = |error: &Error| {
             ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, CallInterrupted::CODE].contains(&error.code())
@@ -229,7 +229,7 @@ impl DatabaseFile {
         })
     }
 
-    /// Lets the next call fetch an object again: the damage may have happened on the way.
+    /// Makes the next call download the object again, because it may have been corrupted in transit.
     pub fn mark_corrupt(&self) {
         self.local.iter().for_each(|local| local.is_corrupt.store(true, Ordering::Relaxed));
     }
@@ -243,7 +243,7 @@ impl DatabaseFile {
     /// Adds the keys to a file that can be read in place. Any other is decrypted to memory.
     fn decrypt(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let explain = |error| match encryption::is_corruption(&error) {
-            true => Error::from(DecryptionError::Damaged { path: self.path.clone() }),
+            true => Error::from(DecryptionError::Corrupt { path: self.path.clone() }),
             false => FileWriteError::from_io("read", &self.path, error).into(),
         };
         if encryption::has_random_access(&read_head(self.data_path())) {
@@ -290,7 +290,7 @@ impl DatabaseFile {
         &self.path
     }
 
-    /// Returns the path of the data on this machine.
+    /// Returns the path of the data on this host.
     pub fn data_path(&self) -> &Path {
         self.local.as_ref().map_or(&self.path, |local| &local.path)
     }
@@ -317,7 +317,7 @@ struct LocalFile {
 #[derive(Debug, PartialEq, Eq)]
 enum LocalKind {
     Temporary,
-    /// The copy of an object, for later calls too.
+    /// The cached copy of an object, which later calls reuse.
     Kept,
     Memory,
 }
@@ -340,13 +340,13 @@ impl LocalFile {
         Ok(LocalFile { path, file, kind: LocalKind::Temporary, is_corrupt: AtomicBool::default() })
     }
 
-    /// Creates a file without a name, which ends with the process.
+    /// Creates an anonymous file, which disappears when the process exits.
     fn create_in_memory(shown_path: &Path) -> Result<Self> {
         #[cfg(target_os = "linux")]
         let file = rustix::fs::memfd_create("etcdsh", rustix::fs::MemfdFlags::CLOEXEC).map(File::from);
         #[cfg(not(target_os = "linux"))]
         let file = Err::<File, _>(rustix::io::Errno::NOSYS);
-        let file = file.map_err(|error| FileWriteError::from_io("keep in memory", shown_path, error.into()))?;
+        let file = file.map_err(|error| FileWriteError::from_io("create an in-memory copy of", shown_path, error.into()))?;
         Ok(LocalFile {
             path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             file,
@@ -370,15 +370,15 @@ impl Drop for LocalFile {
 enum ArchiveError {
     #[error("cannot unpack the archive {}", path.display())]
     #[info(code = "archive_damaged")]
-    #[help("use another backup, or unpack it with its own tool for details")]
-    Damaged { path: PathBuf, source: io::Error },
-    #[error("the archive {} has {count} files instead of one", path.display())]
+    #[help("use another backup, or unpack the archive with gzip, zstd or unzip to see details")]
+    Corrupt { path: PathBuf, source: io::Error },
+    #[error("the archive {} contains {count} files, but must contain exactly one", path.display())]
     #[info(code = "archive")]
-    #[help("unpack it, and pass the snapshot file")]
+    #[help("unpack the archive, and pass the snapshot file")]
     Files { path: PathBuf, count: usize },
-    #[error("the archive {} unpacks to more than {} GiB, which is the limit", path.display(), limit >> 30)]
+    #[error("the archive {} exceeds the limit of {} GiB when unpacked", path.display(), limit >> 30)]
     #[info(code = "too_large")]
-    #[help("unpack it yourself, and pass the unpacked file")]
+    #[help("unpack the archive manually, and pass the unpacked file")]
     TooLarge { path: PathBuf, limit: u64 },
 }
 

@@ -17,7 +17,7 @@ use super::view::{KeyQuery, KeyView};
 use crate::error::ErrorInfo;
 use crate::file::to_hex;
 
-/// Number of findings of one kind that are reported. A badly damaged file has millions of the same kind.
+/// Number of findings of one kind that are reported. A badly corrupt file has millions of the same kind.
 const MAX_FINDINGS_PER_KIND: u64 = 16;
 
 /// Severity of a finding.
@@ -42,7 +42,7 @@ pub struct FileFinding {
 
 #[derive(Debug, Default)]
 pub struct FileCheckReport {
-    /// Numbers of the file. If rows are missing, they cover the remaining rows. `None` if those cannot be counted.
+    /// Statistics of the file. If rows are missing, they cover the remaining rows. `None` if those cannot be counted.
     pub figures: Option<SnapshotStats>,
     /// SHA-256 of the whole file, in hex.
     pub file_sha256: String,
@@ -108,7 +108,8 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
         Ok((figures, records, span)) => {
             (checked.figures, checked.records, checked.span) = (Some(figures), records, span);
         }
-        // Keys were to be counted in several reads, and a damaged page prevents that. The page is already among the findings.
+        // Keys were to be counted in several reads, and a corrupt page prevents that. The page is already among the
+        // findings.
         Err(problem) if !checked.is_valid() && !problem.stops_reading() => {}
         Err(problem) => return Err(problem),
     }
@@ -133,8 +134,8 @@ impl FileChecker {
             buckets: Vec::new(),
         };
         if let Err(bad) = image.meta_pages().other {
-            let place = FileLocation { page: Some(1 - image.meta_pages().page), ..image.file_location() };
-            checker.add_finding(StorageError::new(place, BoltError::OneMeta(bad)));
+            let location = FileLocation { page: Some(1 - image.meta_pages().page), ..image.file_location() };
+            checker.add_finding(StorageError::new(location, BoltError::OneMeta(bad)));
         }
         if let Err(problem) = check_store(image) {
             checker.add_finding(problem);
@@ -175,7 +176,7 @@ impl DatabaseVisitor for FileChecker {
 // refers to it. The few remaining rows can then look like a compacted store, but its free pages still mention the other keys. A
 // defragmentation that was killed leaves a file whose pages are in order, but which lacks the buckets after `key`.
 
-/// Memory for the keys that are searched. Some thousands are as good as all.
+/// Memory for the keys to search for. A sample of a few thousand keys detects a loss as reliably as all keys would.
 const SEARCHED_KEYS_BYTES: usize = 64 << 10;
 /// Memory for the keys that are found.
 const FOUND_KEYS_BYTES: usize = 4 << 20;
@@ -238,10 +239,6 @@ mod tests {
     use crate::format::storage_error::StorageErrorKind;
     use crate::format::view::{KeyQuery, read_keys};
 
-    // Detects missing keys in a file without SHA-256. If a database is copied while etcd writes to it, a page can be newer than the page that
-    // refers to it. The few remaining rows can then look like a compacted store, but its free pages still mention the other keys. A
-    // defragmentation that was killed leaves a file whose pages are in order, but which lacks the buckets after `key`.
-
     fn check_bytes(bytes: &[u8]) -> FileCheckReport {
         check_file(&BoltFile::open(&write_temp_database(bytes).path).unwrap()).unwrap()
     }
@@ -250,9 +247,9 @@ mod tests {
     fn copy_without_meta_bucket_lacks_keys() {
         let pair = StoredKeyValue { key: b"k", created: 2, modified: 2, version: 1, value: b"v", lease: 0 };
         let file = |rows| fixture::database_file(&[("key", rows)]);
-        let (empty, broken_off) = (file(vec![]), file(vec![(row_key(2, 0, false), row_value(&pair))]));
-        assert_eq!(check_bytes(&broken_off).findings[0].problem.code(), "keys_missing");
-        assert!(check_bytes(&empty).is_valid() && !check_bytes(&broken_off).is_valid());
+        let (empty, incomplete) = (file(vec![]), file(vec![(row_key(2, 0, false), row_value(&pair))]));
+        assert_eq!(check_bytes(&incomplete).findings[0].problem.code(), "keys_missing");
+        assert!(check_bytes(&empty).is_valid() && !check_bytes(&incomplete).is_valid());
     }
 
     /// Simulates a copy in which a newer page replaced an older one: it has few rows, and free pages that mention further keys.
@@ -278,14 +275,14 @@ mod tests {
             fixture::write_meta_pages([copied.clone(), page].concat(), root, None)
         };
         // An existing key, a key created after the compaction, and a change before the newest row.
-        for sound in [row(b"kept", 10, 60), row(b"newer", 55, 60), row(b"old", 9, 45)] {
-            let checked = check_bytes(&with_free(sound));
+        for valid in [row(b"kept", 10, 60), row(b"newer", 55, 60), row(b"old", 9, 45)] {
+            let checked = check_bytes(&with_free(valid));
             assert!(checked.is_valid() && checked.used_pages < end as u64 + 1, "{:?}", checked.findings);
         }
         let torn = with_free(row(b"lost", 10, 60));
         let lost = Row::MissingKeys { missing: 1, compacted: 50 };
         assert!(
-            matches!(check_bytes(&torn).findings[0].problem.error_kind(), StorageErrorKind::Row(flaw) if *flaw == lost)
+            matches!(check_bytes(&torn).findings[0].problem.error_kind(), StorageErrorKind::Row(cause) if *cause == lost)
         );
         let file = write_temp_database(&torn);
         let control = Arc::new(ReadControl::new(true, true));

@@ -36,7 +36,7 @@ pub(crate) fn copy_with_hash(image: &BoltFile, to: &File, path: &Path) -> Result
         };
         let copier = copier.spawn_scoped(scope, copying).map_err(failed)?;
         let sum = hash_copy(image, to, path, &gate);
-        let broken = |_| Err(failed(std::io::Error::other("the thread that copies it panicked")));
+        let broken = |_| Err(failed(std::io::Error::other("the thread that copies the file panicked")));
         // An error of the copy explains an error of the hash.
         copier.join().unwrap_or_else(broken)?;
         sum
@@ -85,7 +85,7 @@ fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64
     std::thread::scope(|scope| {
         let (flush, flushing) = sync_channel::<()>(1);
         let flusher = std::thread::Builder::new().name("flush".to_owned());
-        // An error is reported by one flush only, so the last one would miss it.
+        // A write error is reported to only one flush, so the final flush would miss it.
         let flusher = flusher.spawn_scoped(scope, move || flushing.iter().try_for_each(|()| to.sync_data()));
         let flusher = flusher.map_err(failed)?;
         let mut offset = 0;
@@ -113,7 +113,7 @@ fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64
             }
         }
         drop(flush);
-        let broken = |_| failed(std::io::Error::other("the thread that flushes it panicked"));
+        let broken = |_| failed(std::io::Error::other("the thread that flushes the file panicked"));
         flusher.join().map_err(broken)?.map_err(failed)
     })
 }

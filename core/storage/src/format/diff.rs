@@ -57,7 +57,7 @@ pub struct DiffResult {
 /// returns `false`. The summary covers the differences that were passed on.
 ///
 /// # Errors
-/// A revision was compacted or is a future revision, a file is damaged, or it changed while it was read.
+/// A revision was compacted or is a future revision, a file is corrupt, or it changed while it was read.
 pub fn compare_stores(
     a: &BoltFile,
     b: &BoltFile,
@@ -86,7 +86,7 @@ fn compare_stores_with(
     for side in &sides {
         side.image.check_unchanged_content()?;
         if let Some(asked) = side.revision {
-            side.span.check_not_future(asked).map_err(|flaw| StorageError::new(side.image.file_location(), flaw))?;
+            side.span.check_not_future(asked).map_err(|cause| StorageError::new(side.image.file_location(), cause))?;
         }
     }
     let mut summary = DifferenceCounter::new(options.grouping.clone());
@@ -96,19 +96,19 @@ fn compare_stores_with(
             KeyView::with_filter(side.image, wanted, candidates.as_ref(), budget)
         });
         let mut merge = KeyComparer::new(first?.into_keys());
-        let mut tell = |difference: KeyDifference| {
+        let mut emit = |difference: KeyDifference| {
             summary.add_difference(&difference);
             take(difference)
         };
-        let mut goes_on = true;
+        let mut continues = true;
         for item in second?.into_keys() {
-            goes_on = goes_on && merge.add_key(item?, &mut tell)?;
-            if !goes_on {
+            continues = continues && merge.add_key(item?, &mut emit)?;
+            if !continues {
                 break;
             }
         }
-        if goes_on {
-            merge.finish(&mut tell)?;
+        if continues {
+            merge.finish(&mut emit)?;
         }
     }
     let [a, b] = sides.map(|side| side.span);
@@ -126,7 +126,7 @@ impl<'i> ComparedStore<'i> {
     fn open_at_revision(image: &'i BoltFile, revision: Option<i64>) -> Result<Self> {
         let span = read_compactions(image)?;
         if let Some(asked) = revision {
-            span.check_not_compacted(asked).map_err(|flaw| StorageError::new(image.file_location(), flaw))?;
+            span.check_not_compacted(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
         Ok(ComparedStore { image, revision, span })
     }
@@ -185,11 +185,12 @@ impl<A: Iterator<Item = Result<StoredKey>>> KeyComparer<A> {
         KeyComparer { first: first.peekable() }
     }
 
-    /// Adds the next key of the second store, and passes the differences up to it to `tell`. Returns `false` as soon as `tell` does.
+    /// Adds the next key of the second store, and passes the differences up to it to `emit`. Returns `false` as soon as
+    /// `emit` does.
     ///
     /// # Errors
     /// The first store cannot be read.
-    pub fn add_key(&mut self, item: StoredKey, mut tell: impl FnMut(KeyDifference) -> bool) -> Result<bool> {
+    pub fn add_key(&mut self, item: StoredKey, mut emit: impl FnMut(KeyDifference) -> bool) -> Result<bool> {
         loop {
             let order = match self.first.peek() {
                 Some(Ok(first)) => first.key.cmp(&item.key),
@@ -198,22 +199,22 @@ impl<A: Iterator<Item = Result<StoredKey>>> KeyComparer<A> {
             };
             let first = if order.is_le() { self.first.next().transpose()? } else { None };
             if order.is_lt() {
-                if !KeyDifference::compare(first, None).is_none_or(&mut tell) {
+                if !KeyDifference::compare(first, None).is_none_or(&mut emit) {
                     return Ok(false);
                 }
             } else {
-                return Ok(KeyDifference::compare(first, Some(item)).is_none_or(&mut tell));
+                return Ok(KeyDifference::compare(first, Some(item)).is_none_or(&mut emit));
             }
         }
     }
 
-    /// Passes the remaining keys of the first store to `tell`, after the last key of the second one.
+    /// Passes the remaining keys of the first store to `emit`, after the last key of the second one.
     ///
     /// # Errors
     /// The first store cannot be read.
-    pub fn finish(self, mut tell: impl FnMut(KeyDifference) -> bool) -> Result<()> {
+    pub fn finish(self, mut emit: impl FnMut(KeyDifference) -> bool) -> Result<()> {
         for first in self.first {
-            if !KeyDifference::compare(Some(first?), None).is_none_or(&mut tell) {
+            if !KeyDifference::compare(Some(first?), None).is_none_or(&mut emit) {
                 break;
             }
         }
@@ -428,7 +429,7 @@ pub struct DifferenceCounter {
 pub struct DifferenceSummary {
     /// All differences.
     pub total: DifferenceCounts,
-    /// Differences by prefix, in order. Prefixes without differences are left out.
+    /// Differences by prefix, in order. Prefixes without differences are omitted.
     pub prefixes: Vec<(Vec<u8>, DifferenceCounts)>,
     /// Differences of all other prefixes, if there are more than can be counted separately.
     pub rest: Option<DifferenceCounts>,

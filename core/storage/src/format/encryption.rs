@@ -1,5 +1,5 @@
-//! Encrypted backups, in the format of the tool `age`. Only this file uses its library. Public keys are called recipients there, and
-//! private keys identities.
+//! Encrypted backups, in the format of the tool `age`. Only this file uses the age library, which calls public keys
+//! recipients and private keys identities.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -58,7 +58,7 @@ impl Recipients {
         let mut recipients = Recipients::default();
         for (number, entry) in (1..).zip(given.iter().map(AsRef::as_ref)) {
             if is_key(entry) {
-                recipients.add_key(entry.trim(), &format!("key {number} to encrypt to"))?;
+                recipients.add_key(entry.trim(), &format!("encryption key {number}"))?;
                 continue;
             }
             let text = read_text(entry.as_ref());
@@ -76,17 +76,17 @@ impl Recipients {
     }
 
     #[expect(deprecated, reason = "the library prefers post-quantum keys, but age-keygen makes the others by default")]
-    fn add_key(&mut self, key: &str, place: &str) -> Result<(), RecipientError> {
-        let invalid = |problem| RecipientError::Invalid { place: place.to_owned(), problem };
+    fn add_key(&mut self, key: &str, location: &str) -> Result<(), RecipientError> {
+        let invalid = |problem| RecipientError::Invalid { location: location.to_owned(), problem };
         let parsed: Arc<dyn age::Recipient + Send + Sync> =
             match (key.parse::<age::x25519::Recipient>(), key.parse::<age::pq::Recipient>()) {
                 (Ok(classic), _) => Arc::new(classic),
                 (_, Ok(post_quantum)) => Arc::new(post_quantum),
                 _ if key.starts_with(PRIVATE_KEY_PREFIX) => {
-                    return Err(invalid("is a private key, which does not belong on the machine that backs up"));
+                    return Err(invalid("is a private key, which should not be stored on the host that takes backups"));
                 }
-                _ if key.starts_with("ssh-") => return Err(invalid("is a key of ssh, which is not supported")),
-                _ => return Err(invalid("is no public key of age: it is mistyped, cut off, or needs a plugin")),
+                _ if key.starts_with("ssh-") => return Err(invalid("is an SSH key, which is not supported")),
+                _ => return Err(invalid("is not a valid age public key: it is mistyped or truncated, or requires a plugin")),
             };
         if self.0.iter().all(|(known, _)| known != key) {
             self.0.push((key.to_owned(), parsed));
@@ -159,14 +159,14 @@ impl Identities {
         let mut identities = Identities::default();
         for path in paths {
             let invalid = |problem: String| DecryptionError::InvalidIdentity { path: path.clone(), problem };
-            let text = Zeroizing::new(read_text(path).map_err(|error| invalid(format!("it cannot be read: {error}")))?);
-            list_key_lines(&text).next().ok_or_else(|| invalid("it has no key".to_owned()))?;
+            let text = Zeroizing::new(read_text(path).map_err(|error| invalid(format!("the file cannot be read: {error}")))?);
+            list_key_lines(&text).next().ok_or_else(|| invalid("the file contains no key".to_owned()))?;
             for (line, key) in list_key_lines(&text) {
                 identities.0.push(match (key.parse::<age::x25519::Identity>(), key.parse::<age::pq::Identity>()) {
                     (Ok(classic), _) => Arc::new(classic),
                     (_, Ok(post_quantum)) => Arc::new(post_quantum),
                     _ if key.starts_with("age1") => return Err(invalid(format!("line {line} is a public key")).into()),
-                    _ => return Err(invalid(format!("line {line} is no private key of age")).into()),
+                    _ => return Err(invalid(format!("line {line} is not an age private key")).into()),
                 });
             }
         }
@@ -178,10 +178,10 @@ impl Identities {
         self.0.is_empty()
     }
 
-    /// Decrypts a file from front to back. A changed byte is an error of the read that reaches it.
+    /// Decrypts a file sequentially. A modified byte causes an error in the read that reaches it.
     ///
     /// # Errors
-    /// No key fits, or the header is damaged.
+    /// No key matches, or the header is corrupt.
     pub fn decrypt<R: BufRead>(&self, shown_path: &Path, input: R) -> Result<impl Read + use<R>> {
         Ok(self.open_stream(ArmoredReader::new(input)).map_err(|error| self.explain_error(shown_path, error))?)
     }
@@ -195,7 +195,7 @@ impl Identities {
         match error {
             DecryptError::NoMatchingKeys if self.is_empty() => DecryptionError::IdentityMissing { path },
             DecryptError::NoMatchingKeys => DecryptionError::IdentityWrong { path },
-            _ => DecryptionError::Damaged { path },
+            _ => DecryptionError::Corrupt { path },
         }
     }
 }
@@ -219,7 +219,7 @@ impl DecryptedFile {
     pub(super) fn open(shown_path: &Path, file: File, identities: &Identities) -> Result<(Self, u64), DecryptionError> {
         let stream = identities.open_stream(BufReader::new(file));
         let mut stream = stream.map_err(|error| identities.explain_error(shown_path, error))?;
-        let length = stream.seek(SeekFrom::End(0)).map_err(|_| DecryptionError::Damaged { path: shown_path.into() })?;
+        let length = stream.seek(SeekFrom::End(0)).map_err(|_| DecryptionError::Corrupt { path: shown_path.into() })?;
         Ok((DecryptedFile(Mutex::new(stream)), length))
     }
 
@@ -233,38 +233,38 @@ impl DecryptedFile {
 /// An encrypted file cannot be read.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 pub(super) enum DecryptionError {
-    #[error("{} is encrypted, and no private key is given", path.display())]
+    #[error("{} is encrypted, but no private key was given", path.display())]
     #[info(code = "identity_missing", argument = "identity")]
-    #[help("pass the file that age-keygen wrote as `--identity`, or name it in ETCDSH_IDENTITY")]
+    #[help("pass the key file created by age-keygen with `--identity`, or set ETCDSH_IDENTITY to its path")]
     IdentityMissing { path: PathBuf },
-    #[error("{} is encrypted to other keys than the given ones, or its header is damaged", path.display())]
+    #[error("none of the given private keys can decrypt {}, or the file header is corrupt", path.display())]
     #[info(code = "identity_wrong", argument = "identity")]
-    #[help("pass the private key of one of the public keys that it was encrypted to as `--identity`")]
+    #[help("use `--identity` to pass a private key that matches one of the public keys used to encrypt the file")]
     IdentityWrong { path: PathBuf },
-    #[error("{} is no file of private keys: {problem}", path.display())]
+    #[error("cannot load private keys from {}: {problem}", path.display())]
     #[info(code = "identity_invalid", argument = "identity")]
-    #[help("pass the file that age-keygen wrote; keys of ssh, plugins and passphrases are not supported")]
+    #[help("pass a key file created by age-keygen; SSH keys, plugins and passphrases are not supported")]
     InvalidIdentity { path: PathBuf, problem: String },
-    #[error("{} cannot be decrypted: it was changed or cut off", path.display())]
+    #[error("{} cannot be decrypted: the file was modified or truncated", path.display())]
     #[info(code = "encryption_damaged")]
-    #[help("use another backup, or another copy of this one")]
-    Damaged { path: PathBuf },
+    #[help("use another backup, or another copy of this backup")]
+    Corrupt { path: PathBuf },
 }
 
-/// A key to encrypt to cannot be used. No message shows it, since it may be a private one.
+/// An encryption key cannot be used. No message shows the key, because it may be a private key.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "invalid_argument", argument = "encrypt_to")]
-#[help("pass a public key that begins with age1, or a file with such keys; age-keygen makes a pair")]
+#[help("pass a public key that begins with age1, or a file of such keys; age-keygen generates a key pair")]
 enum RecipientError {
-    #[error("{place} {problem}")]
-    Invalid { place: String, problem: &'static str },
+    #[error("{location} {problem}")]
+    Invalid { location: String, problem: &'static str },
     #[error("cannot read the public keys in {}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{} has no public key", path.display())]
+    #[error("{} contains no public key", path.display())]
     Empty { path: PathBuf },
-    #[error("post-quantum keys cannot be mixed with others, which would undo their protection")]
+    #[error("post-quantum keys cannot be mixed with classic keys, because the backup would lose its post-quantum protection")]
     Mixed,
-    #[error("there are more than {MAX_RECIPIENTS} keys to encrypt to, which is the limit")]
+    #[error("too many encryption keys: the limit is {MAX_RECIPIENTS}")]
     TooMany,
 }
 

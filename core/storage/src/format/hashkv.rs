@@ -36,7 +36,7 @@ pub struct FileHashKv {
 /// further.
 ///
 /// # Errors
-/// The revision was compacted or is a future revision, or the file is damaged.
+/// The revision was compacted or is a future revision, or the file is corrupt.
 pub fn compute_hashkv(image: &BoltFile, revision: Option<i64>, compacted: Option<i64>) -> Result<FileHashKv> {
     hash_rows(image, revision, compacted, &mut walk_file(image))
 }
@@ -64,7 +64,7 @@ pub(super) fn hash_rows<E: From<StorageError>>(
     compacted: Option<i64>,
     walk: RowWalker<'_, E>,
 ) -> Result<FileHashKv, E> {
-    let refused = |flaw: RowError| Err(StorageError::new(image.file_location(), flaw).into());
+    let refused = |cause: RowError| Err(StorageError::new(image.file_location(), cause).into());
     let mut span = read_compactions(image)?;
     let compacted = span.compacted_revision().max(compacted);
     match revision.zip(compacted) {
@@ -109,7 +109,7 @@ impl RetainedRows {
     ) -> Result<Self, E> {
         let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: false };
         kept.mark_rows(walk, upto, &mut keys)?;
-        while keys.select_next_share() {
+        while keys.select_next_partition() {
             kept.mark_rows(walk, upto, &mut keys)?;
         }
         Ok(kept)
@@ -139,7 +139,7 @@ impl RetainedRows {
             true
         })?;
         self.any_lives |= keys.count_keys() > 0;
-        keys.iter_facts().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| self.insert(ordinal));
+        keys.iter_values().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| self.insert(ordinal));
         Ok(())
     }
 
@@ -171,11 +171,11 @@ impl HashKvHasher<'_> {
     fn add_row(&mut self, key: &[u8], value: &[u8], change: RowKey) {
         let (ordinal, main) = (self.ordinal, change.rev.main);
         self.ordinal += 1;
-        let left_out = self.kept.is_some_and(|kept| {
+        let is_omitted = self.kept.is_some_and(|kept| {
             let by_compaction = main <= kept.compacted && kept.any_lives && !kept.contains(ordinal);
             by_compaction || main == kept.compacted && change.is_tombstone
         });
-        if main <= self.upto && !left_out {
+        if main <= self.upto && !is_omitted {
             self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
         }
     }
@@ -242,12 +242,12 @@ mod tests {
     fn hash_is_the_same_before_and_after_a_compaction() {
         for at in 2..=8 {
             for revision in at..=8 {
-                let plain = hash_file(&build_store(&HISTORY, None), Some(revision), Some(at)).unwrap();
+                let uncompacted = hash_file(&build_store(&HISTORY, None), Some(revision), Some(at)).unwrap();
                 for tombstones_stay in [false, true] {
                     let compacted =
                         hash_file(&build_store(&compact_history(at, tombstones_stay), Some(at)), Some(revision), None)
                             .unwrap();
-                    assert_eq!(compacted, FileHashKv { newest: compacted.newest, ..plain }, "{at} {revision}");
+                    assert_eq!(compacted, FileHashKv { newest: compacted.newest, ..uncompacted }, "{at} {revision}");
                 }
             }
         }
@@ -275,7 +275,7 @@ mod tests {
     fn compacted_and_future_revisions_are_refused() {
         let file = build_store(&compact_history(5, true), Some(5));
         let refused = |revision, compacted| match hash_file(&file, revision, compacted).unwrap_err().into_error_kind() {
-            crate::format::storage_error::StorageErrorKind::Row(flaw) => flaw,
+            crate::format::storage_error::StorageErrorKind::Row(cause) => cause,
             other => panic!("{other}"),
         };
         assert_eq!(refused(Some(4), None), RowError::Compacted { asked: 4, compacted: 5 });

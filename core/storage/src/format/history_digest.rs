@@ -24,7 +24,7 @@ pub struct HistoryDigest {
     spans: Vec<String>,
 }
 
-/// The rows of a span. Tombstones are left out, because servers differ in which of them a compaction keeps.
+/// The rows of a span. Tombstones are omitted, because servers differ in which of them a compaction keeps.
 #[derive(Clone)]
 struct RowSpan {
     last: i64,
@@ -71,7 +71,7 @@ impl HistoryDigest {
     /// Reads the digest of a store. It has at most about 110 spans.
     ///
     /// # Errors
-    /// The file is damaged.
+    /// The file is corrupt.
     pub fn read(image: &BoltFile) -> Result<Self> {
         let range = read_range(image)?;
         let (newest, mut spans, mut earlier_rows) = (range.newest_revision(), Vec::<RowSpan>::new(), 0);
@@ -97,11 +97,11 @@ impl HistoryDigest {
         Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect() })
     }
 
-    /// Returns whether a store has all revisions of this history, and nothing in them differs. A digest that cannot be read has no
-    /// continuation.
+    /// Returns whether a store contains all revisions of this history, unchanged. Returns `false` if the digest cannot
+    /// be parsed.
     ///
     /// # Errors
-    /// The file is damaged.
+    /// The file is corrupt.
     pub fn is_continued_by(&self, image: &BoltFile) -> Result<bool> {
         let parse = |text: &String| {
             let mut parts = text.split(':');
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn compactions_are_no_other_history() {
+    fn compacted_store_continues_the_history() {
         let compact = |last, upto| list_until(last).into_iter().filter(|main| *main < 40 || *main > upto).collect();
         let store = |last, upto| -> (Vec<i64>, i64) { (compact(last, upto), upto) };
         let old = with_store(&store(150, 60).0, i64::MAX, 60, HistoryDigest::read);

@@ -35,7 +35,7 @@ pub struct LeaseTotals {
 /// leases that were passed on, without orphaned keys.
 ///
 /// # Errors
-/// The file is damaged, or it changed while it was read.
+/// The file is corrupt, or it changed while it was read.
 pub fn read_leases(image: &BoltFile, take: impl FnMut(Vec<LeaseKeyCount>) -> bool) -> Result<LeaseTotals> {
     read_leases_with(image, MAX_LEASES_IN_MEMORY, || BoundedKeyMap::for_file(image), take)
 }
@@ -57,8 +57,8 @@ fn read_leases_with(
         if next.is_none() {
             all.orphaned_keys = leased_keys.saturating_sub(all.keys);
         }
-        let goes_on = part.is_empty() || take(part);
-        from = next.filter(|_| goes_on);
+        let continues = part.is_empty() || take(part);
+        from = next.filter(|_| continues);
     }
     Ok(all)
 }
@@ -70,8 +70,8 @@ fn read_lease_batch(image: &BoltFile, first: u64, most: usize) -> Result<(Vec<Le
     let mut visited = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
     while let Some(row) = walk.next_row()? {
-        let place = |flaw| StorageError::new(image.row_location(LeaseRecord::BUCKET, &row), flaw);
-        let lease = LeaseRecord::parse(row.key, row.value).map_err(place)?;
+        let location = |cause| StorageError::new(image.row_location(LeaseRecord::BUCKET, &row), cause);
+        let lease = LeaseRecord::parse(row.key, row.value).map_err(location)?;
         if lease.id.0 < first {
             continue;
         }
@@ -108,14 +108,14 @@ fn count_lease_keys(
     let mut leased_keys = 0;
     loop {
         leased_keys += keys.count_keys();
-        for lease in keys.iter_facts() {
+        for lease in keys.iter_values() {
             // The file sorts IDs as unsigned numbers.
             let found = leases.binary_search_by_key(&lease.cast_unsigned(), |usage| usage.lease.id.0);
             if let Some(usage) = found.ok().and_then(|at| leases.get_mut(at)) {
                 usage.keys += 1;
             }
         }
-        if !keys.select_next_share() {
+        if !keys.select_next_partition() {
             return Ok(leased_keys);
         }
         pass(&mut keys, None)?;
@@ -132,9 +132,9 @@ mod tests {
 
     #[test]
     fn leases_have_the_keys_of_the_model() {
-        let mut dice = NumberGenerator::new(0x1EA5E);
+        let mut rng = NumberGenerator::new(0x1EA5E);
         for (number, transactions) in [(1, 2), (30, 100), (200, 300)] {
-            let model = ModelStore::random(&mut dice, number, transactions);
+            let model = ModelStore::random(&mut rng, number, transactions);
             let file = write_temp_database(&model.to_file());
             let image = BoltFile::open(&file.path).unwrap();
             let live = model.keys_at(i64::MAX);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_files_do_not_panic() {
+    fn corrupt_files_do_not_panic() {
         for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF3, |image| {
             let _ = read_leases(image, |_| true);
         });

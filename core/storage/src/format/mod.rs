@@ -1,14 +1,14 @@
 //! Readers and writers of etcd's files: the database, the WAL and the `.snap` files. Every length is checked before it is used. A file that
 //! is read is never opened for writing. Output goes to another file, which the caller has created.
 //!
-//! Modules in reading order: errors with their location ([`storage_error`]), the bbolt file ([`bolt`]), the check that it belongs to etcd
-//! ([`store`]), the rows of keys ([`mvcc`]), etcd's own records ([`schema`]), one sequential read with the SHA-256 ([`read_ahead`],
-//! [`trailer`]), the numbers of a snapshot ([`snapshot_stats`]), all checks of a file ([`check`]),
-//! the hash that a member reports ([`hashkv`]), the keys in order ([`view`]), the disk usage of keys
-//! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]), the WAL ([`wal`]),
-//! the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]). Compressed files are unpacked first
-//! ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot and the changes after it make another snapshot
-//! ([`changes`]).
+//! Modules in reading order: errors with their location ([`storage_error`]), the bbolt file ([`bolt`]), the check that
+//! it belongs to etcd ([`store`]), the rows of keys ([`mvcc`]), etcd's own records ([`schema`]), one sequential read
+//! with the SHA-256 ([`read_ahead`], [`trailer`]), the statistics of a snapshot ([`snapshot_stats`]), all checks of a
+//! file ([`check`]), the hash that a member reports ([`hashkv`]), the keys in order ([`view`]), the disk usage of keys
+//! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]),
+//! the WAL ([`wal`]), the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]).
+//! Compressed files are unpacked first ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot
+//! and the events after it make another snapshot ([`changes`]).
 //!
 //! Memory is bounded, however large the file is: about 4 MB for the data being read, a bit for each page, 20 MB for counting keys (up to 60
 //! MB for [`hashkv`], [`view`], [`usage`], [`leases`] and [`diff`]), and the size of the largest page, which grows with the largest value.

@@ -76,13 +76,13 @@ impl KeyGrouping {
 pub(super) struct PrefixGroups<T> {
     grouping: KeyGrouping,
     names: HashMap<Box<[u8]>, usize>,
-    /// The first entry is shared by all prefixes without an own one.
+    /// The first entry is shared by all prefixes without their own entry.
     entries: Vec<T>,
     bytes: usize,
     most: usize,
 }
 
-/// The entry that is shared by all prefixes without an own one.
+/// The entry that is shared by all prefixes without their own entry.
 pub(super) const SHARED_ENTRY: usize = 0;
 
 impl<T: Default> PrefixGroups<T> {

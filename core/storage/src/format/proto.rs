@@ -23,16 +23,16 @@ const MAX_FIELD_NUMBER: u64 = (1 << 29) - 1;
 #[non_exhaustive]
 pub enum ProtobufError {
     /// The message ends within a field.
-    #[error("the message ends within a field")]
+    #[error("the protobuf message is truncated in the middle of a field")]
     Truncated,
     /// A varint has more than 64 bits.
-    #[error("a number in the message has more than 64 bits")]
+    #[error("a number in the protobuf message has more than 64 bits")]
     TooLong,
     /// A field number is zero or too high.
-    #[error("the message has the invalid field number {0}")]
+    #[error("the protobuf message has an invalid field number: {0}")]
     FieldNumber(u64),
     /// etcd's messages do not use this wire type.
-    #[error("field {field} of the message has the unsupported wire type {wire}")]
+    #[error("field {field} of the protobuf message has an unsupported wire type: {wire}")]
     WireType {
         /// Number of the field.
         field: u32,
@@ -244,7 +244,7 @@ mod tests {
     #[case(b"\x0b", ProtobufError::WireType { field: 1, wire: 3 })]
     #[case(b"\x0e", ProtobufError::WireType { field: 1, wire: 6 })]
     #[case(b"\x09\0\0\0", ProtobufError::Truncated)]
-    fn damaged_messages_are_refused(#[case] message: &[u8], #[case] malformed: ProtobufError) {
+    fn corrupt_messages_are_refused(#[case] message: &[u8], #[case] malformed: ProtobufError) {
         assert_eq!(collect_fields(message), Err(malformed));
     }
 }

@@ -31,7 +31,7 @@ pub struct ReadControl {
 
 impl ReadControl {
     /// Creates the control of a file. `skip_hash_check` accepts a wrong SHA-256 at its end; `skips_corruption` skips
-    /// damaged parts.
+    /// corrupt parts.
     pub fn new(skip_hash_check: bool, skips_corruption: bool) -> Self {
         ReadControl { skip_hash_check, skips_corruption, ..ReadControl::default() }
     }
@@ -60,19 +60,19 @@ impl ReadControl {
         self.saves_memory.load(Ordering::Relaxed)
     }
 
-    /// Returns whether damaged parts are skipped.
+    /// Returns whether corrupt parts are skipped.
     pub(super) fn skips_corruption(&self) -> bool {
         self.skips_corruption
     }
 
-    /// Returns whether a damaged part is skipped, and records that.
+    /// Returns whether a corrupt part is skipped, and records that.
     pub(super) fn try_skip(&self, problem: &StorageError) -> bool {
-        let leaves_out = self.skips_corruption && !problem.stops_reading();
-        self.has_skipped_corruption.fetch_or(leaves_out, Ordering::Relaxed);
-        leaves_out
+        let is_skipped = self.skips_corruption && !problem.stops_reading();
+        self.has_skipped_corruption.fetch_or(is_skipped, Ordering::Relaxed);
+        is_skipped
     }
 
-    /// Returns `Ok` if the damaged part is skipped.
+    /// Returns `Ok` if the corrupt part is skipped.
     pub(super) fn skip_or_fail(&self, problem: StorageError) -> Result<()> {
         if self.try_skip(&problem) { Ok(()) } else { Err(problem) }
     }
@@ -159,7 +159,7 @@ pub(super) fn digest_during<T>(
                 let lost = || {
                     StorageError::new(
                         image.file_location(),
-                        StorageFileError::Read(std::io::Error::other("the thread that reads it panicked")),
+                        StorageFileError::Read(std::io::Error::other("the thread that reads the file panicked")),
                     )
                 };
                 (reader.join().unwrap_or_else(|_| Err(lost())), result)

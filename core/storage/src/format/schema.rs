@@ -101,7 +101,7 @@ impl ClusterRecords {
                 }
             }
             (b"cluster", b"clusterVersion") => self.cluster_version = Some(parse_text("the cluster version", value)?),
-            (b"cluster", b"downgrade") => self.downgrade = Some(parse_json("the downgrade", value)?),
+            (b"cluster", b"downgrade") => self.downgrade = Some(parse_json("the downgrade status", value)?),
             (b"members", _) => self.members.push(parse_member(key, value)?),
             (b"members_removed", _) => self.removed.push(parse_member_key(key)?),
             (b"alarm", _) => self.alarms.push(parse_alarm(key)?),
@@ -118,7 +118,7 @@ impl ClusterRecords {
     /// would prove nothing.
     ///
     /// # Errors
-    /// The SHA-256 is wrong, or a page or a record is damaged.
+    /// The SHA-256 is wrong, or a page or a record is corrupt.
     pub fn read_all(image: &BoltFile) -> Result<Self> {
         let read = || ClusterRecords::read_unchecked(image);
         match trailer::locate_hash(image) {
@@ -130,7 +130,7 @@ impl ClusterRecords {
     /// Reads the records of a file whose SHA-256 the caller has checked.
     ///
     /// # Errors
-    /// A page or a record is damaged.
+    /// A page or a record is corrupt.
     pub fn read_unchecked(image: &BoltFile) -> Result<Self> {
         ClusterRecords::read_buckets(image, |bucket| bucket != mvcc::KEY_BUCKET)
     }
@@ -138,7 +138,7 @@ impl ClusterRecords {
     /// Reads the records of some buckets.
     ///
     /// # Errors
-    /// A page or a record is damaged.
+    /// A page or a record is corrupt.
     pub(in crate::format) fn read_buckets(image: &BoltFile, wanted: impl Fn(&[u8]) -> bool) -> Result<Self> {
         let mut records = ClusterRecords::default();
         let mut visited = PageSet::new(image.active_meta().pages);
@@ -166,8 +166,8 @@ impl ClusterRecords {
 
     /// Adds a row. An error contains its location.
     pub fn add_bucket_row(&mut self, image: &BoltFile, bucket: &[u8], row: &BoltRow<'_>) -> Result<()> {
-        let place = |flaw| StorageError::new(image.row_location(bucket, row), flaw);
-        self.add_row(bucket, row.key, row.value).map_err(place)
+        let location = |cause| StorageError::new(image.row_location(bucket, row), cause);
+        self.add_row(bucket, row.key, row.value).map_err(location)
     }
 }
 
@@ -245,8 +245,8 @@ impl AppliedState {
             b"consistent_index" => self.consistent_index = Some(parse_u64("the consistent index", value)?),
             b"term" => self.term = Some(parse_u64("the term", value)?),
             b"confState" => self.conf_state = Some(parse_json("the list of voters", value)?),
-            b"scheduledCompactRev" => self.scheduled_compact = Some(parse_revision("the scheduled compaction", value)?),
-            b"finishedCompactRev" => self.finished_compact = Some(parse_revision("the finished compaction", value)?),
+            b"scheduledCompactRev" => self.scheduled_compact = Some(parse_revision("the scheduled compaction revision", value)?),
+            b"finishedCompactRev" => self.finished_compact = Some(parse_revision("the finished compaction revision", value)?),
             b"storageVersion" => self.storage_version = Some(parse_text("the storage version", value)?),
             _ => {}
         }
@@ -333,9 +333,9 @@ fn parse_member(key: &[u8], value: &[u8]) -> Result<Member, RecordError> {
 crate::choice! {
     /// Kind of an alarm.
     pub enum AlarmKind {
-        /// The database exceeds its space quota. Only reads, deletions and compaction are allowed.
+        /// The database exceeds its space quota. Only reads, deletions and compactions are allowed.
         NoSpace = "nospace",
-        /// The member's data differs from that of the others.
+        /// The member's data differs from that of the other members.
         Corrupt = "corrupt",
         /// Unknown kind of alarm.
         Unknown = "unknown",
@@ -427,11 +427,11 @@ pub struct PermissionRecord {
 crate::choice! {
     /// Type of access to keys.
     pub enum KeyAccess {
-        /// Read.
+        /// Read access.
         Read = "read",
-        /// Write.
+        /// Write access.
         Write = "write",
-        /// Read and write.
+        /// Read and write access.
         ReadWrite = "readwrite",
     }
 }
@@ -451,7 +451,7 @@ impl KeyAccess {
 /// Returns the bcrypt hash of a user's password, if the user exists and has one. It is read only to check a password.
 ///
 /// # Errors
-/// A page or the record of the user is damaged.
+/// A page or the record of the user is corrupt.
 pub fn read_password_hash(image: &BoltFile, user: &str) -> storage_error::Result<Option<Zeroizing<String>>> {
     let Some(bucket) = image.find_bucket(b"authUsers")? else { return Ok(None) };
     let mut visited = PageSet::new(image.active_meta().pages);
@@ -594,7 +594,7 @@ impl LeaseRecord {
     /// Decodes a row of the bucket.
     ///
     /// # Errors
-    /// The row is damaged, or its value belongs to another lease.
+    /// The row is corrupt, or its value belongs to another lease.
     pub fn parse(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
         let id = LeaseId(parse_u64("the lease ID", key)?);
         let (mut found, mut ttl, mut remaining) = (0, 0, 0);
@@ -638,17 +638,17 @@ pub enum RecordError {
         #[source]
         source: serde_json::Error,
     },
-    #[error("{what} is not UTF-8 text")]
+    #[error("{what} is not valid UTF-8")]
     Text { what: &'static str },
-    #[error("{what} is not a revision")]
+    #[error("{what} is not a valid revision")]
     Revision { what: &'static str },
     #[error("the key {0:?} is not a member ID")]
     MemberKey(String),
-    #[error("the record of {key} contains {found}")]
+    #[error("the record stored under the key {key} belongs to {found}")]
     Mismatch { key: String, found: String },
-    #[error("{what} has the unknown value {found}")]
+    #[error("{what} has an unknown value: {found}")]
     Unknown { what: &'static str, found: u64 },
-    #[error("members, users, roles and alarms take more than {0} bytes")]
+    #[error("the records of members, users, roles and alarms exceed the limit of {0} bytes")]
     #[info(code = "too_large")]
     TooMany(usize),
 }

@@ -9,8 +9,8 @@
 //! | metadata | 1 message conf state, 2 uint64 index, 3 uint64 term |
 //! | conf state | 1, 2, 3, 4 repeated uint64: voters, learners, outgoing voters, next learners; 5 bool auto leave |
 //!
-//! etcd treats a checksum of 0 and empty data as damage. Source: etcd's `server/etcdserver/api/snap/snapshotter.go` and raft's
-//! `raftpb/raft.proto`.
+//! etcd treats a checksum of 0 and empty data as corruption. Source: etcd's `server/etcdserver/api/snap/snapshotter.go`
+//! and raft's `raftpb/raft.proto`.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -27,12 +27,12 @@ const MAX_FILE_SIZE: u64 = 64 << 20;
 /// The largest number of members in a conf state; etcd recommends at most seven.
 const MAX_MEMBERS: usize = 100;
 
-/// Damage to a `.snap` file.
+/// An error in a `.snap` file.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 #[info(code = "snap_damaged")]
 pub enum SnapFileError {
-    #[error("the file has {length} bytes; at most {most} can be read")]
+    #[error("the file has {length} bytes, which exceeds the limit of {most}")]
     #[info(code = "too_large")]
     TooLarge { length: u64, most: u64 },
     #[error("the file is empty")]
@@ -64,7 +64,7 @@ pub struct SnapFile {
 }
 
 impl SnapFile {
-    /// Reads the newest valid `.snap` file of a folder, and returns the errors of newer ones.
+    /// Reads the newest valid `.snap` file of a directory, and returns the errors of newer ones.
     pub fn find_newest(directory: &Path) -> (Option<Self>, Vec<(PathBuf, StorageError)>) {
         let is_snap = |path: &PathBuf| {
             path.file_name().and_then(|name| name.to_str()).is_some_and(|name| wal::parse_name(name, ".snap").is_some())
@@ -73,23 +73,23 @@ impl SnapFile {
         let mut files: Vec<_> = files.filter(is_snap).collect();
         // The names are term and index as hex digits of equal length, so they sort by age.
         files.sort();
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         for file in files.into_iter().rev() {
             match SnapFile::read(&file) {
-                Ok(snap) => return (Some(snap), damaged),
-                Err(problem) => damaged.push((file, problem)),
+                Ok(snap) => return (Some(snap), corrupt),
+                Err(problem) => corrupt.push((file, problem)),
             }
         }
-        (None, damaged)
+        (None, corrupt)
     }
 
     /// Reads a file, and checks that its name matches its content if the name has the usual form.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// The file cannot be read, or is corrupt.
     pub fn read(path: &Path) -> Result<Self> {
         let failed = |source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source));
-        let wrong = |flaw: SnapFileError| StorageError::new(FileLocation::for_file(path), flaw);
+        let wrong = |cause: SnapFileError| StorageError::new(FileLocation::for_file(path), cause);
         let meta = std::fs::metadata(path).map_err(failed)?;
         if !meta.is_file() {
             return Err(StorageError::new(FileLocation::for_file(path), StorageFileError::NotAFile));
@@ -113,7 +113,7 @@ impl SnapFile {
     /// Decodes the content of a file.
     ///
     /// # Errors
-    /// The content is damaged.
+    /// The content is corrupt.
     pub fn parse(bytes: &[u8]) -> Result<Self, SnapFileError> {
         let (mut crc, mut data) = (0, &[][..]);
         visit_fields(bytes, |field| {
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_flipped_bit_is_detected() {
+    fn every_truncation_and_flipped_bit_is_detected() {
         let whole = sample().to_bytes();
         for length in 0..whole.len() {
             assert!(SnapFile::parse(&whole[..length]).is_err(), "{length}");

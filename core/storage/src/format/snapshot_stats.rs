@@ -1,4 +1,4 @@
-//! Numbers of a snapshot, as `etcdutl snapshot status` shows them, and its records, all from one read.
+//! Statistics of a snapshot, as `etcdutl snapshot status` shows them, and its records, all from one read.
 //!
 //! The hash is a CRC-32C. It covers each bucket in the order of names: the bucket's name, then the key and value of each row in the order
 //! of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
@@ -12,7 +12,7 @@ use super::storage_error::{Result, StorageError};
 use super::trailer;
 use crate::file::to_hex;
 
-/// Numbers of a database file.
+/// Statistics of a database file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotStats {
     /// CRC-32C of all rows of all buckets.
@@ -41,10 +41,10 @@ impl SnapshotStats {
     }
 }
 
-/// Reads the numbers and the records of a file.
+/// Reads the statistics and the records of a file.
 ///
 /// # Errors
-/// The file is damaged. A wrong SHA-256 is reported before any other damage. A file without SHA-256 is accepted.
+/// The file is corrupt. A wrong SHA-256 is reported before any other corruption. A file without SHA-256 is accepted.
 pub fn read_snapshot_stats(image: &BoltFile) -> Result<(SnapshotStats, ClusterRecords)> {
     let (sum, tally) = run_with_hash_check(image, |gate| {
         let mut tally = StatsCollector::new(image, RowCheckLevel::Readable);
@@ -66,7 +66,7 @@ pub(super) enum RowCheckLevel {
     Plausible,
 }
 
-/// Collects the numbers while rows are read.
+/// Collects the statistics while rows are read.
 pub(super) struct StatsCollector {
     depth: RowCheckLevel,
     hash: u32,
@@ -95,7 +95,7 @@ impl StatsCollector {
         })
     }
 
-    /// Returns the numbers after all rows were read.
+    /// Returns the statistics after all rows were read.
     pub(super) fn finish(
         self,
         image: &BoltFile,
@@ -140,7 +140,7 @@ impl DatabaseVisitor for StatsCollector {
             return Ok(());
         }
         if bucket == mvcc::KEY_BUCKET {
-            self.add_key_row(row).map_err(|flaw| StorageError::new(image.row_location(bucket, row), flaw))
+            self.add_key_row(row).map_err(|cause| StorageError::new(image.row_location(bucket, row), cause))
         } else {
             self.records.add_bucket_row(image, bucket, row)
         }
@@ -150,7 +150,7 @@ impl DatabaseVisitor for StatsCollector {
 /// Reads the revisions to which the store is compacted. They are needed before its keys are read.
 ///
 /// # Errors
-/// A page or a record is damaged.
+/// A page or a record is corrupt.
 pub(crate) fn read_compactions(image: &BoltFile) -> Result<StoreRevisionRange> {
     Ok(read_applied_state(image)?.compacted_range())
 }
@@ -158,13 +158,13 @@ pub(crate) fn read_compactions(image: &BoltFile) -> Result<StoreRevisionRange> {
 /// Reads which revisions the store contains, without reading its rows.
 ///
 /// # Errors
-/// A page or the last row is damaged.
+/// A page or the last row is corrupt.
 pub fn read_revision_range(image: &BoltFile, applied: &AppliedState) -> Result<StoreRevisionRange> {
     let mut span = applied.compacted_range();
     if let Some(bucket) = image.find_bucket(mvcc::KEY_BUCKET)? {
         let edge = RightmostPath::read_path(image, &bucket)?;
         let last = edge.last_key(image)?.map(RowKey::parse).transpose();
-        last.map_err(|flaw| StorageError::new(image.file_location(), flaw))?
+        last.map_err(|cause| StorageError::new(image.file_location(), cause))?
             .iter()
             .for_each(|last| span.add_row(last.rev));
     }
@@ -174,7 +174,7 @@ pub fn read_revision_range(image: &BoltFile, applied: &AppliedState) -> Result<S
 /// Reads up to which index the WAL was applied, and up to which revision the store was compacted.
 ///
 /// # Errors
-/// A page or a record is damaged.
+/// A page or a record is corrupt.
 pub fn read_applied_state(image: &BoltFile) -> Result<AppliedState> {
     Ok(ClusterRecords::read_buckets(image, |bucket| bucket == b"meta")?.applied)
 }
@@ -183,7 +183,7 @@ pub fn read_applied_state(image: &BoltFile) -> Result<AppliedState> {
 /// file without SHA-256.
 ///
 /// # Errors
-/// The first damage.
+/// The first corruption that is found.
 pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()> {
     let mut whole = RevisionGapVisitor(RevisionGaps::after_compaction(read_compactions(image)?));
     let used = survey_database(image, Some(gate), &mut whole)?;
@@ -198,7 +198,7 @@ impl DatabaseVisitor for RevisionGapVisitor {
     fn visit_row(&mut self, image: &BoltFile, bucket: &[u8], row: &BoltRow<'_>) -> Result<()> {
         if bucket == mvcc::KEY_BUCKET {
             let change =
-                RowKey::parse(row.key).map_err(|flaw| StorageError::new(image.row_location(bucket, row), flaw))?;
+                RowKey::parse(row.key).map_err(|cause| StorageError::new(image.row_location(bucket, row), cause))?;
             self.0.add_row(change.rev);
         }
         Ok(())

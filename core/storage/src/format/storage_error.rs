@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use super::{bolt, changes, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
-/// Help for damage that affects only some pages, rows or records, so that the rest may still be useful.
+/// Help for corruption that affects only some pages, rows or records, so that the rest may still be useful.
 pub const SALVAGE_HELP: &str =
-    "use another backup; `keys --db FILE --skip-hash-check` reads the intact keys of this one";
+    "use another backup; `keys --db FILE --skip-hash-check` reads the intact keys from this file";
 
 /// The result of reading a storage file.
 pub type Result<T, E = StorageError> = std::result::Result<T, E>;
@@ -67,7 +67,7 @@ impl fmt::Display for FileLocation {
     }
 }
 
-/// Shows a name from a file as printable ASCII, escaped and cut after 64 bytes.
+/// Shows a name from a file as printable ASCII, escaped and truncated after 64 bytes.
 pub fn escape_name(name: &[u8]) -> String {
     const LONGEST: usize = 64;
     let cut = name.get(..LONGEST).map_or("", |_| "…");
@@ -96,7 +96,7 @@ pub enum StorageErrorKind {
     Snap(#[from] snap::SnapFileError),
     #[error(transparent)]
     Segment(#[from] changes::SegmentError),
-    /// A protobuf message is damaged.
+    /// A protobuf message is corrupt.
     #[error(transparent)]
     #[info(code = "protobuf_damaged")]
     Proto(#[from] proto::ProtobufError),
@@ -108,36 +108,36 @@ pub enum StorageErrorKind {
 pub enum StorageFileError {
     #[error("cannot read the file")]
     #[info(code = "file_unreadable")]
-    #[help(if _0.kind() == ErrorKind::NotFound, "check the path; a relative path starts at the current directory")]
-    #[help(if _0.kind() == ErrorKind::PermissionDenied, "run this as root or as the user that runs etcd")]
+    #[help(if _0.kind() == ErrorKind::NotFound, "check the path; relative paths are resolved from the current directory")]
+    #[help(if _0.kind() == ErrorKind::PermissionDenied, "run the command as root or as the user that runs etcd")]
     Read(#[source] std::io::Error),
-    #[error("the file cannot be decrypted: it was changed or cut off")]
+    #[error("the file cannot be decrypted because it was modified or truncated")]
     #[info(code = "encryption_damaged")]
-    #[help("use another backup, or another copy of this one")]
+    #[help("use another backup, or another copy of this backup")]
     Undecryptable,
     #[error("cannot write the file")]
     #[info(code = crate::file::io_error_code(_0))]
     #[help("no file was saved; free some disk space or use another disk, and try again")]
     Write(#[source] std::io::Error),
-    #[error("not a regular file")]
+    #[error("the path is not a regular file")]
     #[info(code = "not_a_file")]
-    #[help("pass a snapshot file or the data dir of a stopped member; save piped data to a file first")]
+    #[help("pass a snapshot file or the data directory of a stopped member; save piped data to a file first")]
     NotAFile,
     #[error("the file is in use by a running etcd")]
     #[info(code = "file_in_use")]
-    #[help("stop that etcd first, or take a snapshot with `snapshot save`")]
+    #[help("stop the etcd process first, or take a snapshot with `snapshot save`")]
     InUse,
-    #[error("the file changed while it was read")]
+    #[error("the file changed while it was being read")]
     #[info(code = "file_changed")]
-    #[help("try again when nothing writes to the file; a copy of a live database is not a backup")]
+    #[help("try again when no process is writing to the file; a copy of a live database is not a backup")]
     Changed,
-    #[error("the database has no bucket `key`, where etcd stores keys")]
+    #[error("the database has no `key` bucket, in which etcd stores its keys")]
     #[info(code = "store_missing")]
-    #[help("this is not an etcd database; use another file")]
+    #[help("the file is not an etcd database; use another file")]
     KeyBucketMissing,
-    #[error("nothing in the file can be read: the pages that lead to its data are damaged")]
+    #[error("no data can be read from the file: the pages that point to the data are corrupt")]
     #[info(code = "nothing_left")]
-    #[help("use another backup; `snapshot verify` shows where this one is damaged")]
+    #[help("use another backup; `snapshot verify` shows where this file is corrupt")]
     NothingReadable,
     #[error("interrupted")]
     #[info(code = "interrupted")]
@@ -152,8 +152,8 @@ pub struct StorageError(Box<(FileLocation, StorageErrorKind)>);
 
 impl StorageError {
     /// Creates an error from a location and a cause.
-    pub fn new(place: FileLocation, flaw: impl Into<StorageErrorKind>) -> Self {
-        StorageError(Box::new((place, flaw.into())))
+    pub fn new(location: FileLocation, cause: impl Into<StorageErrorKind>) -> Self {
+        StorageError(Box::new((location, cause.into())))
     }
 
     pub fn file_location(&self) -> &FileLocation {
@@ -174,9 +174,9 @@ impl StorageError {
     /// Returns whether all rows are present and unchanged, as far as that can be known.
     pub fn is_harmless(&self) -> bool {
         match self.error_kind() {
-            StorageErrorKind::Bolt(flaw) => flaw.is_harmless(),
-            StorageErrorKind::Trailer(flaw) => flaw.is_harmless(),
-            StorageErrorKind::Row(flaw) => flaw.is_harmless(),
+            StorageErrorKind::Bolt(cause) => cause.is_harmless(),
+            StorageErrorKind::Trailer(cause) => cause.is_harmless(),
+            StorageErrorKind::Row(cause) => cause.is_harmless(),
             _ => false,
         }
     }
@@ -194,9 +194,9 @@ impl StorageError {
 
 impl fmt::Display for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = self.file_location().to_string();
-        let colon = if place.is_empty() { "" } else { ": " };
-        write!(f, "{place}{colon}{}", self.error_kind())
+        let location = self.file_location().to_string();
+        let colon = if location.is_empty() { "" } else { ": " };
+        write!(f, "{location}{colon}{}", self.error_kind())
     }
 }
 

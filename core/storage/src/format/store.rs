@@ -27,8 +27,8 @@ pub fn open_unchecked(file: impl Into<DatabaseFile>, control: Arc<ReadControl>) 
     BoltFile::open_with_control(file, control)
 }
 
-/// Checks that a file has the bucket in which etcd keeps its keys. A new cluster has it too. Damage is left to the reader of the file,
-/// which knows whether the SHA-256 is wrong as well.
+/// Checks that a file has the bucket in which etcd keeps its keys. A new cluster has it too. Corruption is left to the
+/// reader of the file, which knows whether the SHA-256 is wrong as well.
 ///
 /// # Errors
 /// The file is the database of another program, or a backup of the v2 API that `etcdctl backup` wrote.

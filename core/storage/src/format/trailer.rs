@@ -5,9 +5,9 @@
 //! | 0 | pages × page size | the database |
 //! | length − 32 | 32 | the SHA-256 of everything before it |
 //!
-//! Like etcd, this takes a file for a snapshot if its length modulo 512 is 32. A member's database consists of whole pages, since bbolt
-//! extends it by pages. Any other length means that the file was truncated or extended. Source: etcd's
-//! `server/etcdserver/api/v3rpc/maintenance.go` and `etcdutl/snapshot/v3_snapshot.go`, and bbolt's `db.go`.
+//! Like etcd, this treats a file as a snapshot if its length modulo 512 is 32. A member's database consists of whole
+//! pages, since bbolt extends it by pages. Any other length means that the file was truncated or extended. Source:
+//! etcd's `server/etcdserver/api/v3rpc/maintenance.go` and `etcdutl/snapshot/v3_snapshot.go`, and bbolt's `db.go`.
 
 use super::bolt::BoltFile;
 use super::storage_error::{Result, StorageError};
@@ -21,23 +21,27 @@ const SHA256_LENGTH: usize = 32;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 pub enum SnapshotHashError {
-    #[error("the file has no SHA-256 at its end, so its data cannot be verified")]
+    #[error("the file has no SHA-256 checksum at its end, so its data cannot be verified")]
     #[info(code = "sha256_missing")]
-    #[help("a member's database and its copies have none; `snapshot save` writes a file with a SHA-256")]
+    #[help("a member's database file and copies of it have no checksum; `snapshot save` writes a file with a SHA-256 checksum")]
     Missing,
     #[error(
-        "the file has {length} bytes: neither whole pages of {page} bytes nor a snapshot of {needed}; it was truncated or extended"
+        "the file was truncated or extended: its size of {length} bytes is neither a multiple of the page size \
+         ({page} bytes) nor the expected snapshot size ({needed} bytes)"
     )]
     #[info(code = "length_odd")]
-    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data from this file")]
     Length { length: u64, page: u32, needed: u64 },
-    #[error("the SHA-256 of the data is {found}, but the file says {expected}: the file was damaged or changed")]
+    #[error(
+        "the SHA-256 checksum of the data is {found}, but the checksum stored in the file is {expected}: the file is \
+         corrupt or was modified"
+    )]
     #[info(code = "sha256_mismatch")]
-    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data from this file")]
     Mismatch { expected: String, found: String },
-    #[error("the data ends at byte {data}, but its SHA-256 begins at byte {trailer}")]
+    #[error("the data ends at byte {data}, but its SHA-256 checksum begins at byte {trailer}")]
     #[info(code = "sha256_apart")]
-    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data of this one")]
+    #[help("use another backup; `keys --db FILE --skip-hash-check` reads the intact data from this file")]
     NotAfterData { data: u64, trailer: u64 },
 }
 
@@ -62,8 +66,8 @@ pub(crate) fn locate_hash(image: &BoltFile) -> Result<u64> {
     image.hash_offset().ok_or_else(|| {
         let needed = data.saturating_add(SHA256_LENGTH as u64);
         let whole = length.is_multiple_of(u64::from(page));
-        let flaw = if whole { SnapshotHashError::Missing } else { SnapshotHashError::Length { length, page, needed } };
-        StorageError::new(image.file_location(), flaw)
+        let cause = if whole { SnapshotHashError::Missing } else { SnapshotHashError::Length { length, page, needed } };
+        StorageError::new(image.file_location(), cause)
     })
 }
 
@@ -72,7 +76,7 @@ pub(crate) fn locate_hash(image: &BoltFile) -> Result<u64> {
 /// # Errors
 /// The file has no SHA-256, it differs, or it cannot be read.
 pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
-    let wrong = |flaw: SnapshotHashError| Err(StorageError::new(image.file_location(), flaw));
+    let wrong = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
     let trailer = locate_hash(image)?;
     let mut expected = [0; SHA256_LENGTH];
     image.read_at(&mut expected, trailer)?;

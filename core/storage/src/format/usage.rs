@@ -59,12 +59,12 @@ pub struct StoreUsage {
 /// Measures the disk usage of a store.
 ///
 /// # Errors
-/// The file is damaged, or it changed while it was read.
+/// The file is corrupt, or it changed while it was read.
 pub fn measure_usage(image: &BoltFile, grouping: KeyGrouping) -> Result<StoreUsage> {
     measure_usage_with(image, PrefixGroups::new(grouping), BoundedKeyMap::for_file(image))
 }
 
-/// Facts about the newest row of a key. They are packed, because there are many.
+/// Information about the newest row of a key. It is packed, because there is one for each key.
 #[derive(Debug, Clone, Copy, Default)]
 struct PackedRowInfo {
     size: u32,
@@ -76,7 +76,7 @@ const EXISTS_FLAG: u64 = 1;
 const LEASED_FLAG: u64 = 2;
 const FLAG_BITS: u32 = 2;
 const PREFIX_BITS: u32 = 17;
-const _: () = assert!(MAX_PREFIXES < 1 << PREFIX_BITS, "the number of each prefix has room");
+const _: () = assert!(MAX_PREFIXES < 1 << PREFIX_BITS, "every prefix number must fit in PREFIX_BITS");
 
 impl PackedRowInfo {
     fn new(row: &BoltRow<'_>, marks: u64, group: usize) -> Self {
@@ -115,8 +115,8 @@ fn measure_usage_with(
 ) -> Result<StoreUsage> {
     run_with_read_ahead(image, |gate| read_rows(image, Some(gate), &mut groups, &mut keys, true))?;
     loop {
-        keys.iter_facts().for_each(|row| count_key(row, &mut groups));
-        if !keys.select_next_share() {
+        keys.iter_values().for_each(|row| count_key(row, &mut groups));
+        if !keys.select_next_partition() {
             break;
         }
         read_rows(image, None, &mut groups, &mut keys, false)?;
@@ -229,9 +229,9 @@ impl<'i> KeyNameReader<'i> {
     }
 
     pub(super) fn read_key(&mut self, spot: ValueLocation) -> Result<LargeKey> {
-        let place = || self.image.file_location().at_offset(spot.offset);
+        let location = || self.image.file_location().at_offset(spot.offset);
         if self.image.read_control().is_stopped() {
-            return Err(StorageError::new(place(), StorageFileError::Stopped));
+            return Err(StorageError::new(location(), StorageFileError::Stopped));
         }
         let length = spot.size.saturating_sub(PUT_KEY_LENGTH);
         let mut load = |length: u32| -> Result<Option<Vec<u8>>> {
@@ -246,7 +246,7 @@ impl<'i> KeyNameReader<'i> {
             found => found,
         };
         // The first read has already decoded this value.
-        let key = found.ok_or_else(|| StorageError::new(place(), StorageFileError::Changed))?;
+        let key = found.ok_or_else(|| StorageError::new(location(), StorageFileError::Changed))?;
         let is_kept = key.len() <= self.left;
         self.left = self.left.saturating_sub(key.len());
         Ok(LargeKey { key: Some(key).filter(|_| is_kept), size: u64::from(spot.size) })

@@ -333,22 +333,11 @@ mod tests {
         let lonely = store(&format!("{{{}}}", node("/0/members/2", "", "null")), "{}", "{}");
         let deep = format!("{}{}", r#"{"Root":{"Children":{"a":"#, r#"{"Children":{"a":"#.repeat(100_000));
         let files = ["", "[]", "{}", r#"{"Root":7}"#, &lonely, &deep];
-        let flaws = files.map(|json| V2Store::parse(json.as_bytes()).unwrap_err());
-        assert_eq!(flaws.each_ref().map(crate::error::ErrorInfo::code), ["old_store_damaged"; 6]);
-        let nodes = flaws.map(|flaw| if let SnapFileError::Node { path } = flaw { path } else { String::new() });
+        let causes = files.map(|json| V2Store::parse(json.as_bytes()).unwrap_err());
+        assert_eq!(causes.each_ref().map(crate::error::ErrorInfo::code), ["old_store_damaged"; 6]);
+        let nodes = causes.map(|cause| if let SnapFileError::Node { path } = cause { path } else { String::new() });
         assert_eq!(nodes, ["", "", "", "", "/0/members/2/raftAttributes", ""]);
     }
-
-    // Creates the v2 store of a new cluster, byte by byte like a restore of etcd 3.5. The members are added one after another in
-    // the order of their IDs, so that the index of each is its number.
-    //
-    // | path | index | value |
-    // | ---- | --- | --- |
-    // | `/`, `/0`, `/1` | 0 | |
-    // | `/0/members` | 1 | |
-    // | `/0/members/ID`, `/0/members/ID/raftAttributes` | number of the member, from 1 on | the latter: `{"peerURLs":[…]}` |
-    //
-    // Source: etcd's `server/etcdserver/api/v2store/store.go`, `event_history.go`, `event_queue.go` and `stats.go`.
 
     fn member(id: u64, urls: &[&str]) -> Member {
         let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();

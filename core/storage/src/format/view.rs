@@ -1,10 +1,11 @@
 //! The existing keys of a store at a revision, in the order of keys.
 //!
-//! A file stores rows in the order of revisions, so the keys have to be sorted in bounded memory. One walk through all rows keeps the
-//! smallest keys that fit, and the next walk continues behind them. A store of a million keys takes about four walks. In reading order:
-//! the keys that one walk keeps (`SmallestKeys`), the pages of keys ([`KeyView`]), and the history of one key ([`read_key_history`]).
+//! A file stores rows in the order of revisions, so the keys have to be sorted in bounded memory. One walk through all
+//! rows keeps the smallest keys that fit, and the next walk continues after them. A store of a million keys takes about
+//! four walks. In reading order: the keys that one walk keeps (`SmallestKeys`), the pages of keys ([`KeyView`]), and
+//! the history of one key ([`read_key_history`]).
 //!
-//! The row that `--bump-revision` creates has an empty key, which no request to etcd can name. It is left out.
+//! The row that `--bump-revision` creates has an empty key, which no request to etcd can name. It is omitted.
 //!
 //! Memory: 24 MB for keys, 6 MB for keys that are being sorted, a page of 1 MB and one value.
 
@@ -39,7 +40,7 @@ pub struct KeyQuery {
     pub end: Option<Vec<u8>>,
     /// Maximum number of keys.
     pub limit: Option<u64>,
-    /// Leaves out the values.
+    /// Omits the values.
     pub keys_only: bool,
 }
 
@@ -91,7 +92,7 @@ impl<'i> KeyView<'i> {
     /// Prepares a view. The rows are read with the first page.
     ///
     /// # Errors
-    /// The revision was compacted, or a page or a record is damaged.
+    /// The revision was compacted, or a page or a record is corrupt.
     pub fn new(image: &'i BoltFile, wanted: KeyQuery) -> Result<Self> {
         Self::with_filter(image, wanted, None, WALK_BYTES)
     }
@@ -105,7 +106,7 @@ impl<'i> KeyView<'i> {
         let span = read_compactions(image)?;
         if let Some(asked) = wanted.revision {
             // A future revision is detected after all rows were read.
-            span.check_not_compacted(asked).map_err(|flaw| StorageError::new(image.file_location(), flaw))?;
+            span.check_not_compacted(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
         let left = wanted.limit.unwrap_or(u64::MAX);
         let most = usize::try_from(left).unwrap_or(usize::MAX).max(MIN_KEYS_PER_WALK);
@@ -123,7 +124,7 @@ impl<'i> KeyView<'i> {
     /// Returns the next keys, or `None` after the last one.
     ///
     /// # Errors
-    /// The revision is a future revision, the file is damaged, or it changed while it was read.
+    /// The revision is a future revision, the file is corrupt, or it changed while it was read.
     pub fn next_page(&mut self) -> Result<Option<Vec<StoredKey>>> {
         // The first walk is needed even for a limit of 0, to check that the revision exists.
         if (self.left == 0 && !self.is_first) || !self.has_more()? {
@@ -183,7 +184,7 @@ impl<'i> KeyView<'i> {
                 run_with_read_ahead(image, |gate| self.read_rows(Some(gate), &mut smallest, &mut span))?;
             }
             if let Some(asked) = self.wanted.revision {
-                span.check_not_future(asked).map_err(|flaw| StorageError::new(image.file_location(), flaw))?;
+                span.check_not_future(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
             }
             (self.is_first, self.span) = (false, span);
         } else {
@@ -228,16 +229,16 @@ impl<'i> KeyView<'i> {
         let mut page: Vec<_> = page.iter_mut().collect();
         page.sort_unstable_by_key(|(newest, _)| newest.offset);
         for (newest, item) in page {
-            let place = || self.image.file_location().at_offset(newest.offset);
+            let location = || self.image.file_location().at_offset(newest.offset);
             if self.image.read_control().is_stopped() {
-                return Err(StorageError::new(place(), StorageFileError::Stopped));
+                return Err(StorageError::new(location(), StorageFileError::Stopped));
             }
             let range = self.window.load_range(self.image, None, newest.offset, u64::from(newest.length))?;
             let pair = StoredKeyValue::parse(self.window.loaded_bytes().get(range).unwrap_or_default());
             // The first read has found a valid row of this key here.
             match pair {
                 Ok(pair) if pair.key == item.key && newest.matches(&pair) => item.value = Some(pair.value.to_vec()),
-                _ => return Err(StorageError::new(place(), StorageFileError::Changed)),
+                _ => return Err(StorageError::new(location(), StorageFileError::Changed)),
             }
         }
         Ok(())
@@ -510,14 +511,14 @@ impl SortedKeysIter {
 /// Reads the file once, and returns what `select` makes of the existing keys at a revision, or at the newest. Memory: the results.
 ///
 /// # Errors
-/// The revision does not exist, or the file is damaged.
+/// The revision does not exist, or the file is corrupt.
 pub fn select_keys<T>(
     image: &BoltFile,
     revision: Option<i64>,
     mut select: impl FnMut(&StoredKeyValue<'_>) -> Option<T>,
 ) -> Result<BTreeMap<Vec<u8>, T>> {
     let (mut span, upto) = (read_compactions(image)?, revision.unwrap_or(i64::MAX));
-    let locate = |flaw| StorageError::new(image.file_location(), flaw);
+    let locate = |cause| StorageError::new(image.file_location(), cause);
     if let Some(asked) = revision {
         span.check_not_compacted(asked).map_err(locate)?;
     }
@@ -557,12 +558,12 @@ const FIRST_READ_BYTES: usize = 16 << 20;
 const ROW_OVERHEAD: usize = 64;
 
 /// Passes the rows of one key to `take`, in the order of revisions, until `take` returns `false`. A tombstone contains only the key.
-/// Compacted rows are left out, even if the file still has them. So a history can begin with a tombstone.
+/// Compacted rows are omitted, even if the file still has them. So a history can begin with a tombstone.
 ///
 /// Rows are passed on only after the file was read to its end and its SHA-256 was verified. Memory: 16 MB for rows, and two more rows.
 ///
 /// # Errors
-/// The file is damaged, or it changed while it was read.
+/// The file is corrupt, or it changed while it was read.
 pub fn read_key_history(
     image: &BoltFile,
     key: &[u8],
@@ -587,18 +588,18 @@ fn read_key_history_with(
     })?;
     image.check_unchanged()?;
     // The first read has already decoded all values.
-    let mut hand_out = |change: RowKey, value: &[u8]| match StoredKeyValue::parse(value) {
+    let mut emit = |change: RowKey, value: &[u8]| match StoredKeyValue::parse(value) {
         Ok(pair) => Ok(take(change, pair)),
         Err(_) => Err(StorageError::new(image.file_location(), StorageFileError::Changed)),
     };
     let last = kept.last().map(|(change, _)| change.rev);
     for (change, value) in kept {
-        if !hand_out(change, &value)? {
+        if !emit(change, &value)? {
             return Ok(());
         }
     }
     if !is_all {
-        for_each_retained_row(image, key, None, last, hand_out)?;
+        for_each_retained_row(image, key, None, last, emit)?;
     }
     image.check_unchanged()
 }

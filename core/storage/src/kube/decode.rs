@@ -12,33 +12,33 @@ use super::schema::{FieldKind, FieldSchema, FieldShape, ShownRule, TypeId, load_
 use crate::format::proto::{FieldContent, ProtobufError, read_fields};
 use crate::value::{Record, Value};
 
-/// Messages within messages. Kubernetes' own types have fewer than half as many.
+/// The deepest nesting of messages. Kubernetes' own types are nested less than half as deeply.
 const MAX_DEPTH: usize = 64;
 /// Fields that an object may have in addition to one for each stored byte. Two bytes can stand for a message with many default fields, so
-/// a damaged value could otherwise take a thousand times its size in memory.
+/// a corrupt value could otherwise take a thousand times its size in memory.
 const EXTRA_FIELDS: usize = 10_000;
 
 /// Error in a stored object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// A message is damaged.
+    /// A message is corrupt.
     #[error(transparent)]
     Protobuf(#[from] ProtobufError),
     /// A field has another type than its schema.
     #[error("a field has the wrong type")]
     FieldType,
     /// A time is out of range.
-    #[error("a time is out of range")]
+    #[error("a timestamp is out of range")]
     Time,
     /// A field or the whole value should be JSON and is not.
-    #[error("its JSON is invalid")]
+    #[error("the JSON is invalid")]
     Json,
     /// The object has more fields than a real one of its size.
-    #[error("it has more fields than bytes")]
+    #[error("the object has too many fields for its size")]
     TooManyFields,
     /// The object nests deeper than any real one.
-    #[error("its messages are nested too deeply")]
+    #[error("the protobuf messages are nested too deeply")]
     TooDeep,
 }
 
@@ -58,7 +58,7 @@ impl MessageDecoder {
         MessageDecoder { fields_left: size.saturating_add(EXTRA_FIELDS), unknown: BTreeSet::new() }
     }
 
-    /// Returns the number of different fields that were left out because the schema does not have them.
+    /// Returns the number of different fields that were omitted because the schema does not have them.
     pub(super) fn count_unknown_fields(&self) -> usize {
         self.unknown.len()
     }
@@ -161,7 +161,7 @@ impl MessageDecoder {
         Ok((name, value))
     }
 
-    /// Returns what the API server shows for a field, or none if it leaves the field out.
+    /// Returns what the API server shows for a field, or none if it omits the field.
     fn choose_value(&mut self, field: &FieldSchema, stored: Option<Value>, depth: usize) -> Result<Option<Value>> {
         let value = match (field.shown, stored) {
             (ShownRule::IfStored | ShownRule::UnlessEmpty, None) => return Ok(None),
@@ -224,7 +224,7 @@ impl MessageDecoder {
     }
 }
 
-/// Returns whether Go's `omitempty` leaves a value out.
+/// Returns whether Go's `omitempty` omits a value.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) | Value::Int(0) => true,
@@ -268,7 +268,7 @@ pub(super) fn find_number(message: &[u8], number: u32) -> Result<Option<i64>> {
     Ok(last)
 }
 
-/// Decodes a message with seconds and nanoseconds. An empty one is no time.
+/// Decodes a message with seconds and nanoseconds. An empty message is null.
 fn decode_time(message: &[u8], precision: chrono::SecondsFormat) -> Result<Value> {
     if message.is_empty() {
         return Ok(Value::Null);
@@ -360,7 +360,7 @@ mod tests {
     #[case(b"\x08\x01", DecodeError::FieldType)]
     #[case(b"\x0a\x02\x3a\x00", DecodeError::FieldType)]
     #[case(b"\x0a\x08\x42\x06\x10\xff\xff\xff\xff\x7f", DecodeError::Time)]
-    fn damaged_messages_are_refused(#[case] bytes: &[u8], #[case] expected: DecodeError) {
+    fn corrupt_messages_are_refused(#[case] bytes: &[u8], #[case] expected: DecodeError) {
         assert_eq!(decode("v1", "Pod", bytes), Err(expected));
     }
 }

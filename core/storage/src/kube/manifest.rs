@@ -81,7 +81,8 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
             remove_fields(object, &["metadata", "annotations"], &["kubernetes.io/service-account.uid"]);
             remove_fields(object, &["data"], &["ca.crt", "token"]);
             warnings.push(
-                "create its service account first, or the secret is deleted at once; it gets a new token".to_owned(),
+                "create the secret's service account first, or Kubernetes deletes the secret immediately; the secret gets a \
+                 new token".to_owned(),
             );
         }
         ("", "Service") => warnings.extend(remove_addresses(object)),
@@ -105,7 +106,8 @@ fn describe_removed_version(version: &str, kind: &str) -> Option<String> {
         .find(|(known, kinds, _)| *known == version && (kinds.is_empty() || kinds.contains(&kind)));
     let (kind, (.., minor)) = (escape_word(kind), removed?);
     Some(format!(
-        "no API server since Kubernetes 1.{minor} serves {kind} as {version}: pass the manifest through `kubectl convert -f -` first"
+        "Kubernetes 1.{minor} and later do not serve {kind} as {version}: convert the manifest with \
+         `kubectl convert -f -` first"
     ))
 }
 
@@ -130,7 +132,7 @@ fn remove_addresses(service: &mut Record) -> Option<String> {
         }
     }
     (!removed.is_empty())
-        .then(|| format!("the service gets new values for {}; add those that clients depend on", removed.join(", ")))
+        .then(|| format!("the service gets new values for {}; add any values that clients depend on to the manifest", removed.join(", ")))
 }
 
 /// Returns whether the author of a service has set a node port, as the records of kubectl or of the API server show.

@@ -25,7 +25,7 @@ impl KubernetesObject {
     }
 }
 
-/// Parts of an object that this program does not know.
+/// Parts of an object that etcdsh does not know.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OmittedFields {
     /// Number of fields of newer Kubernetes releases.
@@ -40,31 +40,31 @@ pub enum OmittedFields {
 pub enum StoredObjectError {
     #[error("the object is encrypted with {provider}")]
     #[info(code = "object_encrypted")]
-    #[help("only an API server of the cluster can read it; `kube list` shows what its key tells")]
+    #[help("only the cluster's API server can read the object; `kube list` shows its kind, namespace and name")]
     Encrypted { provider: String },
     #[error("the object is stored as CBOR, which is not supported")]
     #[info(code = "object_unsupported")]
-    #[help("only an API server of the cluster can read it; `kube list` shows what its key tells")]
+    #[help("only the cluster's API server can read the object; `kube list` shows its kind, namespace and name")]
     Cbor,
     #[error("the value is not a Kubernetes object")]
     #[info(code = "object_unreadable")]
     #[help(
-        "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. `kube \
-         list` shows the key"
+        "API servers cannot list objects of this kind while the value exists; `kube repair KEY` restores an older \
+         version or deletes the key. `kube list` shows the key"
     )]
     NotAnObject,
-    #[error("the object is damaged: {0}")]
+    #[error("the object is corrupt: {0}")]
     #[info(code = "object_unreadable")]
     #[help(
-        "API servers cannot list its kind while it exists; `kube repair KEY` restores an older version or deletes it. `kube \
-         list` shows the key"
+        "API servers cannot list objects of this kind while the value exists; `kube repair KEY` restores an older \
+         version or deletes the key. `kube list` shows the key"
     )]
-    Damaged(#[from] DecodeError),
+    Corrupt(#[from] DecodeError),
     #[error("the object cannot be decoded: {0}")]
     #[info(code = "object_unreadable")]
     #[help(
-        "check it with kubectl. If the API server cannot read it either, `delete KEY --snapshot-first --allow kubernetes_key` \
-         deletes it; `kube list` shows the key"
+        "check the object with kubectl. If the API server cannot read it either, \
+         `delete KEY --snapshot-first --allow kubernetes_key` deletes it; `kube list` shows the key"
     )]
     NotDecoded(DecodeError),
 }
@@ -72,12 +72,12 @@ pub enum StoredObjectError {
 /// Decodes a value to the object that clients of the API server see. Its version is the revision of its last change.
 ///
 /// # Errors
-/// The value is encrypted, in CBOR, damaged, or no object.
+/// The value is encrypted, in CBOR, corrupt, or not an object.
 pub fn read_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, StoredObjectError> {
     let converted = convert_rare_form(value);
     let value = converted.as_ref().map_or(value, |(_, usual)| usual);
     decode_object(value, mod_revision).map_err(|error| match error {
-        StoredObjectError::Damaged(reason) if !is_corrupt(value) => StoredObjectError::NotDecoded(reason),
+        StoredObjectError::Corrupt(reason) if !is_corrupt(value) => StoredObjectError::NotDecoded(reason),
         error => error,
     })
 }
@@ -272,10 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn only_certain_damage_leads_to_a_repair() {
+    fn only_definite_corruption_leads_to_a_repair() {
         let read = |object: &[u8]| read_object(&protobuf_value("v1", "Pod", object), 1).unwrap_err();
         let errors = [read(b"\x12\x7f"), read(&named_object("a").with_bytes(2, b"\x12\x7f").into_bytes())];
-        assert!(matches!(errors, [StoredObjectError::Damaged(_), StoredObjectError::NotDecoded(_)]), "{errors:?}");
+        assert!(matches!(errors, [StoredObjectError::Corrupt(_), StoredObjectError::NotDecoded(_)]), "{errors:?}");
     }
 
     #[rstest]
@@ -287,8 +287,6 @@ mod tests {
         let error = read_object(value, 1).unwrap_err();
         assert_eq!((error.code(), error.help().is_some()), (code, true));
     }
-
-    // Custom resource definitions. API servers still store them as `v1beta1`, which none of them accepts since 1.22, and show them as `v1`.
 
     fn convert(spec: &str) -> String {
         let text = format!(r#"{{"apiVersion":"apiextensions.k8s.io/v1beta1","kind":"X","spec":{spec}}}"#);

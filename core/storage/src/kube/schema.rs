@@ -6,7 +6,8 @@
 //! type core/v1.Container 1!name 2?image 3?command:*string 8!resources:core/v1.ResourceRequirements 24=restartPolicy
 //! ```
 //!
-//! The release is the newest one. A field has its protobuf number, a sign, its JSON name and, unless it is text, its kind. Types that look the same are there once.
+//! The release is the newest one in the table. A field consists of its protobuf number, a sign, its JSON name and,
+//! unless it is a string, its kind. Identical types are listed once.
 //!
 //! | sign | the API server shows the field |
 //! | ---- | --- |
@@ -142,15 +143,16 @@ impl KubernetesSchema {
 }
 
 impl TypeSchema {
-    /// Parses the name of a type and its fields. Words that are no fields are left out; a test finds them.
+    /// Parses the name of a type and its fields. Words that are not fields are skipped; a test checks that there are
+    /// none.
     fn parse(line: &'static str, ids: &HashMap<&str, TypeId>) -> Self {
         let mut fields: Vec<_> = line.split(' ').skip(1).filter_map(|word| parse_field(word, ids)).collect();
         fields.sort_by_key(|(_, field)| field.name);
         let highest = fields.iter().map(|(number, _)| *number).max().unwrap_or_default();
         let mut positions = vec![0; highest + 1];
         for ((number, _), position) in fields.iter().zip(1..) {
-            if let Some(place) = positions.get_mut(*number) {
-                *place = position;
+            if let Some(slot) = positions.get_mut(*number) {
+                *slot = position;
             }
         }
         let has_inline = fields.iter().any(|(_, field)| field.shown == ShownRule::Inline);

@@ -35,7 +35,7 @@ const SPECIAL_RESOURCES: [(&str, &str); 8] = [
     ("APIService", "apiregistration.k8s.io/apiservices"),
 ];
 
-/// The same for kinds of OpenShift.
+/// The same for OpenShift kinds.
 pub(crate) const OPENSHIFT_RESOURCES: [(&str, &str); 5] = [
     ("OAuthAccessToken", "oauth/accesstokens"),
     ("OAuthAuthorizeToken", "oauth/authorizetokens"),
@@ -62,7 +62,7 @@ pub enum KubernetesKey<'k> {
 pub struct ObjectKey<'k> {
     /// Resource as in the key, such as `pods`, `services/specs` or `example.com/databases`.
     pub resource: &'k str,
-    /// Namespace; none for objects of the whole cluster.
+    /// Namespace; none for cluster-scoped objects.
     pub namespace: Option<&'k str>,
     pub name: &'k str,
 }
@@ -97,7 +97,7 @@ impl<'k> ObjectKey<'k> {
         Self::parse_path(std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.strip_prefix('/')?)
     }
 
-    /// Parses the part of a key behind the prefix.
+    /// Parses the part of a key after the prefix.
     fn parse_path(path: &'k str) -> Option<Self> {
         let (first, _) = path.split_once('/')?;
         let length = if first.contains('.') || matches!(first, "services" | "oauth") {
@@ -199,7 +199,7 @@ mod tests {
     #[case(b"/registry/services/specs", Some(KubernetesKey::Unknown))]
     #[case(b"/registry/example.com//x", Some(KubernetesKey::Unknown))]
     #[case(b"/registry/pods/default/\xff", Some(KubernetesKey::Unknown))]
-    fn other_keys_are_no_objects(#[case] key: &[u8], #[case] expected: Option<KubernetesKey<'_>>) {
+    fn other_keys_are_not_objects(#[case] key: &[u8], #[case] expected: Option<KubernetesKey<'_>>) {
         assert_eq!(KubernetesKey::parse(key), expected);
     }
 

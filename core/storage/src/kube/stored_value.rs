@@ -47,7 +47,7 @@ pub enum StoredValue<'v> {
         /// Kind of encryption, such as `aesgcm` or `kms`.
         provider: &'v str,
     },
-    /// Not an object, or a damaged one.
+    /// Not an object, or a corrupt one.
     Unreadable,
 }
 
@@ -72,7 +72,7 @@ impl<'v> StoredValue<'v> {
         if is_json { StoredValue::Json(value) } else { StoredValue::Unreadable }
     }
 
-    /// Returns the word for the way a value is stored.
+    /// Returns the name of the storage format of the value.
     pub fn format_name(&self) -> Cow<'static, str> {
         match self {
             StoredValue::Protobuf { .. } => "protobuf".into(),
@@ -84,13 +84,13 @@ impl<'v> StoredValue<'v> {
     }
 }
 
-/// Returns whether no API server can read a value. What this program cannot read, such as a new kind, may be whole. But all kinds have
-/// metadata, and fields of the same form.
+/// Returns whether no API server can read a value. A value that etcdsh cannot decode, such as one of a new kind, may
+/// still be valid. But all kinds have metadata, and fields of the same form.
 pub fn is_corrupt(value: &[u8]) -> bool {
     lacks_usual_form(value) && convert_rare_form(value).is_none()
 }
 
-/// Converts an object in YAML or base64 to JSON or protobuf. Also returns the word for the way it is stored.
+/// Converts an object in YAML or base64 to JSON or protobuf. Also returns the name of its storage format.
 pub fn convert_rare_form(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
     if !lacks_usual_form(value) {
         return None;
@@ -104,7 +104,7 @@ pub fn convert_rare_form(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
     }
 }
 
-/// Returns the word for the way any value is stored.
+/// Returns the name of the storage format of any value.
 pub fn name_stored_form(value: &[u8]) -> String {
     match lacks_usual_form(value) {
         true => convert_rare_form(value).map_or(UNREADABLE, |(name, _)| name).to_owned(),
@@ -129,7 +129,7 @@ fn lacks_usual_form(value: &[u8]) -> bool {
     }
 }
 
-/// Word for a value that no API server can read.
+/// Format name of a value that no API server can read.
 const UNREADABLE: &str = "unreadable";
 
 fn open_envelope(envelope: &[u8]) -> Option<StoredValue<'_>> {
@@ -147,7 +147,7 @@ pub struct ObjectMetadata {
     /// API version as stored, such as `apps/v1`.
     pub api_version: String,
     pub kind: String,
-    /// Namespace; empty for objects of the whole cluster.
+    /// Namespace; empty for cluster-scoped objects.
     pub namespace: String,
     pub name: String,
     /// Unique ID.
@@ -175,7 +175,7 @@ pub struct ObjectOwner {
 }
 
 impl ObjectMetadata {
-    /// Reads the metadata of a value. Returns none if the value is encrypted, in CBOR, or damaged.
+    /// Reads the metadata of a value. Returns none if the value is encrypted, in CBOR, or corrupt.
     pub fn read(value: &StoredValue<'_>) -> Option<Self> {
         match value {
             StoredValue::Protobuf { api_version, kind, message } => {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn only_certain_damage_counts() {
+    fn only_definite_corruption_counts() {
         let spec = message().with_bytes(2, b"\xff").with_number(60, 1).into_bytes();
         let whole = protobuf_value("example.com/v9", "New", &spec);
         let cut = protobuf_value("v1", "ConfigMap", b"\x12\x7f");
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_behind_the_metadata_is_noticed() {
+    fn corruption_after_the_metadata_is_detected() {
         let object = message().with_bytes(1, &message().with_bytes(1, b"a").into_bytes()).into_bytes();
         let whole = protobuf_value("v1", "ConfigMap", &object);
         assert_eq!(ObjectMetadata::read(&StoredValue::parse(&whole)).unwrap().name, "a");

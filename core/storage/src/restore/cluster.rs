@@ -27,7 +27,7 @@ pub struct NewCluster {
     pub id: ClusterId,
     /// The members, in the order of their IDs.
     pub members: Vec<Member>,
-    /// The member whose data dir is created.
+    /// The member whose data directory is created.
     pub local: MemberId,
 }
 
@@ -44,15 +44,15 @@ impl NewCluster {
         advertised: &[String],
     ) -> Result<Self, BadArgument> {
         if token.is_empty() {
-            let help = "omit it for a random token, or pass the token of the other members; an empty value often comes from an \
-                        unset variable";
+            let help = "omit the option to get a random token, or pass the token of the other members; an empty value \
+                        often comes from an unset variable";
             return Err(BadArgument::invalid(TOKEN_ARGUMENT, "is empty", help));
         }
         let urls = parse_members(cluster)?;
         let Some(own) = urls.get(name) else {
             let names = urls.keys().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
             let problem = format!("is {name:?}, but the members in `--initial-cluster` are {names}");
-            return Err(BadArgument::invalid(NAME_ARGUMENT, problem, "pass a name from that list"));
+            return Err(BadArgument::invalid(NAME_ARGUMENT, problem, "pass the name of one of the listed members"));
         };
         check_advertised(name, own, advertised)?;
         let mut members = Vec::new();
@@ -86,11 +86,11 @@ fn parse_members(cluster: &[(String, String)]) -> Result<BTreeMap<String, BTreeS
     let mut owners: BTreeMap<String, &str> = BTreeMap::new();
     for (name, text) in cluster {
         if name.is_empty() || name.contains([',', '=']) || name.chars().any(char::is_control) {
-            return Err(invalid(format!("has the name {name:?}, which etcd does not accept")));
+            return Err(invalid(format!("contains the name {name:?}, which etcd does not accept")));
         }
-        let url = normalize_peer_url(text).map_err(|problem| invalid(format!("has {text:?}, which {problem}")))?;
+        let url = normalize_peer_url(text).map_err(|problem| invalid(format!("contains {text:?}, which {problem}")))?;
         if let Some(owner) = owners.insert(url.clone(), name) {
-            return Err(invalid(format!("has {url} twice: for {owner} and {name}")));
+            return Err(invalid(format!("contains {url} twice: for {owner} and {name}")));
         }
         members.entry(name.clone()).or_default().insert(url);
     }
@@ -98,14 +98,14 @@ fn parse_members(cluster: &[(String, String)]) -> Result<BTreeMap<String, BTreeS
 }
 
 /// Checks that the peer URLs of this member are the same as in the list. If they differ, etcd resolves their hosts for up to
-/// half a minute, and accepts other names of the same hosts. Here, both have to be the same text.
+/// half a minute, and accepts other names of the same hosts. Here, both have to be the same string.
 fn check_advertised(name: &str, own: &BTreeSet<String>, advertised: &[String]) -> Result<(), BadArgument> {
-    let help = "pass the same URLs in both";
+    let help = "pass the same peer URLs for this member in both options";
     let mut urls = BTreeSet::new();
     for text in advertised {
         let url = normalize_peer_url(text);
         let url = url.map_err(|problem| {
-            BadArgument::invalid(ADVERTISED_ARGUMENT, format!("has {text:?}, which {problem}"), help)
+            BadArgument::invalid(ADVERTISED_ARGUMENT, format!("contains {text:?}, which {problem}"), help)
         })?;
         urls.insert(url);
     }
@@ -113,22 +113,22 @@ fn check_advertised(name: &str, own: &BTreeSet<String>, advertised: &[String]) -
         return Ok(());
     }
     let list = |urls: &BTreeSet<String>| match urls.len() {
-        0 => "none".to_owned(),
+        0 => "no URLs".to_owned(),
         _ => urls.iter().map(String::as_str).collect::<Vec<_>>().join(", "),
     };
-    let problem = format!("has {}, but `--initial-cluster` has {} for {name:?}", list(&urls), list(own));
+    let problem = format!("lists {}, but `--initial-cluster` lists {} for {name:?}", list(&urls), list(own));
     Err(BadArgument::invalid(ADVERTISED_ARGUMENT, problem, help))
 }
 
 fn check_ids(members: &[Member]) -> Result<(), BadArgument> {
-    let another = "pass another `--initial-cluster-token`, because the IDs depend on it";
+    let another = "pass a different `--initial-cluster-token`, because member IDs are derived from the token";
     if let Some(member) = members.iter().find(|member| member.id.0 == 0) {
-        let problem = format!("results in the invalid id 0 for {:?}", member.name);
+        let problem = format!("results in the invalid member ID 0 for {:?}", member.name);
         return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, another));
     }
     for (one, other) in members.iter().zip(members.iter().skip(1)) {
         if one.id == other.id {
-            let problem = format!("results in the ID {} for both {:?} and {:?}", one.id, one.name, other.name);
+            let problem = format!("results in the same member ID {} for both {:?} and {:?}", one.id, one.name, other.name);
             return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, another));
         }
     }
@@ -159,15 +159,15 @@ fn normalize_peer_url(text: &str) -> Result<String, &'static str> {
             check_port(port)?;
         }
         "unix" | "unixs" => {
-            let plain = |c: char| c.is_ascii_alphanumeric() || "-._~/".contains(c);
+            let is_unreserved = |c: char| c.is_ascii_alphanumeric() || "-._~/".contains(c);
             let (socket, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
             match split_host_port(socket) {
                 Some((host, port)) => check_host(host).and_then(|()| check_port(port))?,
                 None if socket.is_empty() => {}
                 None => check_host(socket)?,
             }
-            if rest.is_empty() || !path.chars().all(plain) {
-                return Err("has a socket path that etcd might write differently");
+            if rest.is_empty() || !path.chars().all(is_unreserved) {
+                return Err("has a socket path that etcd might normalize differently");
             }
         }
         _ => return Err("has a scheme other than http, https, unix and unixs"),
@@ -193,7 +193,7 @@ fn check_host(host: &str) -> Result<(), &'static str> {
 fn check_port(port: &str) -> Result<(), &'static str> {
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     let good = digits && port.parse::<u16>().is_ok_and(|port| port > 0);
-    if good { Ok(()) } else { Err("has a port outside 1 to 65535") }
+    if good { Ok(()) } else { Err("has a port outside the range 1 to 65535") }
 }
 
 #[cfg(test)]
@@ -278,8 +278,6 @@ mod tests {
           help: `--initial-cluster-token`
         "#);
     }
-
-    // Peer URLs. The member ID is derived from them, so that only URLs are accepted that etcd would write the same way.
 
     #[rstest]
     #[case("http://a:2380", Ok("http://a:2380"))]

@@ -1,15 +1,15 @@
-//! Creates a data dir completely or not at all. Everything is written to a temporary folder beside it, flushed, and renamed
-//! last.
+//! Creates a data directory completely or not at all. Everything is written to a temporary directory beside it,
+//! flushed, and renamed last.
 //!
 //! | path | |
 //! | ---- | --- |
 //! | `DATA/.member.tmp-NONCE/member/` | becomes `DATA/member` with the last rename |
-//! | `DATA/.member.tmp-NONCE/wal` | for a separate WAL dir: device and inode of that folder |
-//! | `WAL/../.NAME.tmp-NONCE/` | becomes the WAL dir with the rename before |
+//! | `DATA/.member.tmp-NONCE/wal` | for a separate WAL directory: device and inode of that directory |
+//! | `WAL/../.NAME.tmp-NONCE/` | becomes the WAL directory with the rename before |
 //!
-//! A killed process leaves these folders, perhaps a WAL dir, and no `DATA/member`. The next restore to the same data dir
-//! removes them: the folders with the same nonce, and the WAL dir only if its device and inode match. The data dir is locked in
-//! the meantime, so that no other process removes what is being written.
+//! A killed process leaves these directories, perhaps a WAL directory, and no `DATA/member`. The next restore to the
+//! same data directory removes them: the directories with the same nonce, and the WAL directory only if its device and
+//! inode match. The data directory is locked in the meantime, so that no other process removes what is being written.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -26,28 +26,28 @@ use crate::file::{FileWriteError, LOST_AND_FOUND, check_free_space, is_random_su
 
 const DATA_DIR: &str = "data_dir";
 const WAL_DIR: &str = "wal_dir";
-/// The prefix of a temporary folder.
+/// The prefix of a temporary directory.
 const TEMPORARY_PREFIX: &str = ".member.tmp-";
-/// The prefix of old member data that a host driver renamed in its data dir.
+/// The prefix of old member data that a host driver renamed in its data directory.
 const ARCHIVED_PREFIX: &[u8] = b"member.aside-";
-/// The name of the file that identifies the WAL dir.
+/// The name of the file that identifies the WAL directory.
 const WAL_IDENTITY_FILE: &str = "wal";
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// Creates a data dir. Dropping it before the end removes all that was written.
+/// Creates a data directory. Dropping it before the end removes all that was written.
 #[derive(Debug)]
 pub(super) struct DataDirBuilder {
     data_dir: PathBuf,
     locked_dir: File,
-    /// The folders that did not exist before, the deepest first.
+    /// The directories that did not exist before, the deepest first.
     created_dirs: Vec<PathBuf>,
     temporary_dir: PathBuf,
     wal: Option<WalDirBuilder>,
     is_finished: bool,
 }
 
-/// A WAL dir outside `DATA/member`.
+/// A WAL directory outside `DATA/member`.
 #[derive(Debug)]
 struct WalDirBuilder {
     final_dir: PathBuf,
@@ -56,7 +56,8 @@ struct WalDirBuilder {
 }
 
 impl DataDirBuilder {
-    /// Checks that the data dir can be created, removes the remains of a failed restore, and creates the temporary folders.
+    /// Checks that the data directory can be created, removes the remains of a failed restore, and creates the
+    /// temporary directories.
     pub(super) fn prepare(data_dir: &Path, wal_dir: Option<&Path>, size: u64) -> Result<Self> {
         let within = |wal: &&Path| wal.starts_with(data_dir);
         if wal_dir.filter(within).is_some_and(|wal| parent_dir(wal) != data_dir || wal == data_dir.join("member")) {
@@ -110,18 +111,18 @@ impl DataDirBuilder {
         create_dir(&wal_dir).map_err(io_error("create", &wal.final_dir, WAL_DIR))?;
         let directory = File::open(&wal_dir).map_err(io_error("open", &wal.final_dir, WAL_DIR))?;
         check_free_space(&directory, &wal.final_dir, WAL_SIZE).map_err(|error| error.for_argument(WAL_DIR))?;
-        let note = DirIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
+        let identity = DirIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
         self.write_file(&self.temporary_dir.join(WAL_IDENTITY_FILE), |file| {
-            (&mut &*file).write_all(note.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
+            (&mut &*file).write_all(identity.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
         })
     }
 
-    /// Returns the folder of the database and the `.snap` file.
+    /// Returns the directory of the database and the `.snap` file.
     pub(super) fn snap_dir(&self) -> PathBuf {
         self.temporary_dir.join("member/snap")
     }
 
-    /// Returns the folder of the WAL.
+    /// Returns the directory of the WAL.
     pub(super) fn wal_dir(&self) -> PathBuf {
         self.wal.as_ref().map_or_else(|| self.temporary_dir.join("member/wal"), |wal| wal.temporary_dir.clone())
     }
@@ -136,13 +137,13 @@ impl DataDirBuilder {
         Ok(written)
     }
 
-    /// Flushes the folders, and renames them to their final names.
+    /// Flushes the directories, and renames them to their final names.
     pub(super) fn finish_data_dir(mut self) -> Result<()> {
         self.rename_wal_dir()?;
         self.rename_member_dir()
     }
 
-    /// Renames a separate WAL dir. Before that, all contents are flushed.
+    /// Renames a separate WAL directory. Before that, all contents are flushed.
     fn rename_wal_dir(&mut self) -> Result<()> {
         let wal_dir = self.wal_dir();
         for directory in
@@ -162,7 +163,7 @@ impl DataDirBuilder {
         sync_dir(parent_dir(&wal.final_dir)).map_err(io_error("flush", &wal.final_dir, WAL_DIR))
     }
 
-    /// Renames the member folder, which completes the data dir.
+    /// Renames the member directory, which completes the data directory.
     fn rename_member_dir(mut self) -> Result<()> {
         let member = self.data_dir.join("member");
         rename_to_free_name(&self.temporary_dir.join("member"), &member).map_err(|error| match error.kind() {
@@ -170,7 +171,7 @@ impl DataDirBuilder {
             _ => io_error("rename", &member, DATA_DIR)(error),
         })?;
         self.is_finished = true;
-        // The file with the identity of the WAL dir is no longer needed, and does no harm.
+        // The file with the identity of the WAL directory is no longer needed, and does no harm.
         let _ = std::fs::remove_dir_all(&self.temporary_dir);
         sync_dir(&self.data_dir).map_err(|source| FileWriteError::DirNotSynced { path: member, source }.into())
     }
@@ -191,16 +192,16 @@ impl Drop for DataDirBuilder {
             }
             let _ = std::fs::remove_dir_all(&self.temporary_dir);
             for made in &self.created_dirs {
-                // This fails if the folder is not empty.
+                // This fails if the directory is not empty.
                 let _ = std::fs::remove_dir(made);
             }
         }
-        // Closing is not enough: a program that another thread is just starting still has the file.
+        // Closing is not enough: a child process that another thread is just starting still holds the descriptor.
         let _ = self.locked_dir.unlock();
     }
 }
 
-/// Identifies a folder by device and inode.
+/// Identifies a directory by device and inode.
 #[derive(Debug, PartialEq, Eq)]
 struct DirIdentity {
     device: u64,
@@ -220,8 +221,8 @@ impl std::fmt::Display for DirIdentity {
     }
 }
 
-/// Returns the remains of a failed restore, and checks that the data dir is empty otherwise. A WAL dir is allowed here, and
-/// checked later.
+/// Returns the remains of a failed restore, and checks that the data directory is empty otherwise. A WAL directory is
+/// allowed here, and checked later.
 fn find_leftovers(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>> {
     let wal = |name: &OsStr| {
         let temporary_dir = wal_dir.map(|wal| temporary_wal_dir(wal, ""));
@@ -267,7 +268,7 @@ fn has_only_first_wal_file(directory: &Path) -> bool {
     entries.is_ok_and(|mut entries| entries.all(|name| name.is_ok_and(|name| name == FIRST_WAL_NAME)))
 }
 
-/// Returns the temporary folder of a WAL dir.
+/// Returns the temporary directory of a WAL directory.
 fn temporary_wal_dir(wal_dir: &Path, nonce: &str) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(wal_dir.file_name().unwrap_or_default());
@@ -283,10 +284,10 @@ fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
 }
 
-/// Renames a folder if the new name is free.
+/// Renames a directory if the new name is free.
 fn rename_to_free_name(from: &Path, to: &Path) -> io::Result<()> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
-        // Some file systems do not support this flag. None replaces a folder that is not empty.
+        // Some file systems do not support this flag. No file system replaces a directory that is not empty.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput && to.symlink_metadata().is_err() => {
             std::fs::rename(from, to)
         }
@@ -362,7 +363,7 @@ mod tests {
         let mut builder = begin_restore(&data, Some(&wal));
         builder.rename_wal_dir().unwrap();
         builder.leave_unfinished();
-        // A member has written to the WAL dir.
+        // A member has written to the WAL directory.
         std::fs::write(wal.join("0000000000000001-0000000000000005.wal"), "").unwrap();
         let refused = DataDirBuilder::prepare(&data, Some(&wal), 1).unwrap_err();
         assert_eq!((refused.code(), refused.argument_name()), ("file_exists", Some("wal_dir")));

@@ -1,12 +1,12 @@
-//! Creates the data dir of one member of a new cluster from a snapshot, like `etcdutl snapshot restore`. The snapshot is read
-//! once and never written to. The data dir is created completely or not at all.
+//! Creates the data directory of one member of a new cluster from a snapshot, like `etcdutl snapshot restore`. The
+//! snapshot is read once and never written to. The data directory is created completely or not at all.
 //!
 //! In reading order: the options ([`RestoreSpec`]), the members and their IDs ([`NewCluster`]), the changes to the database,
 //! the WAL and the `.snap` file, and the files on disk (`data_dir_builder`).
 //!
-//! Differences from etcdutl: a damaged file or a full disk leaves nothing behind. A bump counts from the revision of the store
-//! and not from its newest row (etcd issue 17780). The URLs of a member are compared as text. If the SHA-256 is not checked,
-//! the pages are, and so is that no revision is missing.
+//! Differences from etcdutl: a corrupt file or a full disk leaves nothing behind. A bump counts from the revision of
+//! the store and not from its newest row (etcd issue 17780). The URLs of a member are compared as strings. If the
+//! SHA-256 is not checked, the restore checks the pages instead, and that no revision is missing.
 
 mod cluster;
 mod data_dir_builder;
@@ -61,9 +61,9 @@ pub struct RestoreSpec {
     pub initial_cluster_token: String,
     /// The peer URLs of the member, the same as in `initial_cluster`.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// The data dir to create. It may exist if it is empty.
+    /// The data directory to create. It may exist if it is empty.
     pub data_dir: PathBuf,
-    /// A WAL dir outside the data dir. It must not exist.
+    /// A WAL directory outside the data directory. It must not exist.
     pub wal_dir: Option<PathBuf>,
     /// The number to add to the revision, so that clients never see an old revision with other content.
     pub bump_revision: Option<u64>,
@@ -123,11 +123,11 @@ pub struct RestoredMember {
     pub size: u64,
 }
 
-/// Creates a data dir. [`BoltFile::read_control`] shows the progress of reading, and can stop it.
+/// Creates a data directory. [`BoltFile::read_control`] shows the progress of reading, and can stop it.
 ///
 /// # Errors
-/// The options contradict each other; the file is damaged; the data dir is not empty; a disk fails or is full; or the restore
-/// was stopped. In each case, nothing is left on disk.
+/// The options contradict each other; the file is corrupt; the data directory is not empty; a disk fails or is full; or
+/// the restore was stopped. In each case, nothing is left on disk.
 pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<RestoredMember> {
     let cluster = plan_cluster(spec)?;
     check_store(image)?;
@@ -174,7 +174,7 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
     })
 }
 
-/// Checks that a disk has room for the data dirs of several members with a database of this size.
+/// Checks that a disk has room for the data directories of several members with a database of this size.
 ///
 /// # Errors
 /// The disk has too little free space.
@@ -191,10 +191,11 @@ pub fn check_free_space(directory: &Path, members: usize, size: u64) -> Result<(
 pub fn check_has_hash(image: &BoltFile, skip_hash_check: bool) -> Result<()> {
     match trailer::locate_hash(image) {
         Err(problem) if !skip_hash_check => {
-            // A member's own file has no SHA-256, and may be accepted. A file that was cut or extended must not be.
+            // A member's own file has no SHA-256, and may be accepted. A file that was truncated or extended must not
+            // be.
             let harmless = problem.is_harmless();
             let error = crate::Error::from(problem);
-            let advice = "pass `--skip-hash-check` to use it anyway";
+            let advice = "pass `--skip-hash-check` to use the file anyway";
             Err(if harmless { error.with_help(advice).for_argument("skip_hash_check") } else { error })
         }
         _ => Ok(()),
@@ -215,9 +216,9 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
     let both = "pass `--bump-revision` with a number above 0 and `--mark-compacted`, or neither";
     let invalid = |name, problem: &str| Err(BadArgument::invalid(name, problem, both).into());
     match (spec.bump_revision, spec.mark_compacted) {
-        (Some(0), _) => return invalid("bump_revision", "is 0, which changes nothing"),
+        (Some(0), _) => return invalid("bump_revision", "is 0, which has no effect"),
         (Some(_), false) => {
-            return invalid("mark_compacted", "is missing: with a new revision, watchers have to resync");
+            return invalid("mark_compacted", "is missing: after a revision bump, watchers must resynchronize");
         }
         (None, true) => return invalid("mark_compacted", "requires `--bump-revision`"),
         (Some(_), true) | (None, false) => {}
@@ -231,8 +232,9 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
     Ok(cluster)
 }
 
-/// Writes the database, and returns the verified SHA-256 of the data that was read. If the SHA-256 is not checked, pages and
-/// revisions are. etcd would not start with damaged pages, but it would start without half of the keys.
+/// Writes the database, and returns the verified SHA-256 of the data that was read. If the SHA-256 is not checked,
+/// pages and revisions are checked instead: etcd would not start with corrupt pages, but it would start with half of
+/// the keys missing.
 fn write_database(
     image: &BoltFile,
     difference: &RestoreChanges,
@@ -465,27 +467,27 @@ fn conf_state(cluster: &NewCluster) -> ConfState {
     ConfState { voters: cluster.members.iter().map(|member| member.id).collect(), ..ConfState::default() }
 }
 
-/// An error that prevents the creation of a data dir.
+/// An error that prevents the creation of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 pub enum RestoreError {
     #[error("{} is not empty: it contains {holds}", path.display())]
     #[info(code = "file_exists", argument = "data_dir")]
-    #[help("pass an empty or new folder, or rename the old member's data first")]
+    #[help("pass an empty or new directory, or move the old member's data out of the directory first")]
     NotEmpty { path: PathBuf, holds: String },
     #[error("another restore is writing to {}", path.display())]
     #[info(code = "restore_in_progress", argument = "data_dir")]
-    #[help("wait until it finishes, or pass another folder")]
+    #[help("wait until the other restore finishes, or pass another directory")]
     Busy { path: PathBuf },
     #[error("{} already exists", path.display())]
     #[info(code = "file_exists", argument = "wal_dir")]
-    #[help("pass a new folder, or rename the old member's WAL first")]
+    #[help("pass a new directory, or rename the old member's WAL directory first")]
     WalExists { path: PathBuf },
-    #[error("a WAL dir inside {} must be directly below it, and not named member", path.display())]
+    #[error("a WAL directory inside {} must be a direct subdirectory and must not be named member", path.display())]
     #[info(code = "invalid_argument", argument = "wal_dir")]
-    #[help("omit `--wal-dir` to keep the WAL in the data dir")]
+    #[help("omit `--wal-dir` to keep the WAL in the data directory")]
     WalWithin { path: PathBuf },
-    #[error("revision {revision} cannot be raised by {bump}: the result exceeds the highest revision")]
+    #[error("cannot bump revision {revision} by {bump}: the result exceeds the maximum revision")]
     #[info(code = "invalid_argument", argument = "bump_revision")]
-    #[help("pass `--bump-revision 1000000000`, which is enough for every cluster in use")]
+    #[help("pass `--bump-revision 1000000000`, which is enough for any cluster in practice")]
     BumpTooHigh { revision: i64, bump: u64 },
 }

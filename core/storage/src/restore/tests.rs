@@ -43,7 +43,7 @@ fn check_database(db: &Path) -> FileCheckReport {
     checked(&BoltFile::open(db).unwrap()).unwrap()
 }
 
-/// Returns the paths below a folder with their modes.
+/// Returns the paths below a directory with their modes.
 fn list_files(directory: &Path) -> Vec<String> {
     let (mut found, mut directories) = (Vec::new(), vec![directory.to_owned()]);
     while let Some(below) = directories.pop() {
@@ -166,7 +166,7 @@ fn refused_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
     let (data, wal) = (home.path().join("data"), home.path().join("wal"));
     let source = small_snapshot(3);
-    let plain = default_spec(&data);
+    let defaults = default_spec(&data);
     let no_sum = write_temp_database(&fixture::database_file(&buckets(3)));
     let whole = std::fs::read(&source.path).unwrap();
     let cut = write_temp_database(&whole[..whole.len() - 1]);
@@ -189,25 +189,25 @@ fn refused_restore_leaves_nothing() {
     let occupied = home.path().join("taken");
     std::fs::create_dir(&occupied).unwrap();
     std::fs::write(occupied.join("member"), "").unwrap();
-    let skip = RestoreSpec { skip_hash_check: true, ..plain.clone() };
-    let anew = RestoreSpec { rewrite: true, ..plain.clone() };
-    let bump = |bump_revision, mark_compacted| RestoreSpec { bump_revision, mark_compacted, ..plain.clone() };
+    let skip = RestoreSpec { skip_hash_check: true, ..defaults.clone() };
+    let rewriting = RestoreSpec { rewrite: true, ..defaults.clone() };
+    let bump = |bump_revision, mark_compacted| RestoreSpec { bump_revision, mark_compacted, ..defaults.clone() };
     let refused = [
         restore_from(&source, &bump(Some(0), true)),
         restore_from(&source, &bump(Some(1), false)),
         restore_from(&source, &bump(None, true)),
         restore_from(&source, &bump(Some(1 << 63), true)),
-        restore_from(&source, &RestoreSpec { target_version: Some(Version::new(3, 4, 0)), ..plain.clone() }),
-        restore_from(&source, &RestoreSpec { data_dir: occupied.clone(), ..plain.clone() }),
-        restore_from(&source, &RestoreSpec { wal_dir: Some(occupied.clone()), ..plain.clone() }),
-        restore_from(&source, &RestoreSpec { wal_dir: Some(data.join("member/wal")), ..plain.clone() }),
-        restore_from(&source, &RestoreSpec { data_dir: occupied.join("member/data"), ..plain.clone() }),
-        restore_from(&source, &RestoreSpec { wal_dir: Some(occupied.join("member/wal")), ..plain.clone() }),
-        restore_from(&no_sum, &plain),
-        restore_from(&cut, &plain),
-        restore_from(&flipped, &plain),
-        restore_from(&flipped, &anew),
-        restore_from(&early, &plain),
+        restore_from(&source, &RestoreSpec { target_version: Some(Version::new(3, 4, 0)), ..defaults.clone() }),
+        restore_from(&source, &RestoreSpec { data_dir: occupied.clone(), ..defaults.clone() }),
+        restore_from(&source, &RestoreSpec { wal_dir: Some(occupied.clone()), ..defaults.clone() }),
+        restore_from(&source, &RestoreSpec { wal_dir: Some(data.join("member/wal")), ..defaults.clone() }),
+        restore_from(&source, &RestoreSpec { data_dir: occupied.join("member/data"), ..defaults.clone() }),
+        restore_from(&source, &RestoreSpec { wal_dir: Some(occupied.join("member/wal")), ..defaults.clone() }),
+        restore_from(&no_sum, &defaults),
+        restore_from(&cut, &defaults),
+        restore_from(&flipped, &defaults),
+        restore_from(&flipped, &rewriting),
+        restore_from(&early, &defaults),
         restore_from(&torn, &skip),
         restore_from(&torn, &RestoreSpec { rewrite: true, ..skip.clone() }),
         restore_from(&broken, &skip),

@@ -63,7 +63,7 @@ pub struct BoltFile {
     source: DatabaseFile,
     /// For pages in the order of the tree.
     file: PageSource,
-    /// For the one reading from front to back. The system reads ahead separately for each open file.
+    /// For the single sequential read. The kernel reads ahead separately for each open file.
     sequential_file: PageSource,
     file_stamp: FileStamp,
     /// The length of the content, which encryption makes shorter than the file.
@@ -88,7 +88,7 @@ impl PageSource {
         let Some(identities) = source.identities() else {
             return Ok((PageSource { file, decrypted: None }, stamp.length));
         };
-        // It could be opened when it got its keys.
+        // The file was decrypted successfully when its keys were attached, so a failure here means that it has changed.
         let changed = |_| StorageError::new(FileLocation::for_file(source.path()), StorageFileError::Changed);
         let (decrypted, length) =
             DecryptedFile::open(source.path(), reopen_file(source, stamp)?, identities).map_err(changed)?;
@@ -101,12 +101,12 @@ impl PageSource {
             None => self.file.read_exact_at(buffer, offset),
         };
         read.map_err(|source| {
-            let flaw = match source.kind() {
+            let cause = match source.kind() {
                 _ if self.decrypted.is_some() && is_corruption(&source) => StorageFileError::Undecryptable,
                 std::io::ErrorKind::UnexpectedEof => StorageFileError::Changed,
                 _ => StorageFileError::Read(source),
             };
-            StorageError::new(FileLocation::for_file(path).at_offset(offset), flaw)
+            StorageError::new(FileLocation::for_file(path).at_offset(offset), cause)
         })
     }
 }
@@ -141,7 +141,7 @@ impl BoltFile {
     ) -> Result<Self> {
         let source = source.into();
         let (path, data) = (source.path(), source.data_path());
-        let whole = |flaw: StorageFileError| StorageError::new(FileLocation::for_file(path), flaw);
+        let whole = |cause: StorageFileError| StorageError::new(FileLocation::for_file(path), cause);
         let failed = |error| whole(StorageFileError::Read(error));
         // Opening a pipe would wait for its writer.
         if !std::fs::metadata(data).map_err(failed)?.is_file() {
@@ -174,14 +174,14 @@ impl BoltFile {
 
     fn check_length(&self) -> Result<()> {
         let (meta, length) = (self.active_meta(), self.length);
-        let flaw = if meta.pages > MAX_PAGES {
+        let cause = if meta.pages > MAX_PAGES {
             BoltError::TooManyPages { pages: meta.pages, most: MAX_PAGES }
         } else if meta.data_length() > length {
             BoltError::Truncated { length, needed: meta.data_length() }
         } else {
             return Ok(());
         };
-        Err(StorageError::new(self.file_location(), flaw))
+        Err(StorageError::new(self.file_location(), cause))
     }
 
     /// Returns the meta page in use.
@@ -247,7 +247,7 @@ impl BoltFile {
         self.file.decrypted.is_none().then(|| reopen_file(&self.source, &self.file_stamp)).transpose()
     }
 
-    /// Checks that no damaged part was skipped, so that an empty result is not reported as the content of the file.
+    /// Checks that no corrupt part was skipped, so that an empty result is not reported as the content of the file.
     ///
     /// # Errors
     /// A part was skipped.
@@ -307,16 +307,16 @@ fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> 
         let known = head.len().min(usize::try_from(length).unwrap_or(usize::MAX));
         let archive =
             file.read_at(path, head.get_mut(..known).unwrap_or_default(), 0).ok().and_then(|()| detect_archive(&head));
-        let flaw = match archive {
+        let cause = match archive {
             Some(name) => BoltError::Archive(name),
             None if [first, second].contains(&MetaPageError::BigEndian) => BoltError::BigEndian,
             None => BoltError::NoMeta { first, second },
         };
-        StorageError::new(FileLocation::for_file(path), flaw)
+        StorageError::new(FileLocation::for_file(path), cause)
     })
 }
 
-/// Searches the second meta page if the first one does not tell the page size.
+/// Searches for the second meta page when the first one does not provide the page size.
 fn find_second_meta(
     read: impl Fn(u64) -> Result<std::result::Result<MetaPage, MetaPageError>>,
 ) -> Result<std::result::Result<MetaPage, MetaPageError>> {
@@ -325,7 +325,7 @@ fn find_second_meta(
     for size in sizes.take_while(|size| PAGE_SIZES.contains(size)) {
         match read(u64::from(size))?.and_then(|meta| check_page_size(meta, size)) {
             Ok(meta) => return Ok(Ok(meta)),
-            // An error of a page with the magic number is reported, rather than that other offsets have none.
+            // Prefer the error of a page that has the magic number over "no magic number" at the other offsets.
             Err(bad)
                 if worst == MetaPageError::Missing || bad != MetaPageError::Magic && bad != MetaPageError::Missing =>
             {
@@ -364,7 +364,7 @@ fn detect_archive(head: &[u8]) -> Option<&'static str> {
 // | 64 | 8 | transaction ID |
 // | 72 | 8 | FNV-1a of the 56 bytes from 16 on |
 //
-// All numbers have the byte order of the machine that wrote them. Source: bbolt's `internal/common/meta.go`.
+// All numbers have the byte order of the host that wrote them. Source: bbolt's `internal/common/meta.go`.
 
 const MAGIC_OFFSET: usize = 16;
 const VERSION_OFFSET: usize = 20;
@@ -412,19 +412,19 @@ pub enum MetaPageError {
     #[error("has no bbolt magic number")]
     Magic,
     /// The page has the other byte order.
-    #[error("is from a big-endian machine")]
+    #[error("is from a big-endian host")]
     BigEndian,
     /// The format version is unknown.
-    #[error("has the format version {0}, but only 2 is supported")]
+    #[error("has format version {0}, but only version 2 is supported")]
     Version(u32),
     /// The checksum is wrong.
-    #[error("has a wrong checksum")]
+    #[error("has an incorrect checksum")]
     Checksum,
     /// The page size is invalid.
-    #[error("has the invalid page size {0}")]
+    #[error("has an invalid page size of {0}")]
     PageSize(u32),
     /// The root page is outside the file.
-    #[error("has the invalid root page {root} of {pages} pages")]
+    #[error("refers to an invalid root page: {root} of {pages} pages")]
     Root {
         root: u64,
         /// The number of pages.
@@ -446,7 +446,7 @@ impl MetaPage {
     /// Decodes a meta page from its first bytes.
     ///
     /// # Errors
-    /// The page is not a meta page, or is damaged.
+    /// The page is not a meta page, or is corrupt.
     pub fn parse(page: &[u8]) -> Result<Self, MetaPageError> {
         let (u32_at, u64_at) = (|at| u32_at(page, at), |at| u64_at(page, at));
         let magic = u32_at(MAGIC_OFFSET).ok_or(MetaPageError::Missing)?;
@@ -534,47 +534,47 @@ pub(super) fn encode_meta_page(meta: &MetaPage, page: u64) -> Vec<u8> {
 #[info(code = "page_damaged")]
 #[help("{}", SALVAGE_HELP)]
 pub enum BoltError {
-    #[error("not an etcd database, or both meta pages are damaged: page 0 {first}, page 1 {second}")]
+    #[error("not an etcd database, or both meta pages are corrupt: page 0 {first}, page 1 {second}")]
     #[info(code = "not_a_database")]
-    #[help("pass a file from `snapshot save` or `etcdctl snapshot save`, or the data dir of a stopped member")]
+    #[help("pass a file from `snapshot save` or `etcdctl snapshot save`, or the data directory of a stopped member")]
     NoMeta { first: MetaPageError, second: MetaPageError },
     /// One meta page is invalid; the other one is enough to read the file.
     #[error("one of the two meta pages {0}")]
     #[info(code = "meta_damaged")]
     OneMeta(MetaPageError),
-    #[error("the file is a {0} archive, not a database; unpack it first")]
+    #[error("the file is a {0} archive, not a database; unpack the archive first")]
     #[info(code = "archive")]
     Archive(&'static str),
-    #[error("the file was written on a big-endian machine and can only be read there")]
+    #[error("the file was written on a big-endian host and can only be read on a big-endian host")]
     #[info(code = "big_endian")]
     BigEndian,
-    #[error("the file has {length} bytes, but its pages need {needed}: the end is missing")]
+    #[error("the file is truncated: it has {length} bytes, but its pages require {needed}")]
     #[info(code = "truncated")]
     #[help("the file was not written or copied completely; use another backup")]
     Truncated { length: u64, needed: u64 },
-    #[error("the file has {pages} pages; at most {most} can be read")]
+    #[error("the file has {pages} pages, which exceeds the limit of {most}")]
     #[info(code = "too_large")]
     TooManyPages { pages: u64, most: u64 },
-    #[error("invalid reference to page {page}: the tree has pages from 2 to below {end}")]
+    #[error("invalid reference to page {page}: page numbers must be at least 2 and less than {end}")]
     OutOfRange { page: u64, end: u64 },
     #[error("the page extends to page {last}, but the file ends before page {end}")]
     PastEnd { last: u64, end: u64 },
     #[error("the tree refers to the page twice")]
     DuplicateReference,
-    #[error("the page header has the number {found}")]
+    #[error("the page header contains the wrong page number {found}")]
     WrongId { found: u64 },
     #[error("the page is neither a branch nor a leaf: its flags are {found:#06x}")]
     WrongKind { found: u16 },
-    #[error("the page has {bytes} bytes; at most {most} can be read")]
+    #[error("the page has {bytes} bytes, which exceeds the limit of {most}")]
     #[info(code = "too_large")]
     TooLarge { bytes: u64, most: u64 },
-    #[error("the page header has {count} elements, more than the page has room for")]
+    #[error("the page header declares {count} elements, more than fit in the page")]
     TooManyElements { count: u16 },
     #[error("the branch page has no children")]
     EmptyBranch,
     #[error("the key or value extends beyond the page: position {position}, key {key} bytes, value {value} bytes")]
     OutOfPage { position: u32, key: u32, value: u32 },
-    #[error("the elements overlap: the page has no room for all keys and values")]
+    #[error("the elements overlap: their keys and values do not fit in the page")]
     Overlap,
     #[error("the key has {length} bytes; bbolt allows 1 to 32768")]
     KeyLength { length: u32 },
@@ -582,19 +582,19 @@ pub enum BoltError {
     #[info(code = "key_order")]
     #[help("{}", SALVAGE_HELP)]
     KeyOrder,
-    #[error("the key is lower than the parent branch allows")]
+    #[error("the key is below the key range of its parent branch page")]
     #[info(code = "key_order")]
     #[help("{}", SALVAGE_HELP)]
     BelowBranch,
-    #[error("the key is higher than the parent branch allows")]
+    #[error("the key is above the key range of its parent branch page")]
     #[info(code = "key_order")]
     #[help("{}", SALVAGE_HELP)]
     AboveBranch,
     #[error("the tree has more than {0} levels")]
     TooDeep(usize),
-    #[error("the entry of the bucket is damaged: {0}")]
+    #[error("the bucket entry is corrupt: {0}")]
     BucketEntry(&'static str),
-    #[error("the key {0:?} is at the top level, where only buckets belong")]
+    #[error("the key {0:?} is at the top level, where only buckets are allowed")]
     #[info(code = "foreign_data")]
     NotABucket(String),
     #[error("a bucket contains another bucket, which etcd never creates")]
@@ -603,25 +603,25 @@ pub enum BoltError {
     #[error("the file has more than {0} buckets")]
     #[info(code = "foreign_data")]
     TooManyBuckets(usize),
-    #[error("the freelist is damaged: {0}")]
+    #[error("the freelist is corrupt: {0}")]
     #[info(code = "freelist_damaged")]
-    #[help("the data is intact; a restore or a defragmentation removes the damaged freelist")]
+    #[help("the data is intact; a restore or a defragmentation removes the corrupt freelist")]
     Freelist(&'static str),
-    #[error("the freelist has page {page}, but the file has pages from 2 to below {end}")]
+    #[error("the freelist contains page {page}, but page numbers must be at least 2 and less than {end}")]
     #[info(code = "freelist_damaged")]
-    #[help("the data is intact; a restore or a defragmentation removes the damaged freelist")]
+    #[help("the data is intact; a restore or a defragmentation removes the corrupt freelist")]
     FreeOutOfRange { page: u64, end: u64 },
-    #[error("the freelist has the page twice")]
+    #[error("the freelist contains the page twice")]
     #[info(code = "freelist_damaged")]
-    #[help("the data is intact; a restore or a defragmentation removes the damaged freelist")]
+    #[help("the data is intact; a restore or a defragmentation removes the corrupt freelist")]
     FreeTwice,
-    #[error("the freelist has the page, but the tree uses it")]
+    #[error("the page is in the freelist, but is still in use")]
     #[info(code = "freelist_damaged")]
-    #[help("the data is intact; a restore or a defragmentation removes the damaged freelist")]
+    #[help("the data is intact; a restore or a defragmentation removes the corrupt freelist")]
     FreeAndUsed,
     #[error("the page is neither in the freelist nor in the tree")]
     #[info(code = "freelist_damaged")]
-    #[help("the data is intact; a restore or a defragmentation removes the damaged freelist")]
+    #[help("the data is intact; a restore or a defragmentation removes the corrupt freelist")]
     LeakedPage,
 }
 
@@ -635,24 +635,6 @@ impl BoltError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    // The two meta pages. Transactions write them in turn, so that the previous one is still valid if the newer one is torn.
-    //
-    // | offset in page | bytes | field |
-    // | -------------- | ----- | --- |
-    // | 0  | 16 | header as described in `page`: the page number, 0x04, no elements, no overflow |
-    // | 16 | 4 | magic 0xED0CDAED |
-    // | 20 | 4 | version, 2 |
-    // | 24 | 4 | page size in bytes |
-    // | 28 | 4 | flags, 0 |
-    // | 32 | 8 | root page of the tree of buckets |
-    // | 40 | 8 | sequence of that bucket, 0 |
-    // | 48 | 8 | page of the freelist, or all ones for none |
-    // | 56 | 8 | number of pages; multiplied by the page size, the length of the data |
-    // | 64 | 8 | transaction ID |
-    // | 72 | 8 | FNV-1a of the 56 bytes from 16 on |
-    //
-    // All numbers have the byte order of the machine that wrote them. Source: bbolt's `internal/common/meta.go`.
 
     const SAMPLE: MetaPage = MetaPage { page_size: 4096, root: 3, freelist: None, pages: 5, transaction: 7 };
 

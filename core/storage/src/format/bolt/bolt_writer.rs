@@ -242,7 +242,7 @@ impl PageBuilder {
     }
 }
 
-/// bbolt accepts only values below 2 GiB, so that no file that was read has such a page.
+/// bbolt only accepts values below 2 GiB, so no file that was read can have such a page.
 fn too_large() -> io::Error {
     io::Error::from(io::ErrorKind::FileTooLarge)
 }
@@ -417,7 +417,7 @@ impl BoltChanges {
 /// Rewrites a database, with its rows in order and without free pages.
 ///
 /// # Errors
-/// The new file cannot be written, or the old one is damaged.
+/// The new file cannot be written, or the old one is corrupt.
 pub fn rewrite_database<W: Write + Seek>(
     image: &BoltFile,
     gate: Option<&ReadGate>,
@@ -538,7 +538,7 @@ fn copy_bucket<W: Write + Seek>(
 /// Appends the changes to a file that has all pages of the old one, and updates its meta pages.
 ///
 /// # Errors
-/// The new file cannot be written, or the old one is damaged.
+/// The new file cannot be written, or the old one is corrupt.
 pub fn patch_database<W: Write + Seek>(image: &BoltFile, changes: &BoltChanges, to: W, path: &Path) -> Result<W> {
     let mut out = BoltWriter::after_pages(to, path, image.active_meta().page_size, image.active_meta().pages)?;
     let buckets = image.read_buckets()?;
@@ -581,20 +581,20 @@ impl RightmostPath {
     /// Reads the pages.
     ///
     /// # Errors
-    /// A page is damaged.
+    /// A page is corrupt.
     pub fn read_path(image: &BoltFile, bucket: &BoltBucket) -> Result<Self> {
         let mut page = match &bucket.root {
             BucketRoot::Page(page) => *page,
             BucketRoot::Inline(bytes) => {
-                let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("its page is too short"));
+                let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("the inline page is too short"));
                 let header =
-                    header.map_err(|flaw| StorageError::new(image.file_location().in_bucket(&bucket.name), flaw))?;
+                    header.map_err(|cause| StorageError::new(image.file_location().in_bucket(&bucket.name), cause))?;
                 return Ok(RightmostPath { branches: Vec::new(), leaf: bytes.to_vec(), header, page: None });
             }
         };
         let mut branches = Vec::new();
         loop {
-            let wrong = |flaw| StorageError::new(image.page_location(page).in_bucket(&bucket.name), flaw);
+            let wrong = |cause| StorageError::new(image.page_location(page).in_bucket(&bucket.name), cause);
             let (header, bytes) = read_page(image, page, &wrong)?;
             if header.flags != BRANCH_FLAG {
                 return Ok(RightmostPath { branches, leaf: bytes, header, page: Some(page) });
@@ -611,10 +611,10 @@ impl RightmostPath {
     /// Returns the highest key, or `None` for an empty bucket.
     ///
     /// # Errors
-    /// The last row is damaged.
+    /// The last row is corrupt.
     pub fn last_key(&self, image: &BoltFile) -> Result<Option<&[u8]>> {
         let Some(last) = self.header.count.checked_sub(1) else { return Ok(None) };
-        let element = LeafElement::read(&self.leaf, last).map_err(|flaw| self.page_error(image, flaw))?;
+        let element = LeafElement::read(&self.leaf, last).map_err(|cause| self.page_error(image, cause))?;
         Ok(self.leaf.get(element.key))
     }
 
@@ -627,11 +627,11 @@ impl RightmostPath {
     ) -> Result<BucketRoot> {
         let mut draft = PageBuilder::new_leaf();
         // A leaf with overflow pages is large, and is left unchanged.
-        let goes_on = self.header.overflow > 0;
-        if !goes_on {
+        let continues = self.header.overflow > 0;
+        if !continues {
             self.copy_leaf(image, &mut draft, out)?;
         }
-        let old = self.page.filter(|_| goes_on || !draft.has_room(row.key.len() + row.value.len(), out.page_size()));
+        let old = self.page.filter(|_| continues || !draft.has_room(row.key.len() + row.value.len(), out.page_size()));
         if old.is_some() {
             draft.clear();
         }
@@ -660,8 +660,8 @@ impl RightmostPath {
     fn copy_leaf<W: Write + Seek>(&self, image: &BoltFile, draft: &mut PageBuilder, out: &BoltWriter<W>) -> Result<()> {
         let mut room = PageSpace::after_elements(&self.leaf, self.header.count);
         for index in 0..self.header.count {
-            let row = LeafElement::read(&self.leaf, index).map_err(|flaw| self.page_error(image, flaw))?;
-            room.take_bytes(row.value.end - row.key.start).map_err(|flaw| self.page_error(image, flaw))?;
+            let row = LeafElement::read(&self.leaf, index).map_err(|cause| self.page_error(image, cause))?;
+            room.take_bytes(row.value.end - row.key.start).map_err(|cause| self.page_error(image, cause))?;
             let bytes = |range| self.leaf.get(range).unwrap_or_default();
             draft.push_row(bytes(row.key), bytes(row.value), row.is_bucket).map_err(|error| out.write_error(error))?;
         }
@@ -673,8 +673,8 @@ impl RightmostPath {
         first.and_then(|first| self.leaf.get(first.key)).unwrap_or_default().into()
     }
 
-    fn page_error(&self, image: &BoltFile, flaw: BoltError) -> StorageError {
-        StorageError::new(self.page.map_or_else(|| image.file_location(), |page| image.page_location(page)), flaw)
+    fn page_error(&self, image: &BoltFile, cause: BoltError) -> StorageError {
+        StorageError::new(self.page.map_or_else(|| image.file_location(), |page| image.page_location(page)), cause)
     }
 }
 
@@ -707,17 +707,6 @@ fn read_children(bytes: &[u8], header: PageHeader) -> std::result::Result<Vec<Ch
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    // Builds one page.
-    //
-    // | offset in page | bytes | |
-    // | -------------- | ----- | --- |
-    // | 0  | 16 | header as described in `page` |
-    // | 16 | 16 × count | elements, in the order of their keys |
-    // | 16 + 16 × count | | the key of each element and, in a leaf, its value |
-    // | | up to the end of the page | padding |
-    //
-    // Source: bbolt's `node.go`, `write`.
 
     #[test]
     fn built_page_is_read_back() {

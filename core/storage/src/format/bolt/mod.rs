@@ -1,11 +1,11 @@
-//! bbolt's file format, which etcd uses for its database: pages of a fixed size that form a tree of trees. Each positioned read
-//! is checked against the length of the file, so a file that is damaged or changes meanwhile causes an error and never a
-//! signal. Writing always creates another file.
+//! bbolt's file format, which etcd uses for its database: pages of a fixed size that form a tree of trees. Each
+//! positioned read is checked against the length of the file, so a file that is corrupt or changes meanwhile causes an
+//! error and never a signal. Writing always creates another file.
 //!
-//! In reading order: the open file with its meta pages (`bolt_file`), one page and its elements (`page`), the walk through a tree and
-//! the buckets (`tree_walk`), one walk through the whole file with its free pages (`survey`), and writing (`bolt_writer`). There are
-//! two ways to copy a database with [`BoltChanges`]: rewrite all rows ([`rewrite_database`]), or append pages to the old ones
-//! ([`patch_database`]).
+//! Modules, in reading order: the open file with its meta pages (`bolt_file`), one page and its elements (`page`), the
+//! walk through a tree and the buckets (`tree_walk`), one walk through the whole file with its free pages (`survey`),
+//! and writing (`bolt_writer`). There are two ways to copy a database with [`BoltChanges`]: rewrite all rows
+//! ([`rewrite_database`]), or append pages to the old ones ([`patch_database`]).
 
 mod bolt_file;
 mod bolt_writer;

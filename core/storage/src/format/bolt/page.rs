@@ -87,7 +87,7 @@ impl BranchElement {
         Ok(BranchElement { key, child: u64::from(low) | u64::from(high) << 32 })
     }
 
-    /// Reads only the page number of the child, so that the key may be damaged.
+    /// Reads only the page number of the child, so that the key may be corrupt.
     pub(super) fn read_child(page: &[u8], index: u16) -> Result<u64, BoltError> {
         let [_, _, low, high] = read_words(page, index)?;
         Ok(u64::from(low) | u64::from(high) << 32)
@@ -244,8 +244,6 @@ mod tests {
         assert!(room.take_bytes(30).is_ok() && room.take_bytes(3).is_err() && room.take_bytes(2).is_ok());
         assert!(PageSpace::after_elements(&page, 9).take_bytes(1).is_err());
     }
-
-    // A set of pages, with one bit for each page of a file. It ends a walk through pages that form a cycle.
 
     #[test]
     fn page_is_new_once_and_never_beyond_the_end() {

@@ -76,10 +76,10 @@ fn survey_bucket(
         let result = match walk.next_row() {
             Ok(None) => break,
             Ok(Some(row)) if row.is_bucket => {
-                let place = image.row_location(&bucket.name, &row);
+                let location = image.row_location(&bucket.name, &row);
                 visit
                     .visit_row(image, &bucket.name, &BoltRow { value: &[], ..row })
-                    .and(Err(StorageError::new(place, BoltError::NestedBucket)))
+                    .and(Err(StorageError::new(location, BoltError::NestedBucket)))
             }
             Ok(Some(row)) => visit.visit_row(image, &bucket.name, &row),
             Err(problem) => Err(problem),
@@ -108,7 +108,7 @@ fn report_error(visit: &mut impl DatabaseVisitor, problem: StorageError) -> Resu
 //
 // Source: bbolt's `internal/freelist/shared.go`.
 
-/// The number of entries that refers to the first entry for the real number.
+/// The entry count that signals that the real count is stored in the first entry.
 const COUNT_IN_FIRST_ENTRY: u16 = 0xFFFF;
 /// The bytes of the list read at a time, a multiple of the length of an entry.
 const READ_SIZE: usize = 64 << 10;
@@ -124,13 +124,13 @@ pub fn check_freelist(
     mut problem: impl FnMut(StorageError) -> Result<()>,
 ) -> Result<()> {
     let (Some(page), end) = (image.active_meta().freelist, image.active_meta().pages) else { return Ok(()) };
-    let at = |page: u64, flaw: BoltError| StorageError::new(image.page_location(page), flaw);
+    let at = |page: u64, cause: BoltError| StorageError::new(image.page_location(page), cause);
     if !(2..end).contains(&page) {
-        return problem(at(image.meta_pages().page, BoltError::Freelist("its page is outside the file")));
+        return problem(at(image.meta_pages().page, BoltError::Freelist("its page number is outside the file")));
     }
     let (entries, own) = match read_freelist_head(image, page)? {
         Ok(head) => head,
-        Err(flaw) => return problem(at(page, flaw)),
+        Err(cause) => return problem(at(page, cause)),
     };
     let mut free = PageSet::new(end);
     read_entries(image, page, entries, |entry| {
@@ -165,17 +165,17 @@ fn read_freelist_head(
     let size = u64::from(image.active_meta().page_size);
     let mut bytes = [0; PAGE_HEADER_SIZE + ENTRY_SIZE];
     image.read_at(&mut bytes, page * size)?;
-    let Some(header) = PageHeader::read(&bytes) else { return Ok(Err(BoltError::Freelist("its header is missing"))) };
+    let Some(header) = PageHeader::read(&bytes) else { return Ok(Err(BoltError::Freelist("its page header is missing"))) };
     let last = page + u64::from(header.overflow);
     if header.id != page || header.flags != FREELIST_FLAG || last >= image.active_meta().pages {
-        return Ok(Err(BoltError::Freelist("its page has another header")));
+        return Ok(Err(BoltError::Freelist("its page header is invalid")));
     }
-    let many = header.count == COUNT_IN_FIRST_ENTRY;
-    let count = if many { u64_at(&bytes, PAGE_HEADER_SIZE).unwrap_or(0) } else { u64::from(header.count) };
-    let skipped = (PAGE_HEADER_SIZE + if many { ENTRY_SIZE } else { 0 }) as u64;
+    let is_count_in_entry = header.count == COUNT_IN_FIRST_ENTRY;
+    let count = if is_count_in_entry { u64_at(&bytes, PAGE_HEADER_SIZE).unwrap_or(0) } else { u64::from(header.count) };
+    let skipped = (PAGE_HEADER_SIZE + if is_count_in_entry { ENTRY_SIZE } else { 0 }) as u64;
     let room = ((last - page + 1) * size - skipped) / ENTRY_SIZE as u64;
     if count > room {
-        return Ok(Err(BoltError::Freelist("its header has more entries than it has room for")));
+        return Ok(Err(BoltError::Freelist("its header declares more entries than fit in its pages")));
     }
     Ok(Ok((FreelistEntries { offset: page * size + skipped, count }, page..=last)))
 }

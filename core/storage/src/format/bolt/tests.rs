@@ -1,4 +1,4 @@
-//! Tests with valid, cut, damaged and misleading files.
+//! Tests with valid, truncated, corrupt and misleading files.
 
 #![expect(clippy::cast_possible_truncation, reason = "the files of tests are small")]
 
@@ -75,12 +75,12 @@ fn rows_are_read_in_order() {
 }
 
 #[test]
-fn cut_at_any_byte_is_an_error() {
+fn truncation_at_any_byte_is_an_error() {
     let whole = fixture::database_file(&[("key", sample_rows(40, 40)), ("meta", sample_rows(2, 8))]);
     for length in 0..whole.len() {
         let problem = survey_bytes(&whole[..length]).err().unwrap_or_else(|| panic!("{length} bytes are taken"));
         assert!(
-            problem.contains("the end is missing") || problem.contains("is missing, page 1"),
+            problem.contains("the file is truncated") || problem.contains("is missing, page 1"),
             "{length}: {problem}"
         );
     }
@@ -91,11 +91,11 @@ fn flipped_bits_never_cause_a_panic_or_endless_walk() {
     let whole = fixture::database_file(&sample_buckets());
     let clean = survey_bytes(&whole).unwrap().0.rows.len();
     let file = write_temp_database(&whole);
-    let mut dice = NumberGenerator::new(0x5EED);
+    let mut rng = NumberGenerator::new(0x5EED);
     for _ in 0..10_000 {
         let flip = |at: usize, bit: usize| (at, whole[at] ^ 1 << bit);
         let flips: Vec<_> =
-            (0..=dice.next_below(3)).map(|_| flip(dice.next_below(whole.len()), dice.next_below(8))).collect();
+            (0..=rng.next_below(3)).map(|_| flip(rng.next_below(whole.len()), rng.next_below(8))).collect();
         let before = file.replace_bytes(&flips);
         if let Ok(image) = BoltFile::open(&file.path) {
             let mut found = SurveyResult::default();
@@ -115,9 +115,9 @@ fn sample_with_bytes(page: usize, at: usize, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn damage_is_reported_with_its_location() {
+fn corruption_is_reported_with_its_location() {
     // Page 29 is the branch of the bucket `key`; its first child is page 2.
-    let damaged = [
+    let corrupt = [
         ("another page's number", sample_with_bytes(5, 0, &[6])),
         ("flags of a meta page", sample_with_bytes(5, 8, &[4])),
         ("too many elements", sample_with_bytes(5, 10, &[255, 0])),
@@ -130,18 +130,18 @@ fn damage_is_reported_with_its_location() {
         ("a child twice", sample_with_bytes(29, 16 + 8, &[3])),
         ("no children", sample_with_bytes(29, 10, &[0])),
     ];
-    let report = damaged.map(|(what, file)| format!("{what}: {:?}\n", find_problems(&file))).concat();
+    let report = corrupt.map(|(what, file)| format!("{what}: {:?}\n", find_problems(&file))).concat();
     insta::assert_snapshot!(report, @r#"
-    another page's number: ["bucket key, page 5, byte 5120: the page header has the number 6"]
+    another page's number: ["bucket key, page 5, byte 5120: the page header contains the wrong page number 6"]
     flags of a meta page: ["bucket key, page 5, byte 5120: the page is neither a branch nor a leaf: its flags are 0x0004"]
-    too many elements: ["bucket key, page 5, byte 5120: the page header has 255 elements, more than the page has room for"]
+    too many elements: ["bucket key, page 5, byte 5120: the page header declares 255 elements, more than fit in the page"]
     pages beyond the end: ["bucket key, page 5, byte 5120: the page extends to page 260, but the file ends before page 40"]
     overflow onto the next page: ["bucket key, page 6, byte 6144: the tree refers to the page twice"]
     a key out of the page: ["bucket key, page 5, element 0, byte 5120: the key or value extends beyond the page: position 65535, key 8 bytes, value 40 bytes"]
     an empty key: ["bucket key, page 5, element 0, byte 5120: the key has 0 bytes; bbolt allows 1 to 32768"]
-    a child out of the file: ["bucket key, page 29, element 0, byte 29696: invalid reference to page 255: the tree has pages from 2 to below 40"]
+    a child out of the file: ["bucket key, page 29, element 0, byte 29696: invalid reference to page 255: page numbers must be at least 2 and less than 40"]
     a circle: ["bucket key, page 29, byte 29696: the tree refers to the page twice"]
-    a child twice: ["bucket key, page 3, element 14, byte 3072: the key is higher than the parent branch allows", "bucket key, page 3, byte 3072: the tree refers to the page twice"]
+    a child twice: ["bucket key, page 3, element 14, byte 3072: the key is above the key range of its parent branch page", "bucket key, page 3, byte 3072: the tree refers to the page twice"]
     no children: ["bucket key, page 29, byte 29696: the branch page has no children"]
     "#);
 }
@@ -200,11 +200,11 @@ fn overlapping_elements_are_not_read_repeatedly() {
     file[root] = 99;
     report.push(format!("no page: {}", find_problems(&file).concat()));
     insta::assert_snapshot!(report.join("\n"), @r#"
-    leaf: bucket key, page 2, element 1, byte 2048: the elements overlap: the page has no room for all keys and values
+    leaf: bucket key, page 2, element 1, byte 2048: the elements overlap: their keys and values do not fit in the page
       in a restore: Ok(())
-    branch: bucket key, page 2, element 1, byte 2048: the elements overlap: the page has no room for all keys and values
-      in a restore: Err("the elements overlap: the page has no room for all keys and values")
-    no page: bucket key: invalid reference to page 99: the tree has pages from 2 to below 4
+    branch: bucket key, page 2, element 1, byte 2048: the elements overlap: their keys and values do not fit in the page
+      in a restore: Err("the elements overlap: their keys and values do not fit in the page")
+    no page: bucket key: invalid reference to page 99: page numbers must be at least 2 and less than 4
     "#);
 }
 
@@ -223,11 +223,11 @@ fn other_file_formats_are_detected() {
     let report =
         files.map(|(what, file)| format!("{what}: {}\n", survey_bytes(&file).err().unwrap_or_default())).concat();
     insta::assert_snapshot!(report, @"
-    empty: not an etcd database, or both meta pages are damaged: page 0 is missing, page 1 is missing
-    zeros: not an etcd database, or both meta pages are damaged: page 0 has no bbolt magic number, page 1 has no bbolt magic number
-    gzip: the file is a gzip archive, not a database; unpack it first
-    big-endian: the file was written on a big-endian machine and can only be read there
-    both lost: not an etcd database, or both meta pages are damaged: page 0 has no bbolt magic number, page 1 has no bbolt magic number
+    empty: not an etcd database, or both meta pages are corrupt: page 0 is missing, page 1 is missing
+    zeros: not an etcd database, or both meta pages are corrupt: page 0 has no bbolt magic number, page 1 has no bbolt magic number
+    gzip: the file is a gzip archive, not a database; unpack the archive first
+    big-endian: the file was written on a big-endian host and can only be read on a big-endian host
+    both lost: not an etcd database, or both meta pages are corrupt: page 0 has no bbolt magic number, page 1 has no bbolt magic number
     ");
     // One valid meta page is enough.
     let (found, _) = survey_bytes(&without(0, PAGE)).unwrap();
@@ -249,15 +249,15 @@ fn freelist_is_checked() {
     };
     let free = fixture::database_file(&sample_buckets()).len() as u64 / PAGE as u64;
     let nowhere = fixture::write_meta_pages(fixture::database_file(&sample_buckets()), free - 1, Some(999));
-    insta::assert_snapshot!(find_problems(&nowhere).concat(), @"page 0, byte 0: the freelist is damaged: its page is outside the file");
+    insta::assert_snapshot!(find_problems(&nowhere).concat(), @"page 0, byte 0: the freelist is corrupt: its page number is outside the file");
     assert_eq!(find_problems(&list(&[free])), Vec::<String>::new());
     let report = [&[][..], &[free, free], &[5, free], &[free, 999]]
         .map(|entries| format!("{:?}\n", find_problems(&list(entries))));
     insta::assert_snapshot!(report.concat(), @r#"
     ["page 40, byte 40960: the page is neither in the freelist nor in the tree"]
-    ["page 40, byte 40960: the freelist has the page twice"]
-    ["page 5, byte 5120: the freelist has the page, but the tree uses it"]
-    ["page 41, byte 41984: the freelist has page 999, but the file has pages from 2 to below 42"]
+    ["page 40, byte 40960: the freelist contains the page twice"]
+    ["page 5, byte 5120: the page is in the freelist, but is still in use"]
+    ["page 41, byte 41984: the freelist contains page 999, but page numbers must be at least 2 and less than 42"]
     "#);
 }
 

@@ -1,5 +1,6 @@
-//! Walks through one tree, from the lowest key to the highest. It keeps the branches above the current page, does not recurse,
-//! and visits each page once, so that it ends for any file. After an error, the next call continues behind the damaged part.
+//! Walks through one tree, from the lowest key to the highest. The walk keeps the branches above the current page, does
+//! not recurse, and reads each page once, so it terminates for any file. After an error, the next call continues after
+//! the corrupt part.
 
 use std::ops::Range;
 
@@ -46,7 +47,7 @@ pub struct TreeWalk<'w> {
     leaves: ReadWindow,
     branches: ReadWindow,
     shape: TreeShape,
-    /// Damaged parts are skipped, and branches with damaged keys are followed.
+    /// Corrupt parts are skipped, and branches with corrupt keys are followed.
     skips_corruption: bool,
 }
 
@@ -61,8 +62,8 @@ struct BranchCursor {
 }
 
 impl BranchCursor {
-    /// Returns the upper bound for the rows below an element if any key of the branch may be damaged: the higher of the next
-    /// two keys.
+    /// Returns the upper bound for the rows below an element if any key of the branch may be corrupt: the higher of the
+    /// next two keys.
     fn salvage_upper_bound(&self, index: u16) -> Option<Box<[u8]>> {
         let next = [index.saturating_add(1), index.saturating_add(2)];
         if next.iter().any(|next| *next >= self.count) {
@@ -134,12 +135,12 @@ impl<'w> TreeWalk<'w> {
     /// Returns the next row, or `None` after the last one.
     ///
     /// # Errors
-    /// A page or an element is damaged. The next call continues behind it.
+    /// A page or an element is corrupt. The next call continues after it.
     pub fn next_row(&mut self) -> Result<Option<BoltRow<'_>>> {
         self.next_valid_row(|_| Ok(()))
     }
 
-    /// Returns the next row that passes a check. If damaged parts are skipped, so are rows that fail it.
+    /// Returns the next row that passes a check. If corrupt parts are skipped, so are rows that fail it.
     ///
     /// # Errors
     /// The errors of [`TreeWalk::next_row`] and of the check.
@@ -192,12 +193,12 @@ impl<'w> TreeWalk<'w> {
                 Some(leaf) if leaf.next < leaf.count => {
                     let (page, element) = (leaf.page, leaf.next);
                     leaf.next += 1;
-                    let found = self.read_element(element).map_err(|flaw| self.error_at(page, Some(element), flaw))?;
+                    let found = self.read_element(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
                     let bytes = found.value.end - found.key.start;
                     if let Some(leaf) = &mut self.leaf {
                         let fits = leaf.room.take_bytes(bytes);
                         leaf.last = Some(found.key.clone());
-                        fits.map_err(|flaw| self.error_at(page, Some(element), flaw))?;
+                        fits.map_err(|cause| self.error_at(page, Some(element), cause))?;
                     }
                     self.shape.rows += 1;
                     self.shape.bytes += bytes as u64;
@@ -211,7 +212,7 @@ impl<'w> TreeWalk<'w> {
                 if level.next < level.count {
                     let (page, element) = (level.page, level.next);
                     level.next += 1;
-                    let child = self.read_child(element).map_err(|flaw| self.error_at(page, Some(element), flaw))?;
+                    let child = self.read_child(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
                     self.load_page(child, Some((page, element)))?;
                 } else {
                     self.levels.pop();
@@ -222,7 +223,7 @@ impl<'w> TreeWalk<'w> {
         }
     }
 
-    /// Leaves the current leaf. If branches may be damaged, later rows must be greater than its last row.
+    /// Leaves the current leaf. If branches may be corrupt, later rows must be greater than its last row.
     fn leave_leaf(&mut self) {
         let last = self.leaf.as_ref().filter(|_| self.skips_corruption).and_then(|leaf| leaf.last.clone());
         if let Some(last) = last.and_then(|last| self.leaf_bytes().get(last)) {
@@ -287,9 +288,9 @@ impl<'w> TreeWalk<'w> {
     fn load_page(&mut self, page: u64, from: Option<(u64, u16)>) -> Result<()> {
         let end = self.image.active_meta().pages;
         if !(2..end).contains(&page) {
-            let place = from
+            let location = from
                 .map_or_else(|| self.page_location(0, None), |(page, element)| self.page_location(page, Some(element)));
-            return Err(StorageError::new(place, BoltError::OutOfRange { page, end }));
+            return Err(StorageError::new(location, BoltError::OutOfRange { page, end }));
         }
         if self.image.read_control().is_stopped() {
             return Err(StorageError::new(self.page_location(page, None), StorageFileError::Stopped));
@@ -308,7 +309,7 @@ impl<'w> TreeWalk<'w> {
         let Some(header) = header else {
             return Err(self.error_at(page, None, BoltError::TooManyElements { count: 0 }));
         };
-        let bytes = self.claim_pages(page, header).map_err(|flaw| self.error_at(page, None, flaw))? * size;
+        let bytes = self.claim_pages(page, header).map_err(|cause| self.error_at(page, None, cause))? * size;
         self.shape.depth = self.shape.depth.max(depth);
         if header.flags == LEAF_FLAG {
             let gate = self.gate.filter(|_| is_leaf);
@@ -352,16 +353,16 @@ impl<'w> TreeWalk<'w> {
     }
 
     fn page_location(&self, page: u64, element: Option<u16>) -> FileLocation {
-        let mut place = if page == 0 { self.image.file_location() } else { self.image.page_location(page) };
-        place.element = element.map(u32::from);
+        let mut location = if page == 0 { self.image.file_location() } else { self.image.page_location(page) };
+        location.element = element.map(u32::from);
         match &self.bucket {
-            Some(bucket) => place.in_bucket(bucket),
-            None => place,
+            Some(bucket) => location.in_bucket(bucket),
+            None => location,
         }
     }
 
-    fn error_at(&self, page: u64, element: Option<u16>, flaw: BoltError) -> StorageError {
-        StorageError::new(self.page_location(page, element), flaw)
+    fn error_at(&self, page: u64, element: Option<u16>, cause: BoltError) -> StorageError {
+        StorageError::new(self.page_location(page, element), cause)
     }
 }
 
@@ -443,18 +444,18 @@ impl BoltBucket {
         if !row.is_bucket {
             return Err(BoltError::NotABucket(escape_name(row.key)));
         }
-        let root = u64_at(row.value, 0).ok_or(BoltError::BucketEntry("too short"))?;
+        let root = u64_at(row.value, 0).ok_or(BoltError::BucketEntry("the entry is too short"))?;
         let (name, at) = (row.key.into(), row.offset);
         if root != 0 {
             return Ok(BoltBucket { name, root: BucketRoot::Page(root), entry_offset: at });
         }
         let bytes = row.value.get(BUCKET_HEADER..).unwrap_or_default();
-        let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("its page is too short"))?;
+        let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("the inline page is too short"))?;
         if header.flags != LEAF_FLAG || header.id != 0 || header.overflow != 0 {
-            return Err(BoltError::BucketEntry("its page is not a leaf"));
+            return Err(BoltError::BucketEntry("the inline page is not a leaf"));
         }
         if bytes.len() > MAX_INLINE_SIZE {
-            return Err(BoltError::BucketEntry("its page is too long"));
+            return Err(BoltError::BucketEntry("the inline page is too long"));
         }
         header.check_fits(bytes.len())?;
         Ok(BoltBucket { name, root: BucketRoot::Inline(bytes.into()), entry_offset: at })
@@ -489,7 +490,7 @@ impl BoltFile {
             }
             match BoltBucket::from_row(&row) {
                 Ok(bucket) => buckets.push(bucket),
-                Err(flaw) => problem(StorageError::new(self.row_location(row.key, &row), flaw))?,
+                Err(cause) => problem(StorageError::new(self.row_location(row.key, &row), cause))?,
             }
         }
     }
@@ -497,7 +498,7 @@ impl BoltFile {
     /// Reads the buckets in the order of their names.
     ///
     /// # Errors
-    /// The root tree is damaged.
+    /// The root tree is corrupt.
     pub fn read_buckets(&self) -> Result<Vec<BoltBucket>> {
         let pass = |problem| self.read_control().skip_or_fail(problem);
         let (buckets, _) = self.read_buckets_with(&mut PageSet::new(self.active_meta().pages), None, pass)?;
@@ -510,15 +511,15 @@ impl BoltFile {
     /// Returns the bucket of this name, if it exists.
     ///
     /// # Errors
-    /// The root tree is damaged.
+    /// The root tree is corrupt.
     pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BoltBucket>> {
         Ok(self.read_buckets()?.into_iter().find(|bucket| &*bucket.name == name))
     }
 
     /// Returns the location of a row in a bucket.
     pub(crate) fn row_location(&self, bucket: &[u8], row: &BoltRow<'_>) -> FileLocation {
-        let place = if row.page == 0 { self.file_location() } else { self.page_location(row.page) };
-        FileLocation { element: Some(u32::from(row.element)), ..place.in_bucket(bucket) }
+        let location = if row.page == 0 { self.file_location() } else { self.page_location(row.page) };
+        FileLocation { element: Some(u32::from(row.element)), ..location.in_bucket(bucket) }
     }
 }
 

@@ -53,13 +53,13 @@ fn assert_holds(file: &[u8], buckets: &Buckets) -> Vec<TreeShape> {
     found.shapes
 }
 
-fn random_bytes(dice: &mut NumberGenerator, length: usize) -> Vec<u8> {
-    (0..length).map(|_| dice.next_below(256) as u8).collect()
+fn random_bytes(rng: &mut NumberGenerator, length: usize) -> Vec<u8> {
+    (0..length).map(|_| rng.next_below(256) as u8).collect()
 }
 
 /// Creates rows, many of them with lengths at which the format of a page changes.
-fn random_rows(dice: &mut NumberGenerator, page: usize) -> BucketRows {
-    let count = [0_u64, 1, 2, 5, 40, 300][dice.next_below(6)];
+fn random_rows(rng: &mut NumberGenerator, page: usize) -> BucketRows {
+    let count = [0_u64, 1, 2, 5, 40, 300][rng.next_below(6)];
     let edges = [
         0,
         1,
@@ -70,20 +70,20 @@ fn random_rows(dice: &mut NumberGenerator, page: usize) -> BucketRows {
     ];
     let mut rows = BucketRows::new();
     for number in 0..count {
-        let long = dice.next_below(20) == 0;
+        let long = rng.next_below(20) == 0;
         let length =
-            if long { (edges[dice.next_below(6)] + dice.next_below(3)).saturating_sub(1) } else { dice.next_below(60) };
-        let tail = dice.next_below(3) * 20;
-        let key = [&number.to_be_bytes()[..], &random_bytes(dice, 1 + tail)].concat();
-        let value = random_bytes(dice, length);
+            if long { (edges[rng.next_below(6)] + rng.next_below(3)).saturating_sub(1) } else { rng.next_below(60) };
+        let tail = rng.next_below(3) * 20;
+        let key = [&number.to_be_bytes()[..], &random_bytes(rng, 1 + tail)].concat();
+        let value = random_bytes(rng, length);
         rows.insert(key, value);
     }
     rows
 }
 
-fn random_buckets(dice: &mut NumberGenerator, page: usize) -> Buckets {
-    (0..1 + dice.next_below(12))
-        .map(|number| (format!("bucket {number:02}").into_bytes(), random_rows(dice, page)))
+fn random_buckets(rng: &mut NumberGenerator, page: usize) -> Buckets {
+    (0..1 + rng.next_below(12))
+        .map(|number| (format!("bucket {number:02}").into_bytes(), random_rows(rng, page)))
         .collect()
 }
 
@@ -95,20 +95,20 @@ fn new_last_row(bucket: &[u8], rows: &BucketRows, value: Vec<u8>) -> AppendedRow
 
 #[test]
 fn written_rows_and_changes_are_read_back() {
-    let mut dice = NumberGenerator::new(0xB017);
+    let mut rng = NumberGenerator::new(0xB017);
     for round in 0..60 {
         let page = [1024, 4096, 16384, 65536][round % 4];
-        let mut buckets = random_buckets(&mut dice, page);
+        let mut buckets = random_buckets(&mut rng, page);
         let file = write_buckets(page, &buckets);
         assert_holds(&file, &buckets);
 
         let (name, replaced) =
-            (format!("bucket {:02}", dice.next_below(14)).into_bytes(), random_rows(&mut dice, page));
-        let last = format!("bucket {:02}", dice.next_below(14)).into_bytes();
+            (format!("bucket {:02}", rng.next_below(14)).into_bytes(), random_rows(&mut rng, page));
+        let last = format!("bucket {:02}", rng.next_below(14)).into_bytes();
         buckets.insert(name.clone(), replaced.clone());
         let rows = buckets.entry(last.clone()).or_default();
-        let length = dice.next_below(2) * dice.next_below(2 * page);
-        let row = new_last_row(&last, rows, random_bytes(&mut dice, length));
+        let length = rng.next_below(2) * rng.next_below(2 * page);
+        let row = new_last_row(&last, rows, random_bytes(&mut rng, length));
         rows.insert(row.key.clone(), row.value.clone());
         let changes = BoltChanges { buckets: [(name, replaced)].into(), appended: Some(row) };
         let (rewritten, patched) = (rewrite_with(&file, &changes), patch_with(&file, &changes));
@@ -264,7 +264,7 @@ fn small_file_is_written_as_expected() {
 }
 
 #[test]
-fn damaged_freelist_is_removed_by_a_copy() {
+fn corrupt_freelist_is_removed_by_a_copy() {
     let buckets = store_bucket(100, 40);
     let mut pages = write_buckets(1024, &buckets);
     let (root, list) = (pages.len() as u64 / 1024 - 1, pages.len() as u64 / 1024);

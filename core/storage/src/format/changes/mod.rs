@@ -1,4 +1,4 @@
-//! The content of a segment: the changes of a cluster as a watch delivered them, with the time of each.
+//! The content of a change log segment: the events that a watch delivered, each with the time of its receipt.
 //!
 //! A segment is one protobuf message `Segment` of `docs/segment.proto`. It has only the repeated field 1, so records can be appended,
 //! and two segments in a row are one segment.
@@ -10,11 +10,11 @@
 //! | 3 | repeated message | etcd's `Event`: 1 is the type, 2 the key and value as they came |
 //! | 4 | bool | the next record has more events of this revision |
 //! | 5 | int64 | number of this revision's events in earlier records |
-//! | 6 | message | an answer about a lease: 1 ID, 2 granted TTL, 3 the revision that caused the question |
+//! | 6 | message | the result of a lease lookup: 1 ID, 2 granted TTL, 3 the revision that triggered the lookup |
 //! | 15 | fixed32 | CRC-32C of the record's bytes before this field, which is the last |
 //!
-//! In reading order: writing ([`ChangeWriter`]), reading ([`SegmentFile`], [`ChangeReader`]), and a base with the changes after it
-//! ([`PastStore`]).
+//! In reading order: writing ([`ChangeWriter`]), reading ([`SegmentFile`], [`ChangeReader`]), and a base snapshot with
+//! the events after it ([`PastStore`]).
 
 mod past_store;
 mod reader;
@@ -44,7 +44,7 @@ const CHECKSUM_TAG: u8 = 0x7d;
 /// The size in bytes from which a revision continues in another record. It bounds the memory of writers and readers.
 const RECORD_SIZE: usize = 1 << 20;
 
-/// One change of one key.
+/// A put or a deletion of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeEvent<'e> {
     pub is_deletion: bool,
@@ -53,19 +53,20 @@ pub struct ChangeEvent<'e> {
 }
 
 impl<'e> ChangeEvent<'e> {
-    /// Decodes key, value and lease. A reader has checked its events; other bytes that are no message give an empty key.
+    /// Decodes key, value and lease. A reader has already validated its events; bytes that are not a valid message
+    /// yield an empty key.
     pub fn parse(&self) -> StoredKeyValue<'e> {
         StoredKeyValue::parse(self.kv).unwrap_or_default()
     }
 }
 
-/// The cluster's answer about a lease. No event has the TTL of a lease.
+/// The result of a lease lookup in the cluster. Events do not contain the TTL of a lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaseAnswer {
     pub id: i64,
-    /// Granted TTL in seconds; 0 or less if the lease had ended.
+    /// Granted TTL in seconds; 0 or less if the lease had expired or was revoked.
     pub ttl: i64,
-    /// Revision of the put that caused the question. The answer applies from there on.
+    /// Revision of the put that triggered the lookup. The TTL applies from that revision on.
     pub revision: i64,
 }
 
@@ -73,31 +74,37 @@ pub struct LeaseAnswer {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[non_exhaustive]
 #[info(code = "segment_damaged")]
-#[help("use a copy of this file, or a time before its changes; `backup list` shows the other backups")]
+#[help(
+    "use another copy of this segment, or choose a point in time before its first event; `backup list` shows the \
+     other backups"
+)]
 pub enum SegmentError {
-    #[error("the segment ends within a record or a revision")]
+    #[error("the segment is truncated in the middle of a record or a revision")]
     Torn,
-    #[error("no record of a segment begins here")]
+    #[error("the segment has no valid record at this offset")]
     NoRecord,
-    #[error("the checksum of the record is wrong: the segment was damaged or changed")]
+    #[error("the checksum of the record does not match: the segment is corrupt or was modified")]
     Checksum,
     #[error("the record cannot be decoded")]
     Message(#[from] ProtobufError),
-    #[error("the record has events that do not belong to revision {0}")]
+    #[error("the record contains events that do not belong to revision {0}")]
     Events(i64),
     #[error("the segment cannot be unpacked or decrypted")]
     Unpack(#[source] io::Error),
-    #[error("the SHA-256 of the segment is {found}, but its note says {expected}: the segment was damaged or changed")]
+    #[error(
+        "the SHA-256 checksum of the segment is {found}, but its metadata file specifies {expected}: the segment is \
+         corrupt or was modified"
+    )]
     Sha256 { expected: String, found: String },
-    #[error("revision {found} follows revision {last}")]
+    #[error("the change log is not continuous: revision {found} follows revision {last}")]
     #[info(code = "segment_missing")]
-    Hole { last: i64, found: i64 },
-    #[error("the changes end at revision {last}, before revision {asked}")]
+    Gap { last: i64, found: i64 },
+    #[error("the change log ends at revision {last}, before the requested revision {asked}")]
     #[info(code = "segment_missing")]
     EndsEarly { last: i64, asked: i64 },
-    #[error("the base has revision {base}, which is after revision {asked}")]
+    #[error("the base snapshot is at revision {base}, which is after the requested revision {asked}")]
     #[info(code = "not_restorable")]
-    #[help("use an older base")]
+    #[help("use an older base snapshot")]
     BeforeBase { base: i64, asked: i64 },
 }
 
@@ -113,14 +120,14 @@ struct OpenRevision {
     events: u64,
 }
 
-/// Appends records to a segment. After an error, call [`ChangeWriter::abandon_revision`] and cut the output.
+/// Appends records to a segment. After an error, call [`ChangeWriter::abandon_revision`] and truncate the output.
 #[derive(Debug)]
 pub struct ChangeWriter<W> {
     to: W,
     length: u64,
     whole_length: u64,
     open: Option<OpenRevision>,
-    /// Answers that came within a revision.
+    /// Lease lookups that arrived in the middle of a revision.
     held: Vec<(UtcTimestamp, LeaseAnswer)>,
 }
 
@@ -149,7 +156,7 @@ impl<W: Write> ChangeWriter<W> {
         Ok(())
     }
 
-    /// Marks the current revision as whole, if there is one.
+    /// Marks the current revision as complete, if there is one.
     ///
     /// # Errors
     /// The output cannot be written.
@@ -158,25 +165,25 @@ impl<W: Write> ChangeWriter<W> {
         (self.open, self.whole_length) = (None, self.length);
         while let Some((time, LeaseAnswer { id, ttl, revision })) = self.held.first().copied() {
             let numbers = [(1, id), (2, ttl.max(0)), (3, revision)].into_iter();
-            let answer = numbers.fold(MessageWriter::default(), |message, (field, number)| {
+            let lookup = numbers.fold(MessageWriter::default(), |message, (field, number)| {
                 message.with_number(field, number.cast_unsigned())
             });
-            self.write_whole_record(&start_record(time).with_bytes(LEASE_FIELD, &answer.into_bytes()).into_bytes())?;
+            self.write_whole_record(&start_record(time).with_bytes(LEASE_FIELD, &lookup.into_bytes()).into_bytes())?;
             self.held.remove(0);
         }
         Ok(())
     }
 
-    /// Adds an answer about a lease. Within a revision, it is written after that.
+    /// Adds the result of a lease lookup. If a revision is open, the result is written after that revision.
     ///
     /// # Errors
     /// The output cannot be written.
-    pub fn write_lease(&mut self, time: UtcTimestamp, answer: LeaseAnswer) -> io::Result<()> {
-        self.held.push((time, answer));
+    pub fn write_lease(&mut self, time: UtcTimestamp, lookup: LeaseAnswer) -> io::Result<()> {
+        self.held.push((time, lookup));
         if self.open.is_some() { Ok(()) } else { self.end_revision() }
     }
 
-    /// Records that the cluster had no further change up to this time. Within a revision, it does nothing.
+    /// Records that the cluster had no further events up to this time. Does nothing while a revision is open.
     ///
     /// # Errors
     /// The output cannot be written.
@@ -184,12 +191,13 @@ impl<W: Write> ChangeWriter<W> {
         if self.open.is_some() { Ok(()) } else { self.write_whole_record(&start_record(time).into_bytes()) }
     }
 
-    /// Returns the number of bytes written up to the end of the last whole revision, answer or mark.
+    /// Returns the number of bytes written up to the end of the last complete revision, lease lookup or time mark.
     pub fn whole_length(&self) -> u64 {
         self.whole_length
     }
 
-    /// Forgets the unfinished revision, and returns [`ChangeWriter::whole_length`]. The caller cuts the output there.
+    /// Discards the unfinished revision, and returns [`ChangeWriter::whole_length`]. The caller truncates the output to
+    /// that length.
     pub fn abandon_revision(&mut self) -> u64 {
         (self.open, self.length) = (None, self.whole_length);
         self.whole_length

@@ -1,4 +1,5 @@
-//! The store at a past revision: the rows of a base, and then one row for each event. Event *i* of revision *R* is the row (*R*, *i*).
+//! The store at a past revision: the rows of a base snapshot, and then one row for each event. Event *i* of revision
+//! *R* is the row (*R*, *i*).
 //!
 //! Memory: that of a [`BoundedKeyMap`], a bit for each row if the result is compacted, and about 60 bytes for each lease.
 
@@ -24,11 +25,12 @@ use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
 use crate::units::UtcTimestamp;
 
-/// The TTL in seconds of a lease that had ended before the follower could ask for it. Without a lease, its keys would never expire.
+/// The TTL in seconds for a lease that expired before `backup follow` could look it up. Without a lease, its keys would
+/// never expire.
 pub const GUESSED_LEASE_TTL: i64 = 60;
 const BUFFER_SIZE: usize = 256 << 10;
 
-/// The last change to apply.
+/// The last event to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PastLimit {
     /// This revision, which the segments must reach.
@@ -42,7 +44,7 @@ pub enum PastLimit {
 /// The history that a new snapshot keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PastCompaction {
-    /// All that the base and the segments have.
+    /// All history in the base snapshot and the segments.
     Keep,
     /// From this revision on.
     At(i64),
@@ -50,7 +52,7 @@ pub enum PastCompaction {
     All,
 }
 
-/// A snapshot that was made of a base and changes.
+/// A snapshot that was built from a base snapshot and the change log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PastSnapshot {
     pub base_revision: i64,
@@ -65,16 +67,16 @@ pub struct PastSnapshot {
     pub sha256: String,
     /// Number of leases with keys that got [`GUESSED_LEASE_TTL`].
     pub guessed_leases: u64,
-    /// Number of leases that are kept from the base, where they had no keys. They may have ended since.
+    /// Number of leases that are kept from the base snapshot, where they had no keys. They may have expired since.
     pub keyless_leases: u64,
 }
 
-/// A base with the changes after it.
+/// A base snapshot with the events after it.
 #[derive(Debug, Clone, Copy)]
 pub struct PastStore<'p> {
     pub base: &'p BoltFile,
-    /// In the order of their revisions. Revisions that the base or an earlier segment has are skipped. Segments after the limit only
-    /// provide answers about leases, so damage in them is no error.
+    /// In the order of their revisions. Revisions that the base snapshot or an earlier segment contains are skipped.
+    /// Segments after the limit only provide lease lookups, so corruption in them is not an error.
     pub segments: &'p [SegmentFile],
     pub until: PastLimit,
 }
@@ -88,14 +90,14 @@ struct ChangeCursor<'c> {
     /// The rest of the pass is not needed.
     is_stopped: bool,
     take: RowTaker<'c>,
-    take_answer: &'c mut dyn FnMut(LeaseAnswer),
+    take_lookup: &'c mut dyn FnMut(LeaseAnswer),
 }
 
 impl PastStore<'_> {
     /// Computes the hash that a member reports at the limit, if it was compacted at that revision. No file is written.
     ///
     /// # Errors
-    /// The base or a segment is damaged, or a revision is missing.
+    /// The base snapshot or a segment is corrupt, or a revision is missing.
     pub fn compute_hashkv(&self, compacted: Option<i64>) -> Result<FileHashKv> {
         hash_rows(self.base, None, compacted, &mut |take| self.walk_rows(take, &mut |_| ()).map(drop))
     }
@@ -104,13 +106,13 @@ impl PastStore<'_> {
     /// [`BoltFile::read_control`] stops the work.
     ///
     /// # Errors
-    /// The base or a segment is damaged, a revision is missing, or the file cannot be written.
+    /// The base snapshot or a segment is corrupt, a revision is missing, or the file cannot be written.
     pub fn write_snapshot(&self, to: &File, path: &Path, compaction: PastCompaction) -> Result<PastSnapshot> {
         let retained = self.find_retained_rows(compaction)?;
         let out = BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseRewriter::new(self.base, out);
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
-        let (mut answers, mut ordinal) = (Vec::new(), 0);
+        let (mut lookups, mut ordinal) = (Vec::new(), 0);
         let reached = database.write_bucket(KEY_BUCKET, |push| {
             let mut written = Ok(());
             let take: RowTaker<'_> = &mut |key, value, change, pair| {
@@ -121,7 +123,7 @@ impl PastStore<'_> {
                 ordinal += 1;
                 written.is_ok()
             };
-            let reached = self.walk_rows(take, &mut |answer| add_answer(&mut answers, answer));
+            let reached = self.walk_rows(take, &mut |lookup| add_lookup(&mut lookups, lookup));
             written?;
             reached
         })?;
@@ -132,7 +134,7 @@ impl PastStore<'_> {
             };
             self.walk_rows(take, &mut |_| ())?;
         }
-        leases.apply_answers(&answers, reached.revision);
+        leases.apply_lookups(&lookups, reached.revision);
         let mut snapshot = reached;
         database.write_bucket(LeaseRecord::BUCKET, |push| leases.write_rows(push, &mut snapshot))?;
         if let Some(retained) = &retained {
@@ -170,22 +172,22 @@ impl PastStore<'_> {
     }
 
     /// Passes all rows up to the limit to `take`, until it returns `false`.
-    fn walk_rows(&self, take: RowTaker<'_>, take_answer: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
-        let mut goes_on = true;
+    fn walk_rows(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+        let mut continues = true;
         run_with_read_ahead(self.base, |gate| {
             for_each_row(self.base, Some(gate), |row, change, pair| {
-                goes_on = take(row.key, row.value, change, pair);
-                goes_on
+                continues = take(row.key, row.value, change, pair);
+                continues
             })
         })?;
-        if goes_on { self.walk_changes(take, take_answer) } else { Ok(PastSnapshot::default()) }
+        if continues { self.walk_changes(take, take_lookup) } else { Ok(PastSnapshot::default()) }
     }
 
-    fn walk_changes(&self, take: RowTaker<'_>, take_answer: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+    fn walk_changes(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
         let (base, until) = (self.read_base_revision()?, self.until);
         let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
         let is_done = until == PastLimit::Revision(base);
-        let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_answer };
+        let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_lookup };
         if let PastLimit::Revision(asked) = until
             && asked < base
         {
@@ -202,22 +204,22 @@ impl PastStore<'_> {
         match until {
             PastLimit::Revision(asked) if !cursor.is_done => {
                 let path = self.segments.last().map_or(self.base.path(), |segment| &segment.shown_path);
-                let flaw = SegmentError::EndsEarly { last: cursor.reached.revision, asked };
-                Err(StorageError::new(FileLocation::for_file(path), flaw).into())
+                let cause = SegmentError::EndsEarly { last: cursor.reached.revision, asked };
+                Err(StorageError::new(FileLocation::for_file(path), cause).into())
             }
             _ => Ok(cursor.reached),
         }
     }
 
-    /// Reads a segment to its end, also beyond the limit: only there its SHA-256 is known.
+    /// Reads a segment to its end, even beyond the limit, because its SHA-256 can only be verified at the end.
     fn read_segment(&self, segment: &SegmentFile, cursor: &mut ChangeCursor<'_>) -> Result<()> {
-        let place = || FileLocation::for_file(&segment.shown_path);
+        let location = || FileLocation::for_file(&segment.shown_path);
         let mut reader = segment.open()?;
         while let Some(record) = reader.next_record()?.filter(|_| !cursor.is_stopped) {
             if self.base.read_control().is_stopped() {
-                return Err(StorageError::new(place(), StorageFileError::Stopped).into());
+                return Err(StorageError::new(location(), StorageFileError::Stopped).into());
             }
-            cursor.add_record(&record, &place)?;
+            cursor.add_record(&record, &location)?;
         }
         Ok(())
     }
@@ -238,7 +240,7 @@ impl PastStore<'_> {
     /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so the file is read
     /// again.
     fn append_hash(&self, file: &File, path: &Path) -> Result<(u64, String)> {
-        let wrong = |flaw: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), flaw));
+        let wrong = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
         let failed = |error: io::Error| wrong(StorageFileError::Write(error));
         let (mut digest, mut buffer, mut size) = (Digest::new(&SHA256), vec![0; BUFFER_SIZE], 0);
         while let read @ 1.. = file.read_at(&mut buffer, size).map_err(failed)? {
@@ -255,8 +257,8 @@ impl PastStore<'_> {
 }
 
 impl ChangeCursor<'_> {
-    fn add_record(&mut self, record: &ChangeRecord<'_>, place: &dyn Fn() -> FileLocation) -> storage_error::Result<()> {
-        record.lease.into_iter().for_each(&mut self.take_answer);
+    fn add_record(&mut self, record: &ChangeRecord<'_>, location: &dyn Fn() -> FileLocation) -> storage_error::Result<()> {
+        record.lease.into_iter().for_each(&mut self.take_lookup);
         let (Some(main), last) = (record.revision, self.reached.revision) else { return Ok(()) };
         if main == last {
             self.reached.time.get_or_insert(record.time);
@@ -264,9 +266,9 @@ impl ChangeCursor<'_> {
         if self.is_done || main <= last {
             return Ok(());
         }
-        // A hole comes first: the missing revisions may have been received before the limit.
+        // Check for a gap first: the missing revisions may have been received before the limit.
         if main - 1 != last {
-            return Err(StorageError::new(place(), SegmentError::Hole { last, found: main }));
+            return Err(StorageError::new(location(), SegmentError::Gap { last, found: main }));
         }
         if record.earlier_events == 0 && matches!(self.until, PastLimit::Time(time) if record.time > time) {
             self.is_done = true;
@@ -277,7 +279,7 @@ impl ChangeCursor<'_> {
             let (mut key, tombstone) = (change.rev.to_row_key(), event.is_deletion.then(|| encode_tombstone(event.kv)));
             key.extend(event.is_deletion.then_some(b't'));
             let value = tombstone.as_deref().unwrap_or(event.kv);
-            let pair = change.parse_value(value).map_err(|flaw: RowError| StorageError::new(place(), flaw))?;
+            let pair = change.parse_value(value).map_err(|cause: RowError| StorageError::new(location(), cause))?;
             self.reached.changes += 1;
             if !(self.take)(&key, value, change, pair) {
                 self.is_stopped = true;
@@ -314,22 +316,23 @@ fn for_each_record(
     Ok(())
 }
 
-/// Collects an answer. When the list is full, it drops those that repeat the TTL before them, so it grows with the leases only.
-fn add_answer(answers: &mut Vec<LeaseAnswer>, answer: LeaseAnswer) {
-    if answers.len() == answers.capacity() {
-        answers.sort_by_key(|answer| (answer.id, answer.revision));
-        answers.dedup_by_key(|answer| (answer.id, answer.ttl));
-        answers.reserve(answers.len() / 2);
+/// Collects a lease lookup. When the list is full, lookups that repeat the previous TTL are dropped, so the list only
+/// grows with the number of leases.
+fn add_lookup(lookups: &mut Vec<LeaseAnswer>, lookup: LeaseAnswer) {
+    if lookups.len() == lookups.capacity() {
+        lookups.sort_by_key(|lookup| (lookup.id, lookup.revision));
+        lookups.dedup_by_key(|lookup| (lookup.id, lookup.ttl));
+        lookups.reserve(lookups.len() / 2);
     }
-    answers.push(answer);
+    lookups.push(lookup);
 }
 
-// Leases. No event says that a lease was granted or has ended, so their keys decide.
+// Leases. No event reports that a lease was granted or has expired, so both are inferred from its keys.
 //
 // | lease | in the snapshot |
 // | ----- | --- |
-// | has keys at the limit | yes, with the TTL of the last question up to the limit, or else of the base, or else of the next question |
-// | had keys in the base or after it, and has none at the limit | no: most leases lose their keys by ending |
+// | has keys at the limit | yes, with the TTL of the last lookup up to the limit, or else of the base snapshot, or else of the next lookup |
+// | had keys in the base or after it, and has none at the limit | no: most leases lose their keys by expiring |
 // | is in the base, and has had no keys | yes, as in the base |
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -337,7 +340,7 @@ struct PastLease {
     /// Granted and remaining TTL, if they are known.
     ttl: i64,
     remaining: i64,
-    /// The revision of the answer that gave the TTL; 0 for the base.
+    /// The revision of the lookup that provided the TTL; 0 for the base snapshot.
     since: Option<i64>,
     had_keys: bool,
     has_keys: bool,
@@ -356,8 +359,8 @@ impl PastLeases {
     fn new(base: &BoltFile, base_revision: i64) -> storage_error::Result<Self> {
         let mut leases = BTreeMap::new();
         for_each_record(base, LeaseRecord::BUCKET, |key, value| {
-            let place = |flaw| StorageError::new(base.file_location().in_bucket(LeaseRecord::BUCKET), flaw);
-            let LeaseRecord { id, ttl, remaining } = LeaseRecord::parse(key, value).map_err(place)?;
+            let location = |cause| StorageError::new(base.file_location().in_bucket(LeaseRecord::BUCKET), cause);
+            let LeaseRecord { id, ttl, remaining } = LeaseRecord::parse(key, value).map_err(location)?;
             leases.insert(id.0, PastLease { ttl, remaining, since: Some(0), ..PastLease::default() });
             Ok(())
         })?;
@@ -366,7 +369,7 @@ impl PastLeases {
 
     fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {
         if change.rev.main > self.base_revision && !std::mem::replace(&mut self.is_after_base, true) {
-            for id in self.keys.iter_facts() {
+            for id in self.keys.iter_values() {
                 self.leases.entry(id.cast_unsigned()).and_modify(|lease| lease.had_keys = true);
             }
         }
@@ -381,24 +384,24 @@ impl PastLeases {
 
     /// Marks the leases that have keys. Returns `true` if the rows are needed again, for more keys.
     fn finish_pass(&mut self) -> bool {
-        for id in self.keys.iter_facts() {
+        for id in self.keys.iter_values() {
             self.leases.entry(id.cast_unsigned()).or_default().has_keys = true;
         }
         self.is_after_base = false;
-        self.keys.select_next_share()
+        self.keys.select_next_partition()
     }
 
-    fn apply_answers(&mut self, answers: &[LeaseAnswer], limit: i64) {
-        for answer in answers {
-            let Some(lease) = self.leases.get_mut(&answer.id.cast_unsigned()) else { continue };
+    fn apply_lookups(&mut self, lookups: &[LeaseAnswer], limit: i64) {
+        for lookup in lookups {
+            let Some(lease) = self.leases.get_mut(&lookup.id.cast_unsigned()) else { continue };
             let is_better = match lease.since {
                 None => true,
-                Some(since) if since > limit => answer.revision < since,
-                // The base knows more than an answer about an earlier put.
-                Some(since) => answer.revision <= limit && answer.revision > since.max(self.base_revision),
+                Some(since) if since > limit => lookup.revision < since,
+                // The base snapshot is more recent than a lookup for an earlier put.
+                Some(since) => lookup.revision <= limit && lookup.revision > since.max(self.base_revision),
             };
             if is_better && lease.has_keys {
-                (lease.ttl, lease.remaining, lease.since) = (answer.ttl, 0, Some(answer.revision));
+                (lease.ttl, lease.remaining, lease.since) = (lookup.ttl, 0, Some(lookup.revision));
             }
         }
     }

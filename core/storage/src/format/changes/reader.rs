@@ -29,7 +29,7 @@ const LENGTH_BITS: u32 = 35;
 #[derive(Debug, Clone)]
 pub struct SegmentFile {
     pub path: PathBuf,
-    /// The path or address that errors show.
+    /// The path or URL that errors show.
     pub shown_path: PathBuf,
     /// The SHA-256 that the stored bytes must have, in hex.
     pub sha256: Option<String>,
@@ -40,18 +40,18 @@ pub struct SegmentFile {
     pub identities: Identities,
 }
 
-/// The content of a segment up to its first damage.
+/// A summary of a segment up to its first corrupt record.
 #[derive(Debug, Default)]
 pub struct SegmentSummary {
-    /// Length of the content up to the end of the last whole revision, answer or mark.
+    /// Length of the content up to the end of the last complete revision, lease lookup or time mark.
     pub whole_length: u64,
-    /// The first and the last whole revision.
+    /// The first and the last complete revision.
     pub revisions: Option<(i64, i64)>,
     /// The times of the first and the last record.
     pub times: Option<(UtcTimestamp, UtcTimestamp)>,
     pub events: u64,
     /// The reason why the rest cannot be read.
-    pub damage: Option<Error>,
+    pub corruption: Option<Error>,
 }
 
 impl SegmentFile {
@@ -82,7 +82,8 @@ impl SegmentFile {
         Ok(ChangeReader { checksum: self.sha256.clone().zip(digest), ..ChangeReader::new(&self.shown_path, content) })
     }
 
-    /// Reads the segment up to its end or its first damage. A torn file is whole again if it is cut at the length of the summary.
+    /// Reads the segment up to its end or its first corrupt record. Truncating a torn file to the length in the summary
+    /// makes it valid again.
     ///
     /// # Errors
     /// The disk failed, which says nothing about the content; or no identity decrypts the file.
@@ -94,7 +95,7 @@ impl SegmentFile {
                 Ok(Some(record)) => record,
                 Ok(None) => return Ok(summary),
                 Err(error) if error.code() == codes::FILE_UNREADABLE => return Err(error),
-                Err(error) => return Ok(SegmentSummary { damage: Some(error), ..summary }),
+                Err(error) => return Ok(SegmentSummary { corruption: Some(error), ..summary }),
             };
             if let Some(revision) = record.revision {
                 summary.revisions = Some((summary.revisions.map_or(revision, |(first, _)| first), revision));
@@ -122,15 +123,15 @@ impl<R: Read> Read for DigestReader<R> {
     }
 }
 
-/// An error of the system is about the disk. Any other comes from gzip or age, and is about the content.
-fn locate_read_error(place: FileLocation, error: io::Error) -> Error {
+/// An operating system error concerns the disk. Any other error comes from gzip or age, and concerns the content.
+fn locate_read_error(location: FileLocation, error: io::Error) -> Error {
     match error.raw_os_error() {
-        Some(_) => StorageError::new(place, StorageFileError::Read(error)).into(),
-        None => StorageError::new(place, SegmentError::Unpack(error)).into(),
+        Some(_) => StorageError::new(location, StorageFileError::Read(error)).into(),
+        None => StorageError::new(location, SegmentError::Unpack(error)).into(),
     }
 }
 
-/// A record: events of one revision, an answer about a lease, or only a time up to which the changes are complete.
+/// A record: events of one revision, a lease lookup, or only a time up to which the change log is complete.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeRecord<'r> {
     pub time: UtcTimestamp,
@@ -201,17 +202,17 @@ fn parse_event(message: &[u8]) -> Result<Option<ChangeEvent<'_>>, ProtobufError>
 }
 
 fn parse_lease(message: &[u8]) -> Result<LeaseAnswer, ProtobufError> {
-    let mut answer = LeaseAnswer::default();
+    let mut lookup = LeaseAnswer::default();
     for field in read_fields(message) {
         let field = field?;
         match field.number {
-            1 => answer.id = field.as_i64()?,
-            2 => answer.ttl = field.as_i64()?,
-            3 => answer.revision = field.as_i64()?,
+            1 => lookup.id = field.as_i64()?,
+            2 => lookup.ttl = field.as_i64()?,
+            3 => lookup.revision = field.as_i64()?,
             _ => {}
         }
     }
-    Ok(answer)
+    Ok(lookup)
 }
 
 /// Checks that revisions follow each other, and the parts of each.
@@ -227,7 +228,7 @@ impl RevisionOrder {
         match (self.open_events, self.last, record.revision) {
             (Some(_), last, found) if last != found => return Err(SegmentError::Torn),
             (None, Some(last), Some(found)) if last.checked_add(1) != Some(found) => {
-                return Err(SegmentError::Hole { last, found });
+                return Err(SegmentError::Gap { last, found });
             }
             _ if record.earlier_events != self.open_events.unwrap_or(0) => return Err(SegmentError::Torn),
             _ => {}
@@ -251,7 +252,7 @@ pub struct ChangeReader<'s> {
 }
 
 impl<'s> ChangeReader<'s> {
-    /// Reads plain content. `path` is used in errors.
+    /// Reads content that is neither compressed nor encrypted. `path` is used in errors.
     pub fn new(path: &'s Path, content: impl BufRead + 's) -> Self {
         let (content, order) = (Box::new(content), RevisionOrder::default());
         ChangeReader { path, content, checksum: None, offset: 0, order, buffer: Vec::new() }
@@ -260,12 +261,12 @@ impl<'s> ChangeReader<'s> {
     /// Returns the next record, or `None` at the end.
     ///
     /// # Errors
-    /// The segment is damaged, lacks a revision, or ends within one.
+    /// The segment is corrupt, lacks a revision, or ends within one.
     pub fn next_record(&mut self) -> Result<Option<ChangeRecord<'_>>> {
         let (path, offset) = (self.path, self.offset);
-        let place = || FileLocation::for_file(path).at_offset(offset);
-        let wrong = |flaw: SegmentError| Error::from(StorageError::new(place(), flaw));
-        let Some(length) = self.read_record().map_err(|error| locate_read_error(place(), error))?.map_err(wrong)?
+        let location = || FileLocation::for_file(path).at_offset(offset);
+        let wrong = |cause: SegmentError| Error::from(StorageError::new(location(), cause));
+        let Some(length) = self.read_record().map_err(|error| locate_read_error(location(), error))?.map_err(wrong)?
         else {
             return self.check_end().map(|()| None).map_err(wrong);
         };
@@ -294,7 +295,7 @@ impl<'s> ChangeReader<'s> {
                 _ => {}
             }
         }
-        // The buffer grows with the bytes that are there, not with a damaged length.
+        // The buffer grows with the bytes that are there, not with a corrupt length.
         self.buffer.clear();
         let read = self.content.by_ref().take(length).read_to_end(&mut self.buffer)? as u64;
         Ok(if read == length { Ok(Some(1 + u64::from(bits / 7) + length)) } else { Err(SegmentError::Torn) })

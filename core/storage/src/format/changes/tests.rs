@@ -41,7 +41,7 @@ fn cut_model(model: &ModelStore, last: i64) -> ModelStore {
     ModelStore { changes, ..model.clone() }
 }
 
-/// A base and segments in a folder.
+/// A base snapshot and segments in a directory.
 struct TestChain {
     directory: tempfile::TempDir,
     base: BoltFile,
@@ -87,15 +87,15 @@ fn list_rows(image: &BoltFile) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn base_and_changes_give_the_rows_and_hashes_of_the_model() {
-    let mut dice = NumberGenerator::new(0x9A57);
-    let model = ModelStore::random(&mut dice, 40, 200);
+fn base_snapshot_and_events_give_the_rows_and_hashes_of_the_model() {
+    let mut rng = NumberGenerator::new(0x9A57);
+    let model = ModelStore::random(&mut rng, 40, 200);
     let last = model.newest_revision();
-    // The base is within the first segment, the second one overlaps it, and the third one was joined.
+    // The base snapshot is within the first segment, the second one overlaps it, and the third one was merged.
     let joined = [gzip(&encode_segment(&model, 101, 120)), gzip(&encode_segment(&model, 121, last))].concat();
     let segments = [&encode_segment(&model, 20, 70)[..], &gzip(&encode_segment(&model, 60, 100)), &joined];
     let chain = TestChain::new(&cut_model(&model, 50).compact(30), &segments);
-    let some = (0..8).map(|_| 50 + i64::try_from(dice.next_below(100)).unwrap());
+    let some = (0..8).map(|_| 50 + i64::try_from(rng.next_below(100)).unwrap());
     for revision in some.chain([50, 70, 71, last]) {
         let expected = cut_model(&model, revision).compact(30);
         let file = write_temp_database(&expected.to_file());
@@ -121,7 +121,7 @@ fn base_and_changes_give_the_rows_and_hashes_of_the_model() {
 }
 
 #[test]
-fn holes_and_changed_segments_are_errors() {
+fn gaps_and_modified_segments_are_errors() {
     let model = ModelStore::random(&mut NumberGenerator::new(7), 20, 60);
     let base = cut_model(&model, 10);
     let [first, second, late] = [(11, 20), (21, 30), (22, 30)].map(|(from, to)| encode_segment(&model, from, to));
@@ -144,9 +144,9 @@ fn holes_and_changed_segments_are_errors() {
 }
 
 #[test]
-fn cut_or_changed_segment_is_whole_up_to_the_revision_before() {
-    let mut dice = NumberGenerator::new(0xC07);
-    let model = ModelStore::random(&mut dice, 10, 30);
+fn truncated_or_modified_segment_is_valid_up_to_the_previous_revision() {
+    let mut rng = NumberGenerator::new(0xC07);
+    let model = ModelStore::random(&mut rng, 10, 30);
     let (mut writer, mut ends) = (ChangeWriter::new(Vec::new()), vec![(0, None)]);
     for main in 2..=model.newest_revision() {
         model.changes.iter().filter(|change| change.rev.main == main).for_each(|it| write_change(&mut writer, it));
@@ -160,15 +160,15 @@ fn cut_or_changed_segment_is_whole_up_to_the_revision_before() {
     let bytes = writer.into_inner();
     let summarize = |bytes: &[u8]| {
         let summary = SegmentFile::new(&write_temp_database(bytes).path).summarize().unwrap();
-        ((summary.whole_length, summary.revisions), summary.damage.is_some())
+        ((summary.whole_length, summary.revisions), summary.corruption.is_some())
     };
     assert_eq!(summarize(&bytes), (*ends.last().unwrap(), false));
     for _ in 0..600 {
-        let at = dice.next_below(bytes.len());
+        let at = rng.next_below(bytes.len());
         let before = *ends.iter().rfind(|(end, _)| *end <= at as u64).unwrap();
         assert_eq!(summarize(&bytes[..at]), (before, before.0 < at as u64), "cut at {at}");
         let mut changed = bytes.clone();
-        changed[at] ^= u8::try_from(1 + dice.next_below(255)).unwrap();
+        changed[at] ^= u8::try_from(1 + rng.next_below(255)).unwrap();
         assert_eq!(summarize(&changed), (before, true), "changed at {at}");
         // A power cut can leave zeros.
         assert_eq!(summarize(&[&bytes[..at], &[0xff, 0, 0, 0]].concat()), (before, true), "filled at {at}");
@@ -197,7 +197,7 @@ fn large_revision_has_several_records_and_is_never_half_applied() {
     assert_eq!(list_rows(&image), model.changes.iter().map(ModelChange::encode_row).collect::<Vec<_>>());
     assert_eq!((snapshot.changes, chain.segments[0].summarize().unwrap().events), (30, 31));
     assert_eq!(TestChain::new(&base, &[&torn]).find_error(PastLimit::End), "segment_damaged");
-    // The revision was sent again, and its unfinished part was not cut off.
+    // The revision was sent again, and its unfinished part was not truncated.
     let twice = [&torn, &bytes[whole..]].concat();
     assert_eq!(TestChain::new(&base, &[&twice]).find_error(PastLimit::End), "segment_damaged");
 }
@@ -209,7 +209,7 @@ fn leases_have_the_ttl_of_their_time() {
     for (main, (key, lease)) in (2..).zip(changes) {
         model.change_key(MvccRevision { main, sub: 0 }, key.as_bytes(), (lease > 0).then(Vec::new), lease.max(0));
     }
-    // The answers come late, in the next segment.
+    // The lease lookups arrive late, in the next segment.
     let mut late = ChangeWriter::new(Vec::new());
     for (id, ttl, revision) in [(77, 5, 3), (77, 900, 5), (8, -1, 7)] {
         late.write_lease(UtcTimestamp(99), LeaseAnswer { id, ttl, revision }).unwrap();
@@ -235,9 +235,9 @@ fn leases_have_the_ttl_of_their_time() {
 fn write_million_changes(path: &Path) {
     let file = std::io::BufWriter::new(File::create(path).unwrap());
     let mut writer = ChangeWriter::new(flate2::write::GzEncoder::new(file, flate2::Compression::fast()));
-    let (mut dice, name) = (NumberGenerator::new(1), |number: i64| format!("/registry/pods/default/{number:07}"));
+    let (mut rng, name) = (NumberGenerator::new(1), |number: i64| format!("/registry/pods/default/{number:07}"));
     for main in 2..800_002 {
-        let value: String = (0..40).map(|_| format!("{:06x}", dice.next_below(1 << 24))).collect();
+        let value: String = (0..40).map(|_| format!("{:06x}", rng.next_below(1 << 24))).collect();
         let (key, lease) = (name(main), if main % 10 == 0 { main } else { 0 });
         let (key, value) = (key.as_bytes(), value.as_bytes());
         let kv = row_value(&StoredKeyValue { key, created: main, modified: main, version: 1, value, lease });

@@ -59,11 +59,11 @@ fn compare_models(a: &ModelStore, b: &ModelStore, asked: &DiffOptions) -> DiffRe
 
 #[test]
 fn stores_with_a_common_history() {
-    let mut dice = NumberGenerator::new(0xD1FF);
+    let mut rng = NumberGenerator::new(0xD1FF);
     for (keys, before, after) in [(1, 2, 1), (40, 100, 0), (40, 100, 20), (200, 200, 3)] {
-        let a = ModelStore::random(&mut dice, keys, before);
+        let a = ModelStore::random(&mut rng, keys, before);
         let mut b = a.clone();
-        b.add_transactions(&mut dice, keys, after);
+        b.add_transactions(&mut rng, keys, after);
         let more = (b.changes.len() - a.changes.len()) as u64;
         let result = compare_models(&a, &b, &DiffOptions::default());
         let alone = UnmatchedRows { rows: more, compacted: 0 };
@@ -81,12 +81,12 @@ fn stores_with_a_common_history() {
 
 #[test]
 fn histories_that_diverge() {
-    let mut dice = NumberGenerator::new(0xD1F0);
+    let mut rng = NumberGenerator::new(0xD1F0);
     for _ in 0..10 {
-        let common = ModelStore::random(&mut dice, 40, 60);
+        let common = ModelStore::random(&mut rng, 40, 60);
         let (mut a, mut b) = (common.clone(), common.clone());
-        a.add_transactions(&mut dice, 40, 15);
-        b.add_transactions(&mut dice, 40, 25);
+        a.add_transactions(&mut rng, 40, 15);
+        b.add_transactions(&mut rng, 40, 25);
         let parts = a.changes.iter().zip(&b.changes).find(|(a, b)| a != b).unwrap();
         let first = Some(parts.0.rev.min(parts.1.rev));
         assert_eq!(compare_models(&a, &b, &DiffOptions::default()).history.diverged, first);
@@ -150,8 +150,8 @@ fn compacted_stores_differ_only_after_diverging() {
 
 #[test]
 fn unrelated_stores() {
-    let mut dice = NumberGenerator::new(0xD1F1);
-    let (a, b) = (ModelStore::random(&mut dice, 50, 200), ModelStore::random(&mut dice, 300, 100));
+    let mut rng = NumberGenerator::new(0xD1F1);
+    let (a, b) = (ModelStore::random(&mut rng, 50, 200), ModelStore::random(&mut rng, 300, 100));
     assert!(compare_models(&a, &b, &DiffOptions::default()).history.diverged.is_some());
     assert_eq!(compare_models(&ModelStore::default(), &b, &DiffOptions::default()).history.diverged, None);
 }
@@ -180,8 +180,8 @@ fn two_revisions_of_one_file() {
 
 #[test]
 fn differences_end_when_the_caller_stops() {
-    let mut dice = NumberGenerator::new(0xD1F4);
-    let files = [20, 40].map(|keys| write_temp_database(&ModelStore::random(&mut dice, keys, 100).to_file()));
+    let mut rng = NumberGenerator::new(0xD1F4);
+    let files = [20, 40].map(|keys| write_temp_database(&ModelStore::random(&mut rng, keys, 100).to_file()));
     let [a, b] = files.each_ref().map(|file| BoltFile::open(&file.path).unwrap());
     for limit in 1..30 {
         let mut count = 0;
@@ -195,12 +195,12 @@ fn differences_end_when_the_caller_stops() {
 }
 
 #[test]
-fn damaged_files_do_not_panic() {
-    let mut dice = NumberGenerator::new(0xD1F3);
-    let mut model = ModelStore::random(&mut dice, 30, 60);
+fn corrupt_files_do_not_panic() {
+    let mut rng = NumberGenerator::new(0xD1F3);
+    let mut model = ModelStore::random(&mut rng, 30, 60);
     let file = write_temp_database(&model.to_file());
     let other = BoltFile::open(&file.path).unwrap();
-    model.add_transactions(&mut dice, 30, 5);
+    model.add_transactions(&mut rng, 30, 5);
     for_each_corrupt_copy(&model.to_file(), 0xF4, |image| {
         let _ = compare_stores(&other, image, &DiffOptions::default(), |_| true);
         let _ = compare_stores_with(image, &other, &DiffOptions::default(), (0, 900), |_| true);

@@ -1,44 +1,45 @@
-//! A map from keys to facts in bounded memory. Keys are stored as 64-bit fingerprints. If there are too many keys, the map holds a share of
-//! them, and the file is read again for each further share.
+//! A map from keys to small values in bounded memory. Keys are stored as 64-bit fingerprints. If there are too many
+//! keys, the map holds one partition of them, and the file is read again for each further partition.
 //!
 //! Changes are collected in batches and applied in the order of the table. For a table of this size, that is faster than random access.
 //!
-//! With ten million keys, two share a fingerprint in one of 370,000 reads. The fingerprints differ in each read.
+//! With ten million keys, a fingerprint collision occurs in one of 370,000 reads. The fingerprints differ in each read.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 
 use crate::format::bolt::BoltFile;
 
-/// Size limit of the table in bytes. Without facts, it holds three million keys.
+/// Size limit of the table in bytes. With empty values, it holds three million keys.
 const MAX_TABLE_BYTES: usize = 28 << 20;
-/// The same limit for a reader that saves memory. Without facts, it holds 570,000 keys.
+/// The same limit for a reader that saves memory. With empty values, it holds 570,000 keys.
 const SMALL_TABLE_BYTES: usize = 5 << 20;
 /// Typical number of bytes in a file for each key.
 const BYTES_PER_KEY: u64 = 512;
 /// Number of changes that are collected before they are applied.
 const BATCH_SIZE: usize = 32 << 10;
-/// No file is large enough for a store that needs more shares.
-const MAX_SHARE_BITS: u32 = 20;
+/// No file is large enough for a store that needs more partitions.
+const MAX_PARTITION_BITS: u32 = 20;
 
-/// A share of all keys: those whose fingerprints have the same lowest bits. The table is ordered by the highest bits.
+/// A partition of all keys: those whose fingerprints have the same lowest bits. The table is ordered by the highest
+/// bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct FingerprintShare {
+struct FingerprintPartition {
     bits: u32,
     number: u64,
 }
 
-impl FingerprintShare {
-    fn contains(self, print: u64) -> bool {
-        print & ((1 << self.bits) - 1) == self.number
+impl FingerprintPartition {
+    fn contains(self, fingerprint: u64) -> bool {
+        fingerprint & ((1 << self.bits) - 1) == self.number
     }
 
-    /// Splits the share into two.
+    /// Splits the partition into two.
     fn split(self) -> (Self, Self) {
         let bits = self.bits + 1;
         (
-            FingerprintShare { bits, number: self.number },
-            FingerprintShare { bits, number: self.number | 1 << self.bits },
+            FingerprintPartition { bits, number: self.number },
+            FingerprintPartition { bits, number: self.number | 1 << self.bits },
         )
     }
 }
@@ -47,15 +48,15 @@ fn choose_room(image: &BoltFile) -> usize {
     if image.read_control().saves_memory() { SMALL_TABLE_BYTES } else { MAX_TABLE_BYTES }
 }
 
-/// A map from keys to facts in bounded memory.
+/// A map from keys to values in bounded memory.
 #[derive(Debug)]
 pub struct BoundedKeyMap<T> {
     hasher: RandomState,
     /// Changes that are not in the table yet. `None` removes a key.
     pending: Vec<(u64, Option<T>)>,
     known: FingerprintTable<T>,
-    share: FingerprintShare,
-    later: Vec<FingerprintShare>,
+    partition: FingerprintPartition,
+    later: Vec<FingerprintPartition>,
     room: usize,
 }
 
@@ -66,39 +67,39 @@ impl<T: Copy + Default> BoundedKeyMap<T> {
         let expected = usize::try_from(image.active_meta().data_length() / BYTES_PER_KEY).unwrap_or(usize::MAX);
         let room = choose_room(image);
         let most = FingerprintTable::<T>::key_capacity(room);
-        // A small table that could grow once, or not at all, takes all its room from the start.
+        // A small table that could grow at most once is allocated at its full size from the start.
         let takes_all = image.read_control().saves_memory() && expected > most / 4;
         Self::with_room(if takes_all { most } else { expected.min(most) }, room)
     }
 
-    /// Creates an empty map for keys of which most files have few.
+    /// Creates an empty map for a subset of keys that is small in most files.
     pub(crate) fn for_some_keys(image: &BoltFile) -> Self {
         Self::with_room(0, choose_room(image))
     }
 
     pub(in crate::format) fn with_room(keys: usize, room: usize) -> Self {
-        let (known, share) = (FingerprintTable::with_key_capacity(keys), FingerprintShare { bits: 0, number: 0 });
-        BoundedKeyMap { hasher: RandomState::new(), pending: Vec::new(), known, share, later: Vec::new(), room }
+        let (known, partition) = (FingerprintTable::with_key_capacity(keys), FingerprintPartition { bits: 0, number: 0 });
+        BoundedKeyMap { hasher: RandomState::new(), pending: Vec::new(), known, partition, later: Vec::new(), room }
     }
 
-    /// Sets the fact of a key. A key of another share is ignored.
-    pub fn insert(&mut self, key: &[u8], fact: T) {
-        self.add_change(key, || Some(fact));
+    /// Sets the value of a key. A key of another partition is ignored.
+    pub fn insert(&mut self, key: &[u8], value: T) {
+        self.add_change(key, || Some(value));
     }
 
-    /// Sets the fact of a key, and computes it only if the key belongs to the current share.
-    pub(crate) fn insert_with(&mut self, key: &[u8], fact: impl FnOnce() -> T) {
-        self.add_change(key, || Some(fact()));
+    /// Sets the value of a key, and computes it only if the key belongs to the current partition.
+    pub(crate) fn insert_with(&mut self, key: &[u8], value: impl FnOnce() -> T) {
+        self.add_change(key, || Some(value()));
     }
 
     pub fn remove(&mut self, key: &[u8]) {
         self.add_change(key, || None);
     }
 
-    fn add_change(&mut self, key: &[u8], fact: impl FnOnce() -> Option<T>) {
-        let print = self.hasher.hash_one(key);
-        if self.share.contains(print) {
-            self.pending.push((print, fact()));
+    fn add_change(&mut self, key: &[u8], value: impl FnOnce() -> Option<T>) {
+        let fingerprint = self.hasher.hash_one(key);
+        if self.partition.contains(fingerprint) {
+            self.pending.push((fingerprint, value()));
         }
         if self.pending.len() >= BATCH_SIZE {
             self.apply_changes();
@@ -108,69 +109,71 @@ impl<T: Copy + Default> BoundedKeyMap<T> {
     /// Applies the collected changes to the table. The stable sort keeps the order of changes to the same key.
     fn apply_changes(&mut self) {
         let mut changes = std::mem::take(&mut self.pending);
-        changes.sort_by_key(|(print, _)| *print);
-        for (print, fact) in changes.drain(..) {
-            while self.share.contains(print) && self.known.is_full() {
+        changes.sort_by_key(|(fingerprint, _)| *fingerprint);
+        for (fingerprint, value) in changes.drain(..) {
+            while self.partition.contains(fingerprint) && self.known.is_full() {
                 self.make_room();
             }
-            match fact {
-                _ if !self.share.contains(print) => {}
-                Some(fact) => self.known.insert(print, fact),
-                None => self.known.remove(print),
+            match value {
+                _ if !self.partition.contains(fingerprint) => {}
+                Some(value) => self.known.insert(fingerprint, value),
+                None => self.known.remove(fingerprint),
             }
         }
         self.pending = changes;
     }
 
     fn make_room(&mut self) {
-        if self.known.size_in_bytes() * 2 <= self.room || self.share.bits == MAX_SHARE_BITS {
+        if self.known.size_in_bytes() * 2 <= self.room || self.partition.bits == MAX_PARTITION_BITS {
             return self.known.grow();
         }
-        let (now, later) = self.share.split();
-        self.share = now;
+        let (now, later) = self.partition.split();
+        self.partition = now;
         self.later.push(later);
-        self.known.retain(|print| now.contains(print));
+        self.known.retain(|fingerprint| now.contains(fingerprint));
     }
 
-    /// Returns the number of keys in this share.
+    /// Returns the number of keys in this partition.
     pub fn count_keys(&mut self) -> u64 {
         self.apply_changes();
         self.known.len() as u64
     }
 
-    /// Returns the facts of the keys in this share.
-    pub(crate) fn iter_facts(&mut self) -> impl Iterator<Item = T> {
+    /// Returns the values of the keys in this partition.
+    pub(crate) fn iter_values(&mut self) -> impl Iterator<Item = T> {
         self.apply_changes();
-        self.known.iter().map(|(_, fact)| fact)
+        self.known.iter().map(|(_, value)| value)
     }
 
-    /// Clears the map and selects the next share. Returns `false` after the last one. The file has to be read again for each share.
-    pub(crate) fn select_next_share(&mut self) -> bool {
+    /// Clears the map and selects the next partition. Returns `false` after the last one. The file has to be read again
+    /// for each partition.
+    pub(crate) fn select_next_partition(&mut self) -> bool {
         self.pending.clear();
         self.known.clear();
-        self.later.pop().is_some_and(|share| {
-            self.share = share;
+        self.later.pop().is_some_and(|partition| {
+            self.partition = partition;
             true
         })
     }
 }
 
-// A hash table from fingerprints to facts with a given size. Each row of the store costs one lookup, which takes most of the time. The
-// standard table accesses memory twice for each lookup.
+// A hash table from fingerprints to values with a given size. Each row of the store costs one lookup, which takes most
+// of the time. The standard table accesses memory twice for each lookup.
 //
-// Entries are ordered by fingerprint. Each is at the position that corresponds to its share of 2^64, or in the next free one. At least one
-// entry is always free. Fingerprints and facts are in separate lists, so that small facts need no padding.
+// Entries are ordered by fingerprint. Each is at the position that corresponds to its fraction of 2^64, or in the next
+// free one. At least one entry is always free. Fingerprints and values are in separate lists, so that small values need
+// no padding.
 
 /// Marks a free entry. No fingerprint is zero.
 const FREE: u64 = 0;
-/// One of so many entries stays free. With fewer free entries, lookups take long.
+/// One in this many entries stays free. With fewer free entries, lookups become slow.
 const ENTRIES_PER_FREE_ENTRY: usize = 8;
 
-/// A hash table from fingerprints to facts.
+/// A hash table from fingerprints to values.
 #[derive(Debug)]
 struct FingerprintTable<T> {
-    prints: Vec<u64>,
-    facts: Vec<T>,
+    fingerprints: Vec<u64>,
+    values: Vec<T>,
     used: usize,
 }
 
@@ -178,18 +181,18 @@ impl<T: Copy + Default> FingerprintTable<T> {
     /// Size of an entry in bytes.
     const ENTRY_SIZE: usize = size_of::<u64>() + size_of::<T>();
 
-    /// Creates a table with room for so many fingerprints.
+    /// Creates a table with room for this many fingerprints.
     fn with_key_capacity(keys: usize) -> Self {
         Self::with_entries(
             (keys / (ENTRIES_PER_FREE_ENTRY - 1)).saturating_add(1).saturating_mul(ENTRIES_PER_FREE_ENTRY),
         )
     }
 
-    fn with_entries(dirs: usize) -> Self {
-        FingerprintTable { prints: vec![FREE; dirs], facts: vec![T::default(); dirs], used: 0 }
+    fn with_entries(entries: usize) -> Self {
+        FingerprintTable { fingerprints: vec![FREE; entries], values: vec![T::default(); entries], used: 0 }
     }
 
-    /// Returns the number of fingerprints that fit into so many bytes.
+    /// Returns the number of fingerprints that fit into this many bytes.
     fn key_capacity(bytes: usize) -> usize {
         (bytes / Self::ENTRY_SIZE).saturating_sub(ENTRIES_PER_FREE_ENTRY) / ENTRIES_PER_FREE_ENTRY
             * (ENTRIES_PER_FREE_ENTRY - 1)
@@ -201,41 +204,41 @@ impl<T: Copy + Default> FingerprintTable<T> {
 
     /// Returns whether the table has no room for another fingerprint.
     pub(super) fn is_full(&self) -> bool {
-        self.used >= self.prints.len() / ENTRIES_PER_FREE_ENTRY * (ENTRIES_PER_FREE_ENTRY - 1)
+        self.used >= self.fingerprints.len() / ENTRIES_PER_FREE_ENTRY * (ENTRIES_PER_FREE_ENTRY - 1)
     }
 
     /// Returns the size of the table in bytes.
     pub(super) fn size_in_bytes(&self) -> usize {
-        self.prints.len() * Self::ENTRY_SIZE
+        self.fingerprints.len() * Self::ENTRY_SIZE
     }
 
-    /// Sets the fact of a fingerprint. The table must not be full.
-    pub(super) fn insert(&mut self, print: u64, fact: T) {
-        let print = print.max(1);
-        let at = self.find_position(print);
-        self.used += usize::from(self.fingerprint_at(at) != print);
-        self.set_entry(at, print, fact);
+    /// Sets the value of a fingerprint. The table must not be full.
+    pub(super) fn insert(&mut self, fingerprint: u64, value: T) {
+        let fingerprint = fingerprint.max(1);
+        let at = self.find_position(fingerprint);
+        self.used += usize::from(self.fingerprint_at(at) != fingerprint);
+        self.set_entry(at, fingerprint, value);
     }
 
     /// Returns whether the table contains a fingerprint.
-    pub(super) fn contains(&self, print: u64) -> bool {
-        let print = print.max(1);
-        self.fingerprint_at(self.find_position(print)) == print
+    pub(super) fn contains(&self, fingerprint: u64) -> bool {
+        let fingerprint = fingerprint.max(1);
+        self.fingerprint_at(self.find_position(fingerprint)) == fingerprint
     }
 
     /// Removes a fingerprint, and moves up the entries behind it, so that they are still found.
-    pub(super) fn remove(&mut self, print: u64) {
-        let print = print.max(1);
-        let mut hole = self.find_position(print);
-        if self.fingerprint_at(hole) != print {
+    pub(super) fn remove(&mut self, fingerprint: u64) {
+        let fingerprint = fingerprint.max(1);
+        let mut hole = self.find_position(fingerprint);
+        if self.fingerprint_at(hole) != fingerprint {
             return;
         }
         let mut next = self.next_position(hole);
         while self.fingerprint_at(next) != FREE {
             // An entry moves into the hole unless its home position is behind the hole too.
-            let print = self.fingerprint_at(next);
-            if self.distance(self.home_position(print), next) >= self.distance(hole, next) {
-                self.set_entry(hole, print, self.facts.get(next).copied().unwrap_or_default());
+            let fingerprint = self.fingerprint_at(next);
+            if self.distance(self.home_position(fingerprint), next) >= self.distance(hole, next) {
+                self.set_entry(hole, fingerprint, self.values.get(next).copied().unwrap_or_default());
                 hole = next;
             }
             next = self.next_position(next);
@@ -246,7 +249,7 @@ impl<T: Copy + Default> FingerprintTable<T> {
 
     /// Removes all fingerprints for which `keeps` returns `false`.
     pub(super) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
-        for at in 0..self.prints.len() {
+        for at in 0..self.fingerprints.len() {
             // A removal moves later entries up, but none to a position that was already passed.
             while self.fingerprint_at(at) != FREE && !keeps(self.fingerprint_at(at)) {
                 self.remove(self.fingerprint_at(at));
@@ -256,54 +259,54 @@ impl<T: Copy + Default> FingerprintTable<T> {
 
     /// Doubles the size of the table.
     pub(super) fn grow(&mut self) {
-        let mut larger = Self::with_entries(self.prints.len() * 2);
-        for (print, fact) in self.iter() {
-            larger.insert(print, fact);
+        let mut larger = Self::with_entries(self.fingerprints.len() * 2);
+        for (fingerprint, value) in self.iter() {
+            larger.insert(fingerprint, value);
         }
         *self = larger;
     }
 
     pub(super) fn clear(&mut self) {
-        self.prints.fill(FREE);
+        self.fingerprints.fill(FREE);
         self.used = 0;
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, T)> {
-        self.prints.iter().copied().zip(self.facts.iter().copied()).filter(|(print, _)| *print != FREE)
+        self.fingerprints.iter().copied().zip(self.values.iter().copied()).filter(|(fingerprint, _)| *fingerprint != FREE)
     }
 
     /// Returns the position that a fingerprint should have.
-    fn home_position(&self, print: u64) -> usize {
-        let share = u128::from(print) * self.prints.len() as u128;
-        usize::try_from(share >> u64::BITS).unwrap_or(0)
+    fn home_position(&self, fingerprint: u64) -> usize {
+        let scaled = u128::from(fingerprint) * self.fingerprints.len() as u128;
+        usize::try_from(scaled >> u64::BITS).unwrap_or(0)
     }
 
     /// Returns the next position. The first one follows the last one.
     fn next_position(&self, at: usize) -> usize {
-        if at + 1 < self.prints.len() { at + 1 } else { 0 }
+        if at + 1 < self.fingerprints.len() { at + 1 } else { 0 }
     }
 
     /// Returns the distance from one position forward to another.
     fn distance(&self, from: usize, at: usize) -> usize {
-        if at >= from { at - from } else { at + self.prints.len() - from }
+        if at >= from { at - from } else { at + self.fingerprints.len() - from }
     }
 
     fn fingerprint_at(&self, at: usize) -> u64 {
-        self.prints.get(at).copied().unwrap_or(FREE)
+        self.fingerprints.get(at).copied().unwrap_or(FREE)
     }
 
     /// Returns the position of a fingerprint, or the free one that it would get.
-    fn find_position(&self, print: u64) -> usize {
-        let mut at = self.home_position(print);
-        while self.fingerprint_at(at) != FREE && self.fingerprint_at(at) != print {
+    fn find_position(&self, fingerprint: u64) -> usize {
+        let mut at = self.home_position(fingerprint);
+        while self.fingerprint_at(at) != FREE && self.fingerprint_at(at) != fingerprint {
             at = self.next_position(at);
         }
         at
     }
 
-    fn set_entry(&mut self, at: usize, print: u64, fact: T) {
-        if let (Some(place), Some(known)) = (self.prints.get_mut(at), self.facts.get_mut(at)) {
-            (*place, *known) = (print, fact);
+    fn set_entry(&mut self, at: usize, fingerprint: u64, value: T) {
+        if let (Some(slot), Some(known)) = (self.fingerprints.get_mut(at), self.values.get_mut(at)) {
+            (*slot, *known) = (fingerprint, value);
         }
     }
 }
@@ -320,7 +323,7 @@ pub struct FingerprintSet {
 }
 
 impl FingerprintSet {
-    /// Creates an empty set that may take so many bytes.
+    /// Creates an empty set that may take this many bytes.
     pub fn new(room: usize) -> Self {
         FingerprintSet { hasher: RandomState::new(), table: FingerprintTable::with_key_capacity(0), room }
     }
@@ -360,7 +363,7 @@ mod tests {
     use crate::fixtures::NumberGenerator;
 
     #[test]
-    fn keys_are_counted_once_with_any_number_of_shares() {
+    fn keys_are_counted_once_with_any_number_of_partitions() {
         for room in [1 << 7, 1 << 10, 1 << 13, 1 << 20] {
             let mut keys = BoundedKeyMap::with_room(0, room);
             let (mut count, mut readings) = (0, 0);
@@ -371,10 +374,10 @@ mod tests {
                 for number in 0..1000_u32 {
                     keys.remove(&number.to_be_bytes());
                 }
-                assert!(keys.iter_facts().all(|number| number >= 1000) && keys.known.size_in_bytes() <= room);
+                assert!(keys.iter_values().all(|number| number >= 1000) && keys.known.size_in_bytes() <= room);
                 count += keys.count_keys();
                 readings += 1;
-                if !keys.select_next_share() {
+                if !keys.select_next_partition() {
                     break;
                 }
             }
@@ -396,39 +399,33 @@ mod tests {
         }
         keys.insert(&0_u32.to_be_bytes(), 7);
         assert_eq!(keys.count_keys(), 26_667);
-        assert_eq!(keys.iter_facts().filter(|round| *round == 2).count(), 26_666);
+        assert_eq!(keys.iter_values().filter(|round| *round == 2).count(), 26_666);
     }
-
-    // A hash table from fingerprints to facts with a given size. Each row of the store costs one lookup, which takes most of the time. The
-    // standard table accesses memory twice for each lookup.
-    //
-    // Entries are ordered by fingerprint. Each is at the position that corresponds to its share of 2^64, or in the next free one. At least one
-    // entry is always free. Fingerprints and facts are in separate lists, so that small facts need no padding.
 
     #[test]
     fn table_behaves_like_the_standard_one() {
-        let mut dice = NumberGenerator::new(0x7AB1E);
+        let mut rng = NumberGenerator::new(0x7AB1E);
         for range in [10, 60, 2000] {
             let (mut table, mut model) = (FingerprintTable::with_key_capacity(0), HashMap::new());
             for step in 0..6_000_u64 {
                 // There are few different high bits. So many fingerprints have the same home position, and some wrap around.
-                let print = (dice.next_below(range) as u64 % 13 + 3) << 60 | (dice.next_below(range) as u64) << 20 | 7;
-                if dice.next_below(3) == 0 {
-                    table.remove(print);
-                    model.remove(&print);
+                let fingerprint = (rng.next_below(range) as u64 % 13 + 3) << 60 | (rng.next_below(range) as u64) << 20 | 7;
+                if rng.next_below(3) == 0 {
+                    table.remove(fingerprint);
+                    model.remove(&fingerprint);
                 } else {
                     if table.is_full() {
                         table.grow();
                     }
-                    table.insert(print, step);
-                    model.insert(print, step);
+                    table.insert(fingerprint, step);
+                    model.insert(fingerprint, step);
                 }
                 assert_eq!(table.len(), model.len());
                 assert!(step % 500 > 0 || table.iter().collect::<HashMap<_, _>>() == model);
             }
-            let odd = |print: u64| print >> 20 & 1 == 1;
+            let odd = |fingerprint: u64| fingerprint >> 20 & 1 == 1;
             table.retain(odd);
-            model.retain(|print, _| odd(*print));
+            model.retain(|fingerprint, _| odd(*fingerprint));
             assert_eq!(table.iter().collect::<HashMap<_, _>>(), model);
         }
     }
@@ -443,15 +440,12 @@ mod tests {
         assert_eq!(table.len(), 0);
     }
 
-    // A set of keys with a size limit, stored as fingerprints. Two keys can have the same fingerprint, so the set suits only purposes for
-    // which a surplus key does no harm.
-
     #[test]
     fn set_contains_keys_up_to_its_size_limit() {
-        let mut prints = FingerprintSet::new(1 << 10);
-        let count = (0..1000_u32).take_while(|number| prints.insert(&number.to_be_bytes())).count();
-        assert_eq!((count, prints.len(), prints.is_empty()), (112, 112, false));
-        let inside = (0..1000_u32).filter(|number| prints.contains(&number.to_be_bytes())).count();
-        assert!(inside == 112 && prints.insert(&7_u32.to_be_bytes()) && !prints.insert(b"another"));
+        let mut fingerprints = FingerprintSet::new(1 << 10);
+        let count = (0..1000_u32).take_while(|number| fingerprints.insert(&number.to_be_bytes())).count();
+        assert_eq!((count, fingerprints.len(), fingerprints.is_empty()), (112, 112, false));
+        let inside = (0..1000_u32).filter(|number| fingerprints.contains(&number.to_be_bytes())).count();
+        assert!(inside == 112 && fingerprints.insert(&7_u32.to_be_bytes()) && !fingerprints.insert(b"another"));
     }
 }

@@ -1,7 +1,8 @@
 //! Rows of the bucket `key`. Each change of a key is a row, in the order of revisions.
 //!
-//! In reading order: one row ([`RowKey`]), all rows ([`for_each_row`]), the range of revisions ([`StoreRevisionRange`]), facts about each key in
-//! bounded memory ([`BoundedKeyMap`]), and the number of existing keys ([`ExistingKeyCounter`]).
+//! In reading order: one row ([`RowKey`]), all rows ([`for_each_row`]), the range of revisions
+//! ([`StoreRevisionRange`]), data about each key in bounded memory ([`BoundedKeyMap`]), and the number of existing keys
+//! ([`ExistingKeyCounter`]).
 
 mod bounded_key_map;
 
@@ -62,11 +63,11 @@ pub enum RowError {
         #[source]
         source: ProtobufError,
     },
-    #[error("the row of revision {rev} has the value of revision {found}")]
+    #[error("the row of revision {rev} contains the value of revision {found}")]
     OtherRevision { rev: MvccRevision, found: i64 },
-    #[error("the value of revision {rev} has the invalid create revision {created}")]
+    #[error("the value of revision {rev} has an invalid create revision: {created}")]
     CreateRevision { rev: MvccRevision, created: i64 },
-    #[error("the value of revision {rev} has version {version}, which does not fit its create revision {created}")]
+    #[error("the value of revision {rev} has version {version}, which is inconsistent with its create revision {created}")]
     Version { rev: MvccRevision, version: i64, created: i64 },
     #[error("the tombstone of revision {0} contains more than the key")]
     Tombstone(MvccRevision),
@@ -76,7 +77,7 @@ pub enum RowError {
     Compacted { asked: i64, compacted: i64 },
     #[error("revision {asked} is a future revision; the newest revision is {newest}")]
     #[info(code = "future_revision")]
-    #[help("`snapshot status` shows the newest revision; omit the revision to use that one")]
+    #[help("`snapshot status` shows the newest revision; omit the revision to use the newest")]
     FutureRevision { asked: i64, newest: i64 },
     #[error(
         "{missing} of the revisions from {} to {last} are missing, although they were not compacted",
@@ -85,12 +86,12 @@ pub enum RowError {
     #[info(code = "revisions_missing")]
     #[help(
         if *has_sha256,
-        "the member that sent the snapshot lacks them too, which is normal after a migration from etcd 2 until the first \
-         compaction; otherwise, compare the members with `hash`"
+        "the member that sent the snapshot also lacks these revisions, which is normal after a migration from etcd 2 \
+         until the first compaction; otherwise, compare the members with `hash`"
     )]
     #[help(
         "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
-         `keys --db FILE --skip-hash-check` reads what is left in this one"
+         `keys --db FILE --skip-hash-check` reads the remaining keys from this file"
     )]
     MissingRevisions { missing: i64, above: i64, last: i64, has_sha256: bool },
     #[error(
@@ -99,14 +100,14 @@ pub enum RowError {
     #[info(code = "keys_missing")]
     #[help(
         "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
-         `keys --db FILE --skip-hash-check` reads what is left in this one"
+         `keys --db FILE --skip-hash-check` reads the remaining keys from this file"
     )]
     MissingKeys { missing: usize, compacted: i64 },
-    #[error("the file has keys but no bucket `meta`: the copy is incomplete, and most keys may be missing")]
+    #[error("the file has keys but no `meta` bucket: the copy is incomplete, and most keys may be missing")]
     #[info(code = "keys_missing")]
     #[help(
         "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
-         `keys --db FILE --skip-hash-check` reads what is left in this one"
+         `keys --db FILE --skip-hash-check` reads the remaining keys from this file"
     )]
     IncompleteCopy,
 }
@@ -169,7 +170,7 @@ impl RowKey {
     /// Decodes the value of this row, and checks that it belongs to it.
     ///
     /// # Errors
-    /// The value is damaged, or it belongs to another row.
+    /// The value is corrupt, or it belongs to another row.
     pub fn parse_value<'v>(&self, value: &'v [u8]) -> Result<StoredKeyValue<'v>, RowError> {
         let rev = self.rev;
         let pair = StoredKeyValue::parse(value).map_err(|source| RowError::Value { rev, source })?;
@@ -267,7 +268,8 @@ impl<'i> KeyStore<'i> {
     /// Iterates over the rows in the order of revisions.
     pub(in crate::format) fn iter_rows<'s>(&'s mut self, gate: Option<&'s ReadGate>) -> StoreRows<'s> {
         let walk = self.bucket.as_ref().map(|bucket| TreeWalk::new(self.image, bucket, &mut self.visited, gate));
-        // A file with a SHA-256 is as its member had it. Compactions that cannot be read are an error for callers that need them.
+        // A file with a SHA-256 is an exact copy of its member's database. Callers that need the compactions report an
+        // error if they cannot be read.
         let gaps = if self.image.hash_offset().is_none() { read_compactions(self.image).ok() } else { None };
         let is_first = gate.is_some() && gaps.is_some();
         StoreRows { image: self.image, walk, is_first, is_empty: true, gaps: gaps.map(RevisionGaps::after_compaction) }
@@ -289,14 +291,14 @@ impl StoreRows<'_> {
     /// Returns the next row. Only its revision is decoded.
     pub(in crate::format) fn next_row(&mut self) -> Result<Option<StoreRow<'_>>> {
         let Some(walk) = &mut self.walk else { return self.image.check_nothing_skipped().map(|()| None) };
-        let (image, is_picky) = (self.image, self.image.read_control().skips_corruption());
+        let (image, checks_values) = (self.image, self.image.read_control().skips_corruption());
         if self.is_first && walk.is_at_end() {
             self.is_first = false;
             let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));
             whole.or_else(|problem| image.read_control().skip_or_fail(problem))?;
         }
         let row =
-            walk.next_valid_row(|row| if is_picky { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
+            walk.next_valid_row(|row| if checks_values { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
         let row = row.map(|row| StoreRow::parse(image, row)).transpose()?;
         if row.is_none() && self.is_empty {
             image.check_nothing_skipped()?;
@@ -323,7 +325,7 @@ pub(in crate::format) struct StoreRow<'r> {
 impl<'r> StoreRow<'r> {
     fn parse(image: &'r BoltFile, row: BoltRow<'r>) -> Result<Self> {
         let row = StoreRow { image, row, change: RowKey::default() };
-        let change = RowKey::parse(row.row.key).map_err(|flaw| row.locate_error(flaw))?;
+        let change = RowKey::parse(row.row.key).map_err(|cause| row.locate_error(cause))?;
         Ok(StoreRow { change, ..row })
     }
 
@@ -335,18 +337,18 @@ impl<'r> StoreRow<'r> {
 
     /// Checks that its value is what etcd writes at its revision.
     pub(in crate::format) fn check_value(&self) -> Result<()> {
-        self.change.parse_value(self.row.value).map(|_| ()).map_err(|flaw| self.locate_error(flaw))
+        self.change.parse_value(self.row.value).map(|_| ()).map_err(|cause| self.locate_error(cause))
     }
 
-    fn locate_error(&self, flaw: RowError) -> StorageError {
-        StorageError::new(self.image.row_location(KEY_BUCKET, &self.row), flaw)
+    fn locate_error(&self, cause: RowError) -> StorageError {
+        StorageError::new(self.image.row_location(KEY_BUCKET, &self.row), cause)
     }
 }
 
 /// Passes each row of the store to `take`, in the order of revisions, until `take` returns `false`.
 ///
 /// # Errors
-/// The first damaged page or row.
+/// The first corrupt page or row.
 pub(crate) fn for_each_row(
     image: &BoltFile,
     gate: Option<&ReadGate>,
@@ -450,8 +452,8 @@ impl RevisionGaps {
     /// Revisions are missing.
     pub(crate) fn check_none_missing(self, image: &BoltFile) -> Result<()> {
         let RevisionGaps { above, last, missing } = self;
-        let flaw = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
-        if missing > 0 { Err(StorageError::new(image.file_location(), flaw())) } else { Ok(()) }
+        let cause = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
+        if missing > 0 { Err(StorageError::new(image.file_location(), cause())) } else { Ok(()) }
     }
 }
 
@@ -487,10 +489,10 @@ impl ExistingKeyCounter {
     /// the memory.
     ///
     /// # Errors
-    /// A page or a row is damaged. A caller that has read all rows before has already met that error.
+    /// A page or a row is corrupt. A caller that has read all rows before has already met that error.
     pub(crate) fn finish(mut self, image: &BoltFile) -> Result<u64> {
         let mut count = self.keys.count_keys();
-        while self.keys.select_next_share() {
+        while self.keys.select_next_partition() {
             for_each_row(image, None, |_, change, pair| {
                 self.add_row(pair.key, change.is_tombstone);
                 true
@@ -513,27 +515,6 @@ mod tests {
     use crate::format::bolt::fixture::{self, PAGE};
     use crate::format::read_ahead::ReadControl;
     use crate::format::schema::ClusterRecords;
-
-    // One row of the store, which is one change of one key.
-    //
-    // | offset in key | bytes | field |
-    // | ------------- | ----- | --- |
-    // | 0  | 8 | main revision, big-endian: the transaction |
-    // | 8  | 1 | `_` |
-    // | 9  | 8 | sub-revision, big-endian: the change within it |
-    // | 17 | 1 | `t` for a tombstone; other keys end before it |
-    //
-    // | field of value | type | |
-    // | -------------- | ---- | --- |
-    // | 1 | bytes | the user's key |
-    // | 2 | int64 | revision that created the key |
-    // | 3 | int64 | revision of this change |
-    // | 4 | int64 | how often the key was put since it was created |
-    // | 5 | bytes | the user's value |
-    // | 6 | int64 | lease, or 0 |
-    //
-    // The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision` created has an
-    // empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
 
     #[test]
     fn revision_is_parsed() {
@@ -584,8 +565,8 @@ mod tests {
             (StoredKeyValue { version: 0, ..GOOD }, RowError::Version { rev, version: 0, created: 5 }),
             (StoredKeyValue { version: 4, ..GOOD }, RowError::Version { rev, version: 4, created: 5 }),
         ];
-        for (pair, flaw) in wrong {
-            assert_eq!(change.parse_value(&row_value(&pair)), Err(flaw));
+        for (pair, cause) in wrong {
+            assert_eq!(change.parse_value(&row_value(&pair)), Err(cause));
         }
         let from_etcd_2 = StoredKeyValue { version: 1, ..GOOD };
         assert_eq!(change.parse_value(&row_value(&from_etcd_2)), Ok(from_etcd_2));
@@ -630,7 +611,7 @@ mod tests {
             gaps.missing
         };
         // An empty store; changes in one transaction; a compacted store, also without a row of the compacted revision; a bump.
-        let sound: [(_, &[i64]); 6] = [
+        let valid: [(_, &[i64]); 6] = [
             (None, &[]),
             (None, &[2, 3, 3, 3, 4]),
             (Some(9), &[2, 5, 9, 10, 11]),
@@ -638,7 +619,7 @@ mod tests {
             (Some(9), &[2, 5]),
             (Some(1_000_000), &[2, 3, 1_000_000, 1_000_001]),
         ];
-        assert!(sound.iter().all(|(compacted, mains)| count_missing(*compacted, mains) == 0));
+        assert!(valid.iter().all(|(compacted, mains)| count_missing(*compacted, mains) == 0));
         assert_eq!((count_missing(None, &[3, 7]), count_missing(Some(9), &[2, 11])), (4, 1));
     }
 

@@ -1,4 +1,4 @@
-//! Records as etcd writes them, and damaged ones.
+//! Records as etcd writes them, and corrupt ones.
 
 use super::*;
 use crate::format::mvcc::KEY_BUCKET;
@@ -34,7 +34,7 @@ const ROWS: [RecordRow; 17] = [
 fn records_are_read() {
     let mut records = ClusterRecords::default();
     for (bucket, key, value) in ROWS {
-        records.add_row(bucket.as_bytes(), key, value).unwrap_or_else(|flaw| panic!("{bucket}: {flaw:?}"));
+        records.add_row(bucket.as_bytes(), key, value).unwrap_or_else(|cause| panic!("{bucket}: {cause:?}"));
     }
     insta::assert_debug_snapshot!(records, @r#"
     ClusterRecords {
@@ -173,33 +173,33 @@ fn lease_is_parsed_and_belongs_to_its_row() {
 }
 
 #[test]
-fn damaged_records_are_refused() {
+fn corrupt_records_are_refused() {
     use RecordError::{Json, Length, MemberKey, Message, Mismatch, Revision, Text, Unknown};
     type IsExpected = fn(&RecordError) -> bool;
-    let damaged: [(RecordRow, IsExpected); 14] = [
-        (("meta", b"consistent_index", b"\0\0\0\0"), |flaw| matches!(flaw, Length { length: 4, expected: 8, .. })),
-        (("meta", b"confState", b"{"), |flaw| matches!(flaw, Json { .. })),
-        (("meta", b"finishedCompactRev", b"\0\0\0\0\0\0\0\x07_\0\0\0\0\0\0\0\0t"), |flaw| {
-            matches!(flaw, Revision { .. })
+    let corrupt: [(RecordRow, IsExpected); 14] = [
+        (("meta", b"consistent_index", b"\0\0\0\0"), |cause| matches!(cause, Length { length: 4, expected: 8, .. })),
+        (("meta", b"confState", b"{"), |cause| matches!(cause, Json { .. })),
+        (("meta", b"finishedCompactRev", b"\0\0\0\0\0\0\0\x07_\0\0\0\0\0\0\0\0t"), |cause| {
+            matches!(cause, Revision { .. })
         }),
-        (("meta", b"storageVersion", b"\xff"), |flaw| matches!(flaw, Text { .. })),
-        (("members", b"xyz", b"{}"), |flaw| matches!(flaw, MemberKey(key) if key == "xyz")),
+        (("meta", b"storageVersion", b"\xff"), |cause| matches!(cause, Text { .. })),
+        (("members", b"xyz", b"{}"), |cause| matches!(cause, MemberKey(key) if key == "xyz")),
         (
             ("members", b"3", br#"{"id":2,"peerURLs":[]}"#),
-            |flaw| matches!(flaw, Mismatch { key, found } if key == "3" && found == "2"),
+            |cause| matches!(cause, Mismatch { key, found } if key == "3" && found == "2"),
         ),
-        (("members", b"2", br#"{"id":"2"}"#), |flaw| matches!(flaw, Json { .. })),
-        (("members_removed", b"", b"removed"), |flaw| matches!(flaw, MemberKey(key) if key.is_empty())),
-        (("alarm", b"\x08", b""), |flaw| matches!(flaw, Message { .. })),
-        (("alarm", b"\x08\x01\x10\x09", b""), |flaw| matches!(flaw, Unknown { found: 9, .. })),
-        (("auth", b"authEnabled", b"\x02"), |flaw| matches!(flaw, Unknown { found: 2, .. })),
-        (("authUsers", b"root", b"\x0a\x04toor"), |flaw| matches!(flaw, Mismatch { found, .. } if found == "toor")),
-        (("authRoles", b"ops", b"\x0a\x03ops\x12\x02\x08\x07"), |flaw| matches!(flaw, Unknown { found: 7, .. })),
-        (("lease", b"\0\0", b""), |flaw| matches!(flaw, Length { length: 2, expected: 8, .. })),
+        (("members", b"2", br#"{"id":"2"}"#), |cause| matches!(cause, Json { .. })),
+        (("members_removed", b"", b"removed"), |cause| matches!(cause, MemberKey(key) if key.is_empty())),
+        (("alarm", b"\x08", b""), |cause| matches!(cause, Message { .. })),
+        (("alarm", b"\x08\x01\x10\x09", b""), |cause| matches!(cause, Unknown { found: 9, .. })),
+        (("auth", b"authEnabled", b"\x02"), |cause| matches!(cause, Unknown { found: 2, .. })),
+        (("authUsers", b"root", b"\x0a\x04toor"), |cause| matches!(cause, Mismatch { found, .. } if found == "toor")),
+        (("authRoles", b"ops", b"\x0a\x03ops\x12\x02\x08\x07"), |cause| matches!(cause, Unknown { found: 7, .. })),
+        (("lease", b"\0\0", b""), |cause| matches!(cause, Length { length: 2, expected: 8, .. })),
     ];
-    for ((bucket, key, value), is_expected) in damaged {
-        let flaw = ClusterRecords::default().add_row(bucket.as_bytes(), key, value).unwrap_err();
-        assert!(is_expected(&flaw), "{bucket}: {flaw:?}");
+    for ((bucket, key, value), is_expected) in corrupt {
+        let cause = ClusterRecords::default().add_row(bucket.as_bytes(), key, value).unwrap_err();
+        assert!(is_expected(&cause), "{bucket}: {cause:?}");
     }
 }
 
@@ -213,12 +213,12 @@ fn records_have_a_size_limit() {
 
 #[test]
 fn lists_count_with_their_memory() {
-    let many = |head: &[u8], item: &[u8], tail: &[u8]| [head, &item.repeat(1 << 20), tail].concat();
+    let repeat_item = |head: &[u8], item: &[u8], tail: &[u8]| [head, &item.repeat(1 << 20), tail].concat();
     let rows = [
-        (b"authUsers".as_slice(), many(b"\x0a\x01r", b"\x1a\x00", b"")),
-        (b"authRoles", many(b"\x0a\x01r", b"\x12\x00", b"")),
-        (b"members", many(br#"{"id":2,"peerURLs":["#, br#""","#, br#"""]}"#)),
-        (b"meta", many(br#"{"voters":["#, b"1,", b"1]}")),
+        (b"authUsers".as_slice(), repeat_item(b"\x0a\x01r", b"\x1a\x00", b"")),
+        (b"authRoles", repeat_item(b"\x0a\x01r", b"\x12\x00", b"")),
+        (b"members", repeat_item(br#"{"id":2,"peerURLs":["#, br#""","#, br#"""]}"#)),
+        (b"meta", repeat_item(br#"{"voters":["#, b"1,", b"1]}")),
     ];
     for (bucket, value) in rows {
         let key = if bucket == b"meta" { &b"confState"[..] } else { b"r" };

@@ -20,14 +20,14 @@ use crate::format::v2::V2Store;
 use crate::format::view::{KeyQuery, read_key_history, read_keys};
 use crate::format::wal;
 
-/// Time limit of all readers for one file. They take milliseconds, but debug builds on busy machines are slow.
+/// Time limit of all readers for one file. They take milliseconds, but debug builds on busy hosts are slow.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs `look` on each file, and checks the time that it takes.
-fn for_each_file(look: impl Fn(&str, &[u8])) {
+/// Runs `inspect` on each file, and checks the time that it takes.
+fn for_each_file(inspect: impl Fn(&str, &[u8])) {
     for (name, bytes) in corpus_files() {
         let start = Instant::now();
-        look(&name, &bytes);
+        inspect(&name, &bytes);
         assert!(start.elapsed() < TIME_LIMIT, "{name} takes {:?}", start.elapsed());
     }
 }
@@ -39,8 +39,8 @@ fn check_location<T>(name: &str, result: Result<T>) -> Option<T> {
         Err(problem) => problem,
     };
     let is_of_all = match problem.error_kind() {
-        StorageErrorKind::Bolt(flaw) => matches!(
-            flaw,
+        StorageErrorKind::Bolt(cause) => matches!(
+            cause,
             Bolt::NoMeta { .. }
                 | Bolt::Archive(_)
                 | Bolt::BigEndian
@@ -48,8 +48,8 @@ fn check_location<T>(name: &str, result: Result<T>) -> Option<T> {
                 | Bolt::TooManyPages { .. }
                 | Bolt::TooManyBuckets(_)
         ),
-        StorageErrorKind::Row(flaw) => {
-            matches!(flaw, Row::Compacted { .. } | Row::FutureRevision { .. } | Row::MissingRevisions { .. })
+        StorageErrorKind::Row(cause) => {
+            matches!(cause, Row::Compacted { .. } | Row::FutureRevision { .. } | Row::MissingRevisions { .. })
         }
         StorageErrorKind::Trailer(_)
         | StorageErrorKind::Snap(_)
@@ -98,21 +98,21 @@ fn run_all_readers(name: &str, image: &BoltFile, other: &BoltFile) {
 
 #[test]
 fn corpus_does_not_break_database_readers() {
-    let sound = write_temp_database(&sample_snapshot());
-    let sound = BoltFile::open(&sound.path).unwrap();
+    let valid = write_temp_database(&sample_snapshot());
+    let valid = BoltFile::open(&valid.path).unwrap();
     for_each_file(|name, bytes| {
         for bytes in [bytes.to_vec(), fixture::fix_checksums(bytes.to_vec())] {
             let file = write_temp_database(&bytes);
             let image = BoltFile::open_with_control(&file.path, Arc::new(ReadControl::new(true, false)));
             if let Some(image) = check_location(name, image) {
-                run_all_readers(name, &image, &sound);
+                run_all_readers(name, &image, &valid);
             }
         }
     });
 }
 
 #[test]
-fn restore_of_a_sound_corpus_file_is_sound() {
+fn restore_of_a_valid_corpus_file_is_valid() {
     for_each_file(|name, bytes| {
         let file = write_temp_database(&fixture::fix_checksums(bytes.to_vec()));
         let Ok(image) = BoltFile::open_with_control(&file.path, Arc::new(ReadControl::new(true, false))) else {

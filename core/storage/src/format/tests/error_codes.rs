@@ -1,4 +1,4 @@
-//! Error codes of damaged files, and of files that are not etcd's.
+//! Error codes of corrupt files, and of files that are not etcd's.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use crate::format::storage_error::{FileLocation, StorageError, StorageErrorKind,
 use crate::format::{mvcc, schema, snap, trailer, wal};
 use etcdsh_base::test_errors::summarize_errors;
 
-fn summarize(flaws: impl IntoIterator<Item = StorageErrorKind>) -> String {
-    summarize_errors(flaws.into_iter().map(|flaw| Error::from(StorageError::new(FileLocation::default(), flaw))))
+fn summarize(causes: impl IntoIterator<Item = StorageErrorKind>) -> String {
+    summarize_errors(causes.into_iter().map(|cause| Error::from(StorageError::new(FileLocation::default(), cause))))
 }
 
 fn lease_rows(count: usize) -> FixtureRows {
@@ -31,12 +31,12 @@ fn first_finding(page: usize, at: usize, bytes: &[u8]) -> (Option<u64>, Option<u
     let structural = |problem: &StorageError| matches!(problem.error_kind(), StorageErrorKind::Bolt(_));
     let problem = checked.findings.into_iter().map(|finding| finding.problem).find(structural).unwrap();
     let (page, element, code) = (problem.file_location().page, problem.file_location().element, problem.code());
-    let StorageErrorKind::Bolt(flaw) = problem.into_error_kind() else { unreachable!() };
-    (page, element, code, flaw)
+    let StorageErrorKind::Bolt(cause) = problem.into_error_kind() else { unreachable!() };
+    (page, element, code, cause)
 }
 
 #[test]
-fn structural_damage_is_located() {
+fn structural_corruption_is_located() {
     // Pages 2 to 5 are leaves of `lease` with up to 15 keys each, page 6 is their branch, and page 7 has the buckets.
     let keys = 16 + 15 * 16;
     let nested = first_finding(3, 16, &[1]);
@@ -45,8 +45,8 @@ fn structural_damage_is_located() {
     assert!(matches!(first_key, (Some(3), Some(0), "key_order", Bolt::BelowBranch)), "{first_key:?}");
     let second_key = first_finding(3, keys + 48, b"a");
     assert!(matches!(second_key, (Some(3), Some(1), "key_order", Bolt::KeyOrder)), "{second_key:?}");
-    let plain_key = first_finding(7, 16, &[0]);
-    assert!(matches!(plain_key, (Some(7), Some(0), "foreign_data", Bolt::NotABucket(_))), "{plain_key:?}");
+    let non_bucket_key = first_finding(7, 16, &[0]);
+    assert!(matches!(non_bucket_key, (Some(7), Some(0), "foreign_data", Bolt::NotABucket(_))), "{non_bucket_key:?}");
     let short_entry = first_finding(7, 16 + 16 + 12, &[4]);
     assert!(matches!(short_entry, (Some(7), Some(1), "page_damaged", Bolt::BucketEntry(_))), "{short_entry:?}");
 }
@@ -56,9 +56,9 @@ fn unusable_databases_are_refused() {
     let good = fixture::database_file(&[("key", lease_rows(60))]);
     let truncated = BoltFile::open(&write_temp_database(&good[..5 * PAGE]).path).unwrap_err().into_error_kind();
     assert!(matches!(truncated, StorageErrorKind::Bolt(Bolt::Truncated { length: 5120, needed: 8192 })), "{truncated}");
-    let many: Vec<_> = (0..300).map(|number| format!("bucket{number:03}")).collect();
-    let many: Vec<(&str, FixtureRows)> = many.iter().map(|name| (name.as_str(), vec![])).collect();
-    let too_many = write_temp_database(&fixture::database_file(&many));
+    let buckets: Vec<_> = (0..300).map(|number| format!("bucket{number:03}")).collect();
+    let buckets: Vec<(&str, FixtureRows)> = buckets.iter().map(|name| (name.as_str(), vec![])).collect();
+    let too_many = write_temp_database(&fixture::database_file(&buckets));
     let too_many = BoltFile::open(&too_many.path).unwrap().read_buckets().unwrap_err().into_error_kind();
     assert!(matches!(too_many, StorageErrorKind::Bolt(Bolt::TooManyBuckets(256))), "{too_many}");
     // These need a file of a terabyte, or more than a few changed bytes.
@@ -113,7 +113,7 @@ fn unreadable_files_are_refused() {
 }
 
 #[test]
-fn damaged_rows_records_and_messages_have_codes() {
+fn corrupt_rows_records_and_messages_have_codes() {
     let message = read_fields(b"\x08").find_map(Result::err).unwrap();
     let mut records = schema::ClusterRecords::default();
     let name = vec![b'u'; 1 << 20];
@@ -158,7 +158,7 @@ fn damaged_rows_records_and_messages_have_codes() {
 }
 
 #[test]
-fn damaged_wals_have_codes() {
+fn corrupt_wals_have_codes() {
     let member = schema::RecordError::Mismatch { key: "7".to_owned(), found: "8".to_owned() };
     let all = [
         wal::WalError::NoSegments,

@@ -1,7 +1,7 @@
-//! Whole snapshots: their numbers, their checks, and the files that both refuse.
+//! Whole snapshots: their statistics, their checks, and the files that both refuse.
 
 pub(crate) mod corpus;
-mod damaged_files;
+mod corrupt_files;
 mod error_codes;
 
 use std::sync::Arc;
@@ -95,7 +95,7 @@ fn stats_cover_all_rows() {
 }
 
 #[test]
-fn keys_are_counted_in_shares_if_there_are_many() {
+fn keys_are_counted_in_partitions_if_there_are_many() {
     let file = write_temp_database(&sample_snapshot());
     let image = BoltFile::open(&file.path).unwrap();
     for room in [64, 256, 1 << 20] {
@@ -110,10 +110,10 @@ fn keys_are_counted_in_shares_if_there_are_many() {
 }
 
 #[test]
-fn sound_snapshot_has_no_findings_and_database_copy_has_one() {
-    let sound = check_bytes(&sample_snapshot()).unwrap();
-    assert_eq!((sound.is_valid(), list_findings(&sound)), (true, String::new()));
-    assert_eq!(sound.used_pages, (sample_snapshot().len() / PAGE) as u64);
+fn valid_snapshot_has_no_findings_and_database_copy_has_one() {
+    let valid = check_bytes(&sample_snapshot()).unwrap();
+    assert_eq!((valid.is_valid(), list_findings(&valid)), (true, String::new()));
+    assert_eq!(valid.used_pages, (sample_snapshot().len() / PAGE) as u64);
     // A member's database has preallocated space and no SHA-256.
     let mut copied = fixture::database_file(&sample_buckets());
     copied.extend(vec![0; 4 * PAGE]);
@@ -152,9 +152,9 @@ fn truncated_and_extended_files_are_refused() {
 fn every_flipped_bit_of_a_snapshot_is_refused() {
     let whole = sample_snapshot();
     let file = write_temp_database(&whole);
-    let mut dice = NumberGenerator::new(0xF11B);
+    let mut rng = NumberGenerator::new(0xF11B);
     for _ in 0..2000 {
-        let (at, bit) = (dice.next_below(whole.len()), dice.next_below(8));
+        let (at, bit) = (rng.next_below(whole.len()), rng.next_below(8));
         let before = file.replace_bytes(&[(at, whole[at] ^ 1 << bit)]);
         let refused = BoltFile::open(&file.path).and_then(|image| {
             let status = read_snapshot_stats(&image).map(|_| ());
@@ -167,12 +167,12 @@ fn every_flipped_bit_of_a_snapshot_is_refused() {
 }
 
 #[test]
-fn damaged_files_without_sha256_can_be_checked() {
+fn corrupt_files_without_sha256_can_be_checked() {
     let whole = fixture::database_file(&sample_buckets());
     let file = write_temp_database(&whole);
-    let mut dice = NumberGenerator::new(0xC4EC);
+    let mut rng = NumberGenerator::new(0xC4EC);
     for _ in 0..1500 {
-        let mut any = || (dice.next_below(whole.len()), dice.next_below(256).to_le_bytes()[0]);
+        let mut any = || (rng.next_below(whole.len()), rng.next_below(256).to_le_bytes()[0]);
         let before = file.replace_bytes(&[any(), any(), any()]);
         if let Ok(image) = BoltFile::open(&file.path) {
             let checked = check_file(&image).unwrap();

@@ -39,12 +39,12 @@ fn expected_usage(model: &ModelStore, grouping: &KeyGrouping) -> ExpectedUsage {
 
 #[test]
 fn usage_is_that_of_the_model_with_any_number_of_reads() {
-    let mut dice = NumberGenerator::new(0x05A6E);
+    let mut rng = NumberGenerator::new(0x05A6E);
     for (number, transactions) in [(1, 2), (40, 200), (200, 300)] {
-        let model = ModelStore::random(&mut dice, number, transactions);
+        let model = ModelStore::random(&mut rng, number, transactions);
         let file = write_temp_database(&model.to_file());
         let image = BoltFile::open(&file.path).unwrap();
-        let grouping = KeyGrouping { depth: 1 + dice.next_below(2), ..KeyGrouping::default() };
+        let grouping = KeyGrouping { depth: 1 + rng.next_below(2), ..KeyGrouping::default() };
         let prefixes = expected_usage(&model, &grouping);
         for room in [100, 2000, 1 << 20] {
             let groups = PrefixGroups::new(grouping.clone());
@@ -110,7 +110,7 @@ fn empty_store_uses_no_space() {
 }
 
 #[test]
-fn damaged_files_do_not_panic() {
+fn corrupt_files_do_not_panic() {
     for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF2, |image| {
         let _ = measure_usage(image, KeyGrouping::default());
     });

@@ -18,9 +18,9 @@ fn read_all(image: &BoltFile, wanted: &KeyQuery, budget: usize) -> Result<(Vec<S
 
 #[test]
 fn view_equals_the_model_at_every_revision_with_any_budget() {
-    let mut dice = NumberGenerator::new(0x71E3);
+    let mut rng = NumberGenerator::new(0x71E3);
     for (keys, transactions, compact) in [(1, 3, false), (40, 200, false), (40, 200, true), (300, 150, true)] {
-        let mut model = ModelStore::random(&mut dice, keys, transactions);
+        let mut model = ModelStore::random(&mut rng, keys, transactions);
         let newest = model.newest_revision();
         if compact {
             model = model.compact(newest / 3);
@@ -42,8 +42,8 @@ fn view_equals_the_model_at_every_revision_with_any_budget() {
 
 #[test]
 fn ranges_limits_and_keys_only() {
-    let mut dice = NumberGenerator::new(0x11E7);
-    let model = ModelStore::random(&mut dice, 60, 200);
+    let mut rng = NumberGenerator::new(0x11E7);
+    let model = ModelStore::random(&mut rng, 60, 200);
     let file = write_temp_database(&model.to_file());
     let image = BoltFile::open(&file.path).unwrap();
     let live: Vec<_> = model.keys_at(i64::MAX).into_values().collect();
@@ -53,12 +53,12 @@ fn ranges_limits_and_keys_only() {
         for end in bounds.iter().map(Some).chain([None]) {
             let inside = |item: &&StoredKey| item.key >= *start && end.is_none_or(|end| item.key < *end);
             let inside: Vec<StoredKey> = live.iter().filter(inside).cloned().collect();
-            let limit = dice.next_below(inside.len() + 2);
+            let limit = rng.next_below(inside.len() + 2);
             let (start, end) = (start.clone(), end.cloned());
             let limit_wanted = Some(limit as u64);
             let wanted = KeyQuery { revision: None, start, end, limit: limit_wanted, keys_only: true };
             let keys = inside.iter().take(limit).map(|item| StoredKey { value: None, ..item.clone() }).collect();
-            let budget = [1, 2000, WALK_BYTES][dice.next_below(3)];
+            let budget = [1, 2000, WALK_BYTES][rng.next_below(3)];
             assert!(read_all(&image, &wanted, budget).unwrap() == (keys, limit < inside.len()), "{wanted:?}");
         }
     }
@@ -104,7 +104,7 @@ fn compacted_and_future_revisions_are_refused() {
     let refused = |revision, limit| {
         let wanted = KeyQuery { revision: Some(revision), limit, ..KeyQuery::default() };
         match read_keys(&image, wanted, |_| true).unwrap_err().into_error_kind() {
-            StorageErrorKind::Row(flaw) => flaw,
+            StorageErrorKind::Row(cause) => cause,
             other => panic!("{other}"),
         }
     };
@@ -206,7 +206,7 @@ fn changed_file_and_interrupted_read() {
 }
 
 #[test]
-fn damaged_files_do_not_panic() {
+fn corrupt_files_do_not_panic() {
     for_each_corrupt_copy(&ModelStore::random(&mut NumberGenerator::new(5), 30, 60).to_file(), 0xF1, |image| {
         let _ = read_all(image, &KeyQuery::default(), 1000);
         let _ = read_key_history(image, b"a/000", |_, _| true);

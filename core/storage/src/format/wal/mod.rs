@@ -44,11 +44,11 @@ pub struct WalSegment {
     pub path: PathBuf,
 }
 
-/// Returns the WAL files in a folder, in order. The first ones may be missing, because etcd removes files that it no longer
-/// needs. A missing file in the middle is reported when the files are read.
+/// Returns the WAL files in a directory, in order. The first ones may be missing, because etcd removes files that it no
+/// longer needs. A missing file in the middle is reported when the files are read.
 ///
 /// # Errors
-/// The folder cannot be read, or has no WAL files.
+/// The directory cannot be read, or has no WAL files.
 fn list_segments(directory: &Path) -> Result<Vec<WalSegment>> {
     let failed = |source| StorageError::new(FileLocation::for_file(directory), StorageFileError::Read(source));
     let mut segments = Vec::new();
@@ -214,10 +214,10 @@ pub struct WalRecord<'r> {
 }
 
 impl WalReader {
-    /// Opens the WAL in a folder.
+    /// Opens the WAL in a directory.
     ///
     /// # Errors
-    /// The folder cannot be read, or has no WAL files.
+    /// The directory cannot be read, or has no WAL files.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let segments = list_segments(directory)?;
         // The checksums start at 0 in the very first file.
@@ -228,7 +228,7 @@ impl WalReader {
     /// Opens the WAL at the file with the first entry after an index.
     ///
     /// # Errors
-    /// The folder cannot be read, or has no WAL files.
+    /// The directory cannot be read, or has no WAL files.
     fn open_after(directory: &Path, index: u64) -> Result<Self> {
         let log = Self::open(directory)?;
         let next = log.segments.iter().rposition(|segment| segment.index <= index.saturating_add(1)).unwrap_or(0);
@@ -243,7 +243,7 @@ impl WalReader {
     /// Returns the next record, or `None` after the last one.
     ///
     /// # Errors
-    /// The WAL is damaged. Later calls return `None`.
+    /// The WAL is corrupt. Later calls return `None`.
     pub(crate) fn next_record(&mut self) -> Result<Option<WalRecord<'_>>> {
         let found = match self.read_next() {
             Ok(found) => found,
@@ -254,7 +254,7 @@ impl WalReader {
         };
         let Some((segment, offset, length)) = found else { return Ok(None) };
         let read = RawRecord::read(&self.record).and_then(RecordContent::parse);
-        let item = read.map_err(|flaw| StorageError::new(record_location(&self.segments, segment, offset), flaw))?;
+        let item = read.map_err(|cause| StorageError::new(record_location(&self.segments, segment, offset), cause))?;
         Ok(Some(WalRecord { segment, offset, length, item }))
     }
 
@@ -266,8 +266,8 @@ impl WalReader {
                 let before = self.next_segment.checked_sub(1).and_then(|before| self.segments.get(before));
                 let wanted = before.map_or(segment.sequence, |before| before.sequence.saturating_add(1));
                 if segment.sequence != wanted {
-                    let flaw = WalError::MissingSegment { wanted, found: segment.sequence };
-                    return Err(StorageError::new(record_location(&self.segments, self.next_segment, 0), flaw));
+                    let cause = WalError::MissingSegment { wanted, found: segment.sequence };
+                    return Err(StorageError::new(record_location(&self.segments, self.next_segment, 0), cause));
                 }
                 self.open_segment = Some(OpenSegment::new(segment)?);
                 self.next_segment += 1;
@@ -275,7 +275,7 @@ impl WalReader {
             };
             let (segment, offset) = (self.next_segment.saturating_sub(1), open.offset);
             let is_last = self.next_segment == self.segments.len();
-            let problem = |flaw: WalError| StorageError::new(record_location(&self.segments, segment, offset), flaw);
+            let problem = |cause: WalError| StorageError::new(record_location(&self.segments, segment, offset), cause);
             let failed = |source| {
                 StorageError::new(record_location(&self.segments, segment, offset), StorageFileError::Read(source))
             };
@@ -305,9 +305,9 @@ impl WalReader {
                 return Err(problem(WalError::TooLong { length, most: MAX_RECORD_SIZE }));
             }
             open.read_record(&mut self.record, frame).map_err(failed)?;
-            if let Err(flaw) = check_record(&self.record, open.records, &mut self.crc, &mut self.metadata) {
+            if let Err(cause) = check_record(&self.record, open.records, &mut self.crc, &mut self.metadata) {
                 let torn = is_last && has_zero_sector(&self.record, offset.saturating_add(FRAME_SIZE as u64));
-                return Err(problem(if torn { WalError::Torn } else { flaw }));
+                return Err(problem(if torn { WalError::Torn } else { cause }));
             }
             open.records += 1;
             return Ok(Some((segment, offset, length.saturating_add(FRAME_SIZE as u64))));
@@ -462,10 +462,10 @@ fn add_usage(amounts: &mut BTreeMap<&'static str, RecordUsage>, what: &'static s
     amount.bytes += bytes;
 }
 
-/// Summarizes the WAL in a folder, up to the first error.
+/// Summarizes the WAL in a directory, up to the first error.
 ///
 /// # Errors
-/// The folder has no WAL files, or they cannot be read. A damaged record is part of the summary instead.
+/// The directory has no WAL files, or they cannot be read. A corrupt record is part of the summary instead.
 pub fn summarize_wal(directory: &Path) -> Result<WalSummary> {
     let mut log = WalReader::open(directory)?;
     let mut summary = WalSummary {
@@ -483,26 +483,26 @@ pub fn summarize_wal(directory: &Path) -> Result<WalSummary> {
     loop {
         let added = match log.next_record() {
             Ok(None) => return Ok(summary),
-            Ok(Some(record)) => summary.add_record(&record).map_err(|flaw| (record.segment, record.offset, flaw)),
+            Ok(Some(record)) => summary.add_record(&record).map_err(|cause| (record.segment, record.offset, cause)),
             Err(problem) if problem.stops_reading() => return Err(problem),
             Err(problem) => {
                 summary.read_error = Some(problem);
                 return Ok(summary);
             }
         };
-        if let Err((segment, offset, flaw)) = added {
+        if let Err((segment, offset, cause)) = added {
             let file =
                 log.segments().get(segment).map(|segment| FileLocation::for_file(&segment.path)).unwrap_or_default();
-            summary.read_error = Some(StorageError::new(file.at_offset(offset), flaw));
+            summary.read_error = Some(StorageError::new(file.at_offset(offset), cause));
             return Ok(summary);
         }
     }
 }
 
-/// Collects values from the entries after an index, each with the index of its entry, up to the first damaged record.
+/// Collects values from the entries after an index, each with the index of its entry, up to the first corrupt record.
 ///
 /// # Errors
-/// The folder has no WAL files, or they cannot be read.
+/// The directory has no WAL files, or they cannot be read.
 pub fn collect_entries<T>(
     directory: &Path,
     behind: u64,
@@ -524,9 +524,9 @@ pub fn collect_entries<T>(
     }
 }
 
-/// Counts the write requests after the last entry that the database has applied. A member writes its WAL before it answers, but
-/// its database only every 100 ms. So a killed member has the last requests only in its WAL. Uncommitted requests count too,
-/// because the WAL does not tell the commit index of the last entries.
+/// Counts the write requests after the last entry that the database has applied. A member writes its WAL before it
+/// responds, but its database only every 100 ms. So a killed member has the last requests only in its WAL. Uncommitted
+/// requests count too, because the WAL does not tell the commit index of the last entries.
 ///
 /// # Errors
 /// The errors of [`collect_entries`].
@@ -572,11 +572,11 @@ impl WalWriter {
 #[non_exhaustive]
 #[info(code = "log_damaged")]
 pub enum WalError {
-    #[error("the folder has no WAL files")]
+    #[error("the directory contains no WAL files")]
     #[info(code = "no_log")]
-    #[help("pass the data dir of a member, or its WAL dir")]
+    #[help("pass the data directory of a member, or the member's WAL directory")]
     NoSegments,
-    #[error("WAL file {wanted} is missing; the next one is {found}")]
+    #[error("WAL file {wanted} is missing; the next file is {found}")]
     #[info(code = "log_incomplete")]
     MissingSegment { wanted: u64, found: u64 },
     /// The last record is incomplete, because its member stopped while writing it. etcd repairs this at its next start.
@@ -585,7 +585,7 @@ pub enum WalError {
     Torn,
     #[error("a record of {length} bytes begins where only {left} bytes are left")]
     Length { length: u64, left: u64 },
-    #[error("a record has {length} bytes; at most {most} can be read")]
+    #[error("a record has {length} bytes, which exceeds the limit of {most}")]
     TooLong { length: u64, most: u64 },
     #[error("the file does not begin with a checksum and the metadata of its member")]
     InvalidHead,
@@ -599,9 +599,9 @@ pub enum WalError {
     },
     #[error("the member in a membership change cannot be decoded")]
     Member(#[source] schema::RecordError),
-    #[error("{what} has the unknown type {found}")]
+    #[error("{what} has an unknown type: {found}")]
     Kind { what: &'static str, found: u64 },
-    #[error("the file belongs to another member than the files before it")]
+    #[error("the WAL file belongs to a different member than the preceding files")]
     #[info(code = "log_of_another_member")]
     MemberMismatch,
     #[error("entries are missing: entry {found} follows entry {last}")]

@@ -108,8 +108,8 @@ pub enum ConfChangeKind {
     AddLearner,
 }
 
-/// Finds the member and cluster of a WAL in its first bytes. Only a checksum precedes them. Returns `None` if the bytes are cut
-/// or damaged.
+/// Finds the member and cluster of a WAL in its first bytes. Only a checksum precedes them. Returns `None` if the bytes
+/// are truncated or corrupt.
 pub fn find_metadata(head: &[u8]) -> Option<WalMetadata> {
     let mut rest = head;
     loop {
@@ -369,8 +369,8 @@ pub fn request_name(data: &[u8]) -> &'static str {
     name
 }
 
-/// Returns whether a request changes keys, users or roles. Other writes, such as leases and compactions, are no loss without
-/// those. Also, etcd 3.4 does not record that it applied them.
+/// Returns whether a request changes keys, users or roles. Losing only other writes, such as leases and compactions,
+/// loses no data. Also, etcd 3.4 does not record that it applied them.
 pub(super) fn is_data_write(data: &[u8]) -> bool {
     const ONLY_READ: [&str; 6] =
         ["authenticate", "auth_status", "auth_user_get", "auth_user_list", "auth_role_get", "auth_role_list"];
@@ -404,9 +404,6 @@ mod tests {
     use rstest::rstest;
 
     use super::*;
-
-    // The type of the request in a WAL entry. It is the number of the one field that is set, apart from the header and ID of the
-    // request. Source: etcd's `etcdserverpb/raft_internal.proto`.
 
     #[rstest]
     #[case(b"", "empty")]

@@ -1,4 +1,4 @@
-//! Tests with complete, incomplete and damaged WAL files.
+//! Tests with complete, incomplete and corrupt WAL files.
 
 use std::path::Path;
 
@@ -177,7 +177,7 @@ fn wal_from_etcds_tests_is_read_and_written() {
 }
 
 #[test]
-fn cut_at_any_byte_ends_the_wal_there() {
+fn truncation_at_any_byte_ends_the_wal_there() {
     let (first, second, _) = two_wal_files();
     let directory = tempfile::tempdir().unwrap();
     let used = second.iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -221,7 +221,7 @@ fn every_flipped_bit_of_data_is_detected() {
 }
 
 #[test]
-fn incomplete_record_is_torn_and_changed_record_is_damaged() {
+fn incomplete_record_is_torn_and_changed_record_is_corrupt() {
     let mut log = TestWal::default();
     log.push_record(4, b"").push_record(1, METADATA);
     let head = log.bytes.len();
