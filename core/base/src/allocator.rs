@@ -1,7 +1,9 @@
-//! Tunes the allocator of glibc for work that promises little memory. This is the only `unsafe` code: no safe interface has these settings.
+//! Tunes the glibc allocator for commands that must use little memory. This is the only `unsafe` code, because no safe
+//! interface offers these settings.
 //!
-//! By default each thread gets a heap of its own, which keeps the large buffers that were freed in it. After some snapshots, a follower
-//! would hold three times the memory that it uses. Shared heaps slow down a list of keys by a tenth, so they are not the default.
+//! By default each thread gets its own heap, which retains large freed buffers. After a few snapshots, `backup follow`
+//! would hold three times the memory that it uses. Shared heaps make listing keys 10% slower, so they are not the
+//! default.
 
 /// Makes the process return freed memory to the system from now on. New threads share the heaps that exist.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -13,6 +15,6 @@ pub fn return_freed_memory() {
     }
 }
 
-/// Other systems do that by themselves.
+/// Does nothing, because other allocators return freed memory without tuning.
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn return_freed_memory() {}

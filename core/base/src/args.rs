@@ -1,5 +1,6 @@
-//! Parameters and arguments of operations. [`args!`](crate::args!) declares a struct once. It yields the type that the operation
-//! reads and the parameters that its card lists. Missing, unknown and default arguments are handled here for all front ends.
+//! Parameters and arguments of operations. [`args!`](crate::args!) declares a struct once, and generates both the type
+//! that the operation reads and the parameter list of its `OperationSpec`. Missing, unknown and default arguments are
+//! handled here for all front ends.
 
 mod de;
 
@@ -28,7 +29,7 @@ pub struct Param {
 }
 
 impl Param {
-    /// Returns the help text without the blank that starts a doc comment.
+    /// Returns the help text without the space that starts a doc comment.
     pub fn trimmed_doc(&self) -> &'static str {
         self.doc.trim()
     }
@@ -61,7 +62,7 @@ pub trait Args: Sized {
 }
 
 /// Completes the caller's arguments: refuses unknown names, fills in defaults, and reports a missing argument. Paths become
-/// absolute here, because the process may run in another folder than its caller.
+/// absolute here, because the process may have a different working directory than its caller.
 ///
 /// # Errors
 /// An argument is unknown or missing.
@@ -111,14 +112,14 @@ fn resolve_value(
         }
         Some(Value::Text(path)) if matches!(param.kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) => {
             if path.is_empty() {
-                return Err(BadArgument::invalid(param.name, "is an empty path", "give a file or folder"));
+                return Err(BadArgument::invalid(param.name, "is an empty path", "pass the path of a file or directory"));
             }
             if path == "-" {
                 let help =
-                    "give a path, such as ./- for a file of that name, or run the program etcdsh with a plain command";
+                    "pass a path (./- for a file named -), or run etcdsh from the command line to use a pipe";
                 return Err(BadArgument::invalid(
                     param.name,
-                    "is -, but there is no standard input or output here",
+                    "is -, but standard input and output are not available here",
                     help,
                 ));
             }
@@ -187,7 +188,7 @@ impl ParamList {
         }
         for (param, value) in self.positional_params().zip(positional) {
             if named.get(param.name).is_some() {
-                return Err(BadArgument::invalid(param.name, "is given twice", "give it once, by position or by name"));
+                return Err(BadArgument::invalid(param.name, "is given twice", "pass the argument once, either by position or by name"));
             }
             named.insert(param.name, value);
         }
@@ -312,7 +313,7 @@ macro_rules! choice {
             /// Every member of the set.
             pub const ALL: &'static [$name] = &[$($name::$variant),*];
 
-            /// Returns the word for it.
+            /// Returns the name that scripts and files use for this variant.
             pub const fn word(self) -> &'static str {
                 match self { $( $name::$variant => $word ),* }
             }
@@ -340,11 +341,11 @@ pub struct Column {
     pub kind: Kind,
     /// True if it may be null.
     pub optional: bool,
-    /// Use in a text for people.
+    /// How the column appears in human-readable output.
     pub role: ColumnRole,
 }
 
-/// Use of a column in a text for people. Programs get all columns.
+/// How a column appears in human-readable output. Machine-readable output has all columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ColumnRole {
     /// Shown if there is room.
@@ -371,7 +372,7 @@ pub enum Kind {
     /// A share of a whole, from 0 to 1.
     Share,
     Text,
-    /// Sentences of etcdsh, which may name commands.
+    /// A message from etcdsh, which may mention commands.
     Message,
     /// A key or value of the store: text if it is printable, bytes otherwise.
     KeyBytes,
@@ -381,9 +382,9 @@ pub enum Kind {
     Elapsed,
     /// A point in time.
     Time,
-    /// A file or folder. A relative path starts in the caller's folder.
+    /// A file or directory. A relative path is resolved against the caller's working directory.
     Path,
-    /// A file with a secret. Without it, the front end reads the secret itself, and never takes it as an argument.
+    /// A file that contains a secret. If omitted, the front end reads the secret itself, never from an argument.
     SecretFile,
     /// A member: its name, its ID in hex, or one of its URLs.
     Member,
@@ -424,7 +425,7 @@ impl Kind {
     }
 }
 
-/// Returns the kind of a column that holds sentences in place of other text.
+/// Returns the kind of a column that holds messages rather than ordinary strings.
 pub const fn to_message_kind(kind: Kind) -> Kind {
     match kind {
         Kind::List(_) => Kind::List(&Kind::Message),
@@ -436,9 +437,9 @@ pub const fn to_message_kind(kind: Kind) -> Kind {
 pub trait Typed {
     /// Kind of its values.
     const KIND: Kind;
-    /// True if a parameter of this type may be left out.
+    /// True if a parameter of this type may be omitted.
     const OPTIONAL: bool = false;
-    /// True if a column of this type may be null. A switch may be left out, but is never null.
+    /// True if a column of this type may be null. A switch may be omitted, but is never null.
     const NULLABLE: bool = false;
 }
 
@@ -475,17 +476,17 @@ impl<T: Typed> Typed for Vec<T> {
 pub enum BadArgument {
     #[error("the argument {name} is missing")]
     #[info(argument = *name)]
-    #[help("give {name}: {}", doc.trim())]
+    #[help("specify {name}: {}", doc.trim())]
     Missing { name: &'static str, doc: &'static str },
     #[error("there is no argument named {name}")]
     #[info(argument = name.as_str())]
     #[help(if let Some(near) = suggestion, "did you mean {near}?")]
-    #[help(if known.is_empty(), "it takes no named arguments")]
-    #[help("it takes {}", known.join(", "))]
+    #[help(if known.is_empty(), "no named arguments are accepted")]
+    #[help("valid names: {}", known.join(", "))]
     Unknown { name: String, suggestion: Option<String>, known: Vec<&'static str> },
     #[error("too many positional arguments: `{operation}` takes {takes}, not {given}")]
     #[info(argument = None)]
-    #[help(if let Some(option) = option, "give it by name: `{operation} --{option}`")]
+    #[help(if let Some(option) = option, "pass the value as an option: `{operation} --{option}`")]
     TooMany { operation: &'static str, takes: usize, given: usize, option: Option<&'static str> },
     #[error("{} should be {expected}, not {found}", argument(name))]
     Type { name: Option<String>, expected: String, found: String },
@@ -531,8 +532,8 @@ impl BadArgument {
 /// Name of the dry-run parameter, which every change has.
 pub const DRY_RUN: &str = "dry_run";
 
-/// Returns true if a word is `--dry-run` in any spelling: `--dry_run`, `-dryrun`, or with the long dash that a text processor
-/// puts in place of two hyphens.
+/// Returns true if a word is `--dry-run` in any spelling: `--dry_run`, `-dryrun`, or with the long dash that
+/// autocorrection substitutes for two hyphens.
 pub fn is_dry_run_flag(word: &str) -> bool {
     let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');
     let name = word.split('=').next().unwrap_or_default();
@@ -546,14 +547,14 @@ fn check_dry_run_not_value(params: &[&[Param]], given: &Record) -> Result<(), Ba
     if !all.clone().any(|param| param.name == DRY_RUN) {
         return Ok(());
     }
-    let asks = |value: &Value| value.as_text().is_some_and(is_dry_run_flag);
+    let is_flag = |value: &Value| value.as_text().is_some_and(is_dry_run_flag);
     let is_swallowed = |param: &&Param| match given.get(param.name).filter(|_| !param.positional) {
-        Some(Value::List(items)) => items.iter().any(asks),
-        value => value.is_some_and(asks),
+        Some(Value::List(items)) => items.iter().any(is_flag),
+        value => value.is_some_and(is_flag),
     };
     match all.find(is_swallowed) {
         Some(param) => {
-            let help = "give the option a value, or leave it out";
+            let help = "specify a value for the option, or omit the option";
             Err(BadArgument::invalid(param.name, "has `--dry-run` as its value", help))
         }
         None => Ok(()),

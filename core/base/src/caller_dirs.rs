@@ -1,26 +1,26 @@
-//! Folders of the caller. Core never reads the environment: a front end reads it and passes these folders.
+//! The caller's directories. Core never reads the environment: a front end reads it and passes these directories.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Folders of a caller.
+/// Directories of a caller.
 #[derive(Debug, Clone)]
 pub struct CallerDirs {
-    /// Current folder, where relative paths start.
+    /// Working directory, against which relative paths are resolved.
     pub cwd: PathBuf,
-    /// Home folder, for a leading `~`.
+    /// Home directory, for a leading `~`.
     pub home: Option<PathBuf>,
-    /// Folder of `config.toml` and the REPL's start-up script.
+    /// Directory of `config.toml` and the REPL's start-up script.
     pub config: PathBuf,
     /// File with the settings of all users, the lowest layer.
     pub system_config: PathBuf,
-    /// Folder of journals, sandboxes and the REPL's history.
+    /// Directory of journals, sandboxes and the REPL's history.
     pub state: PathBuf,
-    /// Search path for etcd binaries: folders with `etcd`, or with subfolders named by version that contain it.
+    /// Search path for etcd binaries: directories that contain `etcd`, directly or in a subdirectory per version.
     pub etcd: Vec<PathBuf>,
-    /// Search path for other programs.
+    /// Search path for other binaries.
     pub programs: Vec<PathBuf>,
-    /// Variables that few calls need: those of object stores and keys.
+    /// Variables that few calls need: those for object storage and encryption keys.
     pub variables: CallerVariables,
 }
 
@@ -31,7 +31,7 @@ type VariableFn = dyn Fn(&str) -> Option<String> + Send + Sync;
 pub struct CallerVariables(Option<Arc<VariableFn>>);
 
 impl CallerVariables {
-    /// Returns a variable without blanks around it, unless it is empty.
+    /// Returns a variable without surrounding whitespace, unless it is empty.
     pub fn read(&self, name: &str) -> Option<String> {
         Some(self.0.as_ref()?(name)?.trim().to_owned()).filter(|value| !value.is_empty())
     }
@@ -44,11 +44,11 @@ impl std::fmt::Debug for CallerVariables {
 }
 
 impl CallerDirs {
-    /// Determines the folders from the caller's environment, which a front end reads through `var`.
+    /// Determines the directories from the caller's environment, which a front end reads through `var`.
     ///
-    /// `XDG_CONFIG_HOME`, `XDG_STATE_HOME` and `XDG_CACHE_HOME` move the folders. `ETCDSH_ETCD_DIR` lists folders with etcd
-    /// binaries. `ETCDSH_CACHE` moves the cache, to which `cargo xtask setup` downloads them. `ETCDSH_SYSTEM_CONFIG` names another
-    /// file than `/etc/etcdsh/config.toml`.
+    /// `XDG_CONFIG_HOME`, `XDG_STATE_HOME` and `XDG_CACHE_HOME` override the defaults. `ETCDSH_ETCD_DIR` lists
+    /// directories with etcd binaries. `ETCDSH_CACHE` overrides the cache directory, to which `cargo xtask setup`
+    /// downloads them. `ETCDSH_SYSTEM_CONFIG` overrides `/etc/etcdsh/config.toml`.
     pub fn from_env(cwd: PathBuf, var: impl Fn(&str) -> Option<String>) -> Self {
         let var = |name: &str| var(name).filter(|value| !value.is_empty());
         let home = var("HOME").map(PathBuf::from);
@@ -84,8 +84,8 @@ impl CallerDirs {
         CallerDirs { variables: CallerVariables(Some(Arc::new(read))), ..self }
     }
 
-    /// Returns the absolute path: `~` is the caller's home folder, and a relative path starts in the current folder. The
-    /// address of an object store stays one.
+    /// Returns the absolute path: `~` is the caller's home directory, and a relative path is resolved against the
+    /// working directory. An object storage URL is only normalized.
     pub fn absolute_path(&self, path: &str) -> PathBuf {
         if let Some((scheme, bucket, key)) = split_bucket_url(path.as_ref()) {
             let slash = if key.is_empty() { "" } else { "/" };
@@ -103,14 +103,14 @@ impl CallerDirs {
         self.config.join("config.toml")
     }
 
-    /// Returns the folder with the state of sandboxes.
+    /// Returns the directory with the state of sandboxes.
     pub fn sandbox_dir(&self) -> PathBuf {
         self.state.join("sandbox")
     }
 }
 
-/// Splits an address such as `s3://bucket/key` into its three parts. Nushell passes it with one slash, as it does any path. Other schemes
-/// count too, so that they are refused rather than taken for a folder.
+/// Splits a URL such as `s3://bucket/key` into its three parts. Nushell normalizes it to one slash, like any path.
+/// Other schemes match too, so that they are rejected rather than mistaken for a directory.
 pub fn split_bucket_url(address: &Path) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = address.to_str()?.split_once(":/")?;
     let schemes = ["s3", "s3a", "gs", "gcs", "az", "azure", "swift", "oss", "sftp", "http", "https"];
@@ -119,19 +119,19 @@ pub fn split_bucket_url(address: &Path) -> Option<(&str, &str, &str)> {
     schemes.iter().any(|known| scheme.eq_ignore_ascii_case(known)).then_some((scheme, bucket, key))
 }
 
-/// Returns true if a path is the address of an object store.
+/// Returns true if a path is an object storage URL.
 pub fn is_bucket_url(path: &Path) -> bool {
     split_bucket_url(path).is_some()
 }
 
-/// Returns the value of a variable that is missing in the environment. A cron job or a systemd unit may run without `HOME`. Its journals
-/// still belong below the user's home folder, where other calls look for them.
+/// Returns the default for an unset environment variable. A cron job or a systemd unit may run without `HOME`, but its
+/// journals still belong in the user's home directory, where other calls look for them.
 pub fn default_variable(variable: &str) -> Option<String> {
     let home = || std::env::home_dir()?.into_os_string().into_string().ok();
     if variable == "HOME" { home() } else { None }
 }
 
-/// Returns the search path for programs if `PATH` is empty.
+/// Returns the search path for binaries if `PATH` is empty.
 fn default_program_dirs() -> Vec<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin"].map(PathBuf::from).to_vec()
 }
@@ -160,11 +160,11 @@ mod tests {
 
     #[test]
     fn dirs_follow_the_environment() {
-        let plain = dirs(&[("HOME", "/home/ann"), ("PATH", "/usr/bin:/bin")]);
-        assert_eq!(plain.config, Path::new("/home/ann/.config/etcdsh"));
-        assert_eq!(plain.state, Path::new("/home/ann/.local/state/etcdsh"));
-        assert_eq!(plain.programs, ["/usr/bin", "/bin"].map(PathBuf::from));
-        assert_eq!(plain.etcd, ["/usr/bin", "/bin", "/home/ann/.cache/etcdsh/etcd"].map(PathBuf::from));
+        let defaults = dirs(&[("HOME", "/home/ann"), ("PATH", "/usr/bin:/bin")]);
+        assert_eq!(defaults.config, Path::new("/home/ann/.config/etcdsh"));
+        assert_eq!(defaults.state, Path::new("/home/ann/.local/state/etcdsh"));
+        assert_eq!(defaults.programs, ["/usr/bin", "/bin"].map(PathBuf::from));
+        assert_eq!(defaults.etcd, ["/usr/bin", "/bin", "/home/ann/.cache/etcdsh/etcd"].map(PathBuf::from));
         let moved =
             dirs(&[("HOME", "/h"), ("XDG_STATE_HOME", "/s"), ("ETCDSH_CACHE", "/c"), ("ETCDSH_ETCD_DIR", "/e")]);
         assert_eq!(moved.state, Path::new("/s/etcdsh"));

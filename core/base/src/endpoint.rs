@@ -34,10 +34,10 @@ impl Endpoint {
         let text = text.trim();
         let invalid = |problem: &str| {
             let shown = if text.contains('@') { "(hidden, because it may contain a password)" } else { text };
-            BadArgument::invalid("endpoints", format!("has {shown:?}, which {problem}"), ENDPOINT_HELP)
+            BadArgument::invalid("endpoints", format!("contains {shown:?}, which {problem}"), ENDPOINT_HELP)
         };
         if text.is_empty() {
-            return Err(BadArgument::invalid("endpoints", "has an empty entry", ENDPOINT_HELP));
+            return Err(BadArgument::invalid("endpoints", "contains an empty entry", ENDPOINT_HELP));
         }
         if let Some((is_tls, path)) = parse_socket_url(text) {
             return match path {
@@ -56,22 +56,22 @@ impl Endpoint {
             _ => return Err(invalid("has an unknown scheme")),
         };
         if rest.contains('@') {
-            return Err(invalid("contains a user; pass user and password as `--user NAME:PASSWORD` instead"));
+            return Err(invalid("includes credentials; pass them as `--user NAME:PASSWORD` instead"));
         }
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains(['/', '?', '#']) {
-            return Err(invalid("contains a path"));
+            return Err(invalid("includes a path"));
         }
         if rest.parse::<Ipv6Addr>().is_ok() {
             return Err(invalid("is an IPv6 address without brackets: write [ADDRESS]:2379"));
         }
-        let authority = http::uri::Authority::from_str(rest).map_err(|_| invalid("is not a host and port"))?;
+        let authority = http::uri::Authority::from_str(rest).map_err(|_| invalid("is not a valid host and port"))?;
         let host = authority.host();
         let port = match (authority.port_u16(), rest.get(host.len()..).unwrap_or_default()) {
             (Some(0), _) => return Err(invalid("has port 0")),
             (Some(port), _) => port,
             (None, "") => 2379,
-            (None, _) => return Err(invalid("has a port that is not a number up to 65535")),
+            (None, _) => return Err(invalid("has an invalid port (expected a number from 1 to 65535)")),
         };
         // Brackets belong to IPv6 addresses only.
         let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).filter(|host| !host.contains(':'));
@@ -100,7 +100,7 @@ impl Endpoint {
             }
         }
         if endpoints.is_empty() && !entries.is_empty() {
-            return Err(BadArgument::invalid("endpoints", "has no endpoint", ENDPOINT_HELP));
+            return Err(BadArgument::invalid("endpoints", "is empty", ENDPOINT_HELP));
         }
         Ok(endpoints)
     }
@@ -148,7 +148,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns true if the endpoint is on this machine, so that no traffic crosses the network.
+    /// Returns true if the endpoint is on this host, so that no traffic crosses the network.
     pub fn is_loopback(&self) -> bool {
         match &self.address {
             EndpointAddress::Tcp { host, .. } => {
@@ -179,7 +179,7 @@ fn split_list(list: &str) -> impl Iterator<Item = &str> {
 fn strip_path(text: &str) -> &str {
     let authority = text.find("://").map_or(0, |at| at + 3);
     let end = text.get(authority..).and_then(|rest| rest.find(['/', '?', '#'])).map_or(text.len(), |at| authority + at);
-    // A password before an @ may contain these characters. `Endpoint::parse` refuses such a text as a whole.
+    // A password before an @ may contain these characters. `Endpoint::parse` rejects such a string as a whole.
     if parse_socket_url(text).is_some() || text.contains('@') { text } else { text.get(..end).unwrap_or(text) }
 }
 
@@ -233,8 +233,8 @@ impl crate::args::Typed for Endpoint {
     const KIND: crate::args::Kind = crate::args::Kind::Text;
 }
 
-/// Parses peer URLs. Each must have a scheme and a port: etcd stores them unchecked, and a wrong one can cost a small cluster
-/// its quorum.
+/// Parses peer URLs. Each must have a scheme and a port: etcd stores them unchecked, and a wrong one can make a small
+/// cluster lose quorum.
 pub fn parse_peer_urls(given: &[String]) -> Result<Vec<String>, BadArgument> {
     let invalid = |problem: String| {
         let help = "use URLs such as https://host:2380, with scheme and port";
@@ -245,7 +245,7 @@ pub fn parse_peer_urls(given: &[String]) -> Result<Vec<String>, BadArgument> {
         let (scheme, rest) =
             url.split_once("://").ok_or_else(|| invalid(format!("contains {url:?}, which has no scheme")))?;
         if !matches!(scheme, "http" | "https") {
-            return Err(invalid(format!("contains {url:?}, whose scheme is {scheme:?}")));
+            return Err(invalid(format!("contains {url:?}, which has the unsupported scheme {scheme:?}")));
         }
         // The last colon of an IPv6 address in brackets is inside the brackets unless a port follows.
         let has_port = rest.rsplit_once(':').is_some_and(|(_, port)| !port.is_empty() && !port.contains(']'));

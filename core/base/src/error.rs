@@ -15,9 +15,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum SendState {
     /// The request was not sent, so a retry is safe.
     Never,
-    /// The request was sent and got no answer, so it may have been applied.
+    /// The request was sent and got no response, so it may have been applied.
     Maybe,
-    /// The server answered.
+    /// The server responded.
     Answered,
 }
 
@@ -52,7 +52,7 @@ pub trait ErrorInfo: std::error::Error + Send + Sync + 'static {
         None
     }
 
-    /// True if the same call may succeed a moment later.
+    /// True if the same call may succeed when it is retried.
     fn is_retryable(&self) -> bool {
         false
     }
@@ -182,7 +182,7 @@ impl Error {
         (!help.is_empty()).then(|| help.join("; "))
     }
 
-    /// Returns the advice and a separator, to stand before more advice. Without advice, the text is empty.
+    /// Returns the advice and a separator, to stand before more advice. Without advice, the string is empty.
     pub fn help_before(&self, separator: &str) -> String {
         self.help().map(|help| help + separator).unwrap_or_default()
     }
@@ -210,15 +210,15 @@ impl Error {
     /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be repeated.
     pub fn outcome_text(&self) -> Option<String> {
         let sent = match self.send_state().filter(|_| self.0.changes) {
-            Some(SendState::Never) => Some("it was not sent, so it was not applied"),
-            Some(SendState::Maybe) => Some("it was sent and no answer came, so it may have been applied"),
+            Some(SendState::Never) => Some("the request was not sent, so it was not applied"),
+            Some(SendState::Maybe) => Some("the request was sent but got no response, so it may have been applied"),
             Some(SendState::Answered) | None => None,
         };
         let lines: Vec<_> = self.0.info.outcome_text().into_iter().chain(sent.map(str::to_owned)).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
-    /// Returns true if the same call may succeed a moment later.
+    /// Returns true if the same call may succeed when it is retried.
     pub fn is_retryable(&self) -> bool {
         self.0.info.is_retryable()
     }

@@ -10,17 +10,17 @@ use crate::units::{ByteSize, ElapsedTime, UtcTimestamp, escape_json, escape_text
 crate::choice! {
     /// The outcome of a step.
     pub enum StepOutcome {
-        /// It was done, and the cluster confirmed it.
+        /// The step was performed, and the cluster confirmed it.
         Done = "done",
-        /// It was done, but the cluster did not confirm it.
+        /// The step was performed, but the cluster did not confirm it.
         Unseen = "unseen",
-        /// It was already done before.
+        /// The step had already been performed.
         Already = "already",
-        /// It was not reached.
+        /// The step was not reached.
         Skipped = "skipped",
-        /// It failed; the detail shows how far it got.
+        /// The step failed; the detail shows how far it got.
         Failed = "failed",
-        /// It was sent, but the response was lost, and the cluster does not show the outcome.
+        /// The request was sent, but the response was lost, and the cluster does not show the outcome.
         Unknown = "unknown",
     }
 }
@@ -38,14 +38,14 @@ pub enum OperationEvent {
         /// Action of the step.
         step: String,
     },
-    /// The journal has the intent of a step on disk; nothing was sent yet.
+    /// The intent of a step is recorded in the journal on disk; nothing has been sent yet.
     Intent {
         /// Number of the step.
         number: usize,
         /// Action of the step.
         step: String,
     },
-    /// A step has acted; its effect is checked next.
+    /// A step has been performed; its effect is checked next.
     Acted {
         /// Number of the step.
         number: usize,
@@ -80,7 +80,7 @@ pub enum OperationEvent {
         /// Total size, if known.
         total: Option<ByteSize>,
     },
-    /// The result in one sentence, where its rows do not say it.
+    /// The result in one sentence, if the rows alone do not convey it.
     Summary {
         /// The sentence.
         message: String,
@@ -103,7 +103,7 @@ pub enum OperationEvent {
         /// Text of the warning.
         message: String,
     },
-    /// Findings and figures for a monitoring system. People never see it.
+    /// Findings and metrics for a monitoring system. This event is never displayed.
     Reading(ClusterReading),
 }
 
@@ -149,7 +149,7 @@ impl OperationEvent {
             event: &'e OperationEvent,
         }
         let timed = TimedEvent { time: format_rfc3339(at.0), event: self };
-        // Serialization cannot fail: an event has only texts and numbers.
+        // Serialization cannot fail: an event has only strings and numbers.
         escape_json(&serde_json::to_string(&timed).unwrap_or_default())
     }
 }
@@ -158,14 +158,14 @@ impl fmt::Display for OperationEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OperationEvent::Step { number, of, step } => write!(f, "step {number} of {of}: {step}"),
-            OperationEvent::Intent { number, step } => write!(f, "step {number}: {step} begins"),
+            OperationEvent::Intent { number, step } => write!(f, "step {number}: {step} is starting"),
             OperationEvent::Acted { number, step } => write!(f, "step {number}: {step} was sent"),
             OperationEvent::Outcome { number, step, outcome, detail } => {
                 let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
                 write!(f, "step {number}: {step}: {outcome}{detail}")
             }
             OperationEvent::Waiting { what, status, elapsed } => {
-                write!(f, "waiting until {what}, for {} s: {status}", elapsed.to_duration().as_secs())
+                write!(f, "waiting until {what} ({} s): {status}", elapsed.to_duration().as_secs())
             }
             OperationEvent::Progress { what, done, total: Some(total) } => {
                 write!(f, "{what}: {} of {} MB", done.0 / 1_000_000, total.0 / 1_000_000)
@@ -202,7 +202,7 @@ mod tests {
         let lines: Vec<String> =
             events.iter().map(|event| format!("{} {}", event.to_line(), event.to_json(UtcTimestamp(0)))).collect();
         insta::assert_snapshot!(lines.join("\n"), @r#"
-        step 3: defragment begins {"time":"1970-01-01T00:00:00Z","event":"intent","number":3,"step":"defragment"}
+        step 3: defragment is starting {"time":"1970-01-01T00:00:00Z","event":"intent","number":3,"step":"defragment"}
         step 3: defragment was sent {"time":"1970-01-01T00:00:00Z","event":"acted","number":3,"step":"defragment"}
         step 3: defragment: done (12 MB freed) {"time":"1970-01-01T00:00:00Z","event":"outcome","number":3,"step":"defragment","outcome":"done","detail":"12 MB freed"}
         step 3: defragment: already {"time":"1970-01-01T00:00:00Z","event":"outcome","number":3,"step":"defragment","outcome":"already","detail":""}
@@ -241,7 +241,7 @@ mod tests {
             .collect();
         insta::assert_snapshot!(lines, @r#"
         step 2 of 6: promote_member infra2 \u{1b}[2J\u{202e}
-        … waiting until infra2 served, for 12 s: 1 of 3 members up; infra2: \u{9b}2J
+        … waiting until infra2 served (12 s): 1 of 3 members up; infra2: \u{9b}2J
         … snapshot: 8 of 20 MB
         … snapshot: 8 MB
         warning: the disk is "slow"\u{7f}

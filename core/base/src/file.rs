@@ -1,6 +1,6 @@
-//! Atomic file writes. Data goes to a part file with a random name in the same folder, readable by its owner only. The part file gets
-//! its real name when all data is checked and on disk, and is deleted if anything fails before that. A killed process leaves its part
-//! file; the next write in that folder deletes it after an hour without changes.
+//! Atomic file writes. Data goes to a part file with a random name in the same directory, readable by its owner only.
+//! The part file is renamed when all data is verified and on disk, and is deleted if anything fails before that. A
+//! killed process leaves its part file behind; the next write in that directory deletes it once it is an hour old.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -54,9 +54,9 @@ impl NewFile {
     /// Creates the part file. An existing file is replaced only with `force`.
     ///
     /// # Errors
-    /// The file exists, or the folder is missing or not writable.
+    /// The file exists, or the directory is missing or not writable.
     pub fn create(path: &Path, force: bool) -> Result<Self> {
-        refuse_store_address(path)?;
+        reject_bucket_url(path)?;
         let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
         };
@@ -75,7 +75,7 @@ impl NewFile {
         // O_EXCL also refuses to follow a link that another user may have created.
         let opened = options.write(true).create_new(true).mode(0o600).open(&part);
         let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
-        // The new file shows the time of its file system, whose clock may differ from this machine's.
+        // The new file shows the time of its file system, whose clock may differ from this host's.
         if let Ok(now) = file.metadata().and_then(|meta| meta.modified()) {
             delete_abandoned_part_files(parent_directory(path), now);
         }
@@ -90,13 +90,13 @@ impl NewFile {
         Ok(new)
     }
 
-    /// Writes to an open file without a name in `folder`. It ends with the process, so it is not synced.
+    /// Writes to an open, unnamed file in `directory`. The file disappears with the process, so it is not synced.
     pub fn for_unnamed(file: &File, directory: &Path) -> Result<Self> {
         let file = file.try_clone().map_err(|source| FileWriteError::from_io("write to", directory, source))?;
         Ok(NewFile::from_open(file, directory, PathBuf::new(), false))
     }
 
-    /// Returns the path under which the file gets its name.
+    /// Returns the final path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -124,13 +124,13 @@ impl NewFile {
         &self.part
     }
 
-    /// Lets all users read the file, which has no secret.
+    /// Makes the file world-readable. It must not contain secrets.
     ///
     /// # Errors
     /// The file system refuses.
     pub fn allow_reading(&self) -> Result<()> {
         let changed = self.file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
-        changed.map_err(|source| FileWriteError::from_io("set the rights of", &self.part, source).into())
+        changed.map_err(|source| FileWriteError::from_io("set the permissions of", &self.part, source).into())
     }
 
     /// Returns a guard that deletes the part file when it is dropped.
@@ -173,7 +173,7 @@ impl NewFile {
     /// Checks that the snapshot is complete, syncs it to disk, and gives the file its name.
     ///
     /// # Errors
-    /// The size or the SHA-256 differs from the server's; the disk failed; or the file exists by now.
+    /// The size or the SHA-256 differs from the server's; the disk failed; or the file was created meanwhile.
     pub fn finish_snapshot(mut self, announced: u64) -> Result<SavedFileInfo> {
         if self.size != announced {
             return Err(FileWriteError::Short { got: self.size, announced }.into());
@@ -198,13 +198,13 @@ impl NewFile {
     /// Syncs the file to disk, and gives it its name.
     ///
     /// # Errors
-    /// The disk failed, or the file exists by now.
+    /// The disk failed, or the file was created meanwhile.
     pub fn finish(&mut self) -> Result<()> {
         self.file.sync_all().map_err(|source| FileWriteError::from_io("flush", &self.part, source))?;
         self.rename_part_file()
     }
 
-    /// Gives the part file its real name, and syncs the folder so that the name survives a crash.
+    /// Gives the part file its real name, and syncs the directory so that the name survives a crash.
     fn rename_part_file(&mut self) -> Result<()> {
         let flags = if self.force { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
         let renamed = rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, flags).map_err(io::Error::from);
@@ -263,8 +263,8 @@ pub fn check_free_space(open: &File, path: &Path, needed: u64) -> Result<()> {
     Ok(())
 }
 
-/// An open file whose lock ends when it is dropped. Closing it is not enough: a child process that another thread is starting has a copy
-/// of each open file for a moment.
+/// An open file that is unlocked when it is dropped. Closing it is not enough: a child process that another thread is
+/// starting briefly holds a copy of every file descriptor.
 #[derive(Debug)]
 pub struct LockedFile(pub File);
 
@@ -274,7 +274,8 @@ impl Drop for LockedFile {
     }
 }
 
-/// Syncs a folder, so that its names survive a power failure. Some network shares do not support this, which is no error.
+/// Syncs a directory, so that its entries survive a power failure. Some network shares do not support this, which is
+/// not an error.
 ///
 /// # Errors
 /// The disk failed.
@@ -285,7 +286,7 @@ pub fn sync_dir(directory: &Path) -> io::Result<()> {
     }
 }
 
-fn refuse_store_address(path: &Path) -> Result<(), FileWriteError> {
+fn reject_bucket_url(path: &Path) -> Result<(), FileWriteError> {
     if is_bucket_url(path) { Err(FileWriteError::NotLocal { path: path.to_owned() }) } else { Ok(()) }
 }
 
@@ -293,7 +294,8 @@ fn parent_directory(path: &Path) -> &Path {
     path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Deletes abandoned part files in a folder. Locks cannot show which ones are in use: on many network shares they are local to a machine.
+/// Deletes abandoned part files in a directory. Locks cannot show which ones are in use, because on many network shares
+/// they are local to a host.
 fn delete_abandoned_part_files(directory: &Path, now: SystemTime) {
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = file.file_name();
@@ -314,24 +316,24 @@ fn is_abandoned_at(path: &Path, now: SystemTime) -> bool {
     written.is_ok_and(|time| now.duration_since(time).is_ok_and(|age| age > ABANDONED_AFTER))
 }
 
-/// Folder that ext4 creates at the top of each file system, also of an empty one.
+/// Directory that ext4 creates at the top of each file system, also of an empty one.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// Number of digits of a random suffix.
 const SUFFIX_DIGITS: usize = 16;
 
-/// Returns a random suffix for the name of an unfinished file or folder.
+/// Returns a random suffix for the name of an unfinished file or directory.
 pub fn random_suffix() -> String {
     format!("{:0SUFFIX_DIGITS$x}", crate::random::random_number())
 }
 
-/// Returns true if a text has the form of such a suffix.
+/// Returns true if a string has the form of such a suffix.
 pub fn is_random_suffix(text: &str) -> bool {
     text.len() == SUFFIX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn delete_part_file(part: &Path) {
-    // An error here cannot be reported. The random name shows that the rest is no snapshot.
+    // An error here cannot be reported. The random name shows that the leftover file is not a snapshot.
     let _ = std::fs::remove_file(part);
 }
 
@@ -357,10 +359,10 @@ pub struct StagingDir {
 
 impl StagingDir {
     /// Creates a staging dir beside its target, and removes abandoned ones.
-    pub fn create_beside(place: &Path) -> Result<Self> {
-        refuse_store_address(place)?;
-        let begin = format!(".{}.tmp-", place.file_name().unwrap_or_default().to_string_lossy());
-        let path = place.with_file_name(format!("{begin}{}", random_suffix()));
+    pub fn create_beside(target: &Path) -> Result<Self> {
+        reject_bucket_url(target)?;
+        let begin = format!(".{}.tmp-", target.file_name().unwrap_or_default().to_string_lossy());
+        let path = target.with_file_name(format!("{begin}{}", random_suffix()));
         let create = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
             let locked = File::open(&path)?;
@@ -368,7 +370,7 @@ impl StagingDir {
             let _ = locked.try_lock();
             Ok(locked)
         };
-        let failed = |source: io::Error| Error::from(FileWriteError::from_io("create", place, source));
+        let failed = |source: io::Error| Error::from(FileWriteError::from_io("create", target, source));
         let locked = create().map_err(failed)?;
         let staged = StagingDir { path, _locked: locked };
         for left in staged.find_abandoned(&begin) {
@@ -409,40 +411,40 @@ impl Drop for StagingDir {
 pub enum FileWriteError {
     #[error("{} is not the path of a file", path.display())]
     #[info(code = "invalid_argument")]
-    #[help("give the path of a file in an existing folder; for a pipe, the plain command takes - as its path")]
+    #[help("pass the path of a file in an existing directory; to write to a pipe, pass - on the command line")]
     NotAFile { path: PathBuf },
-    #[error("{} is in an object store, but this is written to a disk", path.display())]
+    #[error("{} is an object storage URL, but this command writes only to local files", path.display())]
     #[info(code = "invalid_argument")]
-    #[help("give a path on this machine; `backup run` saves a snapshot to a store")]
+    #[help("pass a local path; to save a snapshot to object storage, use `backup run`")]
     NotLocal { path: PathBuf },
     #[error("{} already exists", path.display())]
     #[info(code = "file_exists")]
-    #[help("choose another name, or pass `--force` to replace it")]
+    #[help("choose another name, or pass `--force` to overwrite the file")]
     Exists { path: PathBuf },
-    #[error("not enough disk space for {}: it needs {needed} bytes, and {free} are free", path.display())]
+    #[error("not enough disk space for {}: {needed} bytes are needed, but only {free} are free", path.display())]
     #[info(code = "disk_full")]
     #[help("no file was saved; free some disk space, or choose another disk")]
     Full { path: PathBuf, needed: u64, free: u64 },
     #[error("cannot {doing} {}", path.display())]
     #[info(code = io_error_code(source))]
-    #[help(if source.kind() == io::ErrorKind::NotFound, "no file was saved; create its folder first")]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "no file was saved; create the parent directory first")]
     #[help("no file was saved")]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("{} is complete, but its folder cannot be synced to disk", path.display())]
+    #[error("{} is complete, but its directory cannot be synced to disk", path.display())]
     #[info(code = "file_failed")]
     #[help("the file exists, but a power failure may delete it; copy it to another disk")]
     DirNotSynced { path: PathBuf, source: io::Error },
-    #[error("the snapshot ended after {got} of {announced} bytes")]
+    #[error("the snapshot is incomplete: received only {got} of {announced} bytes")]
     #[info(code = "snapshot_cut", argument = None, retryable)]
-    #[help("no file was saved; try again, with another member if it fails again")]
+    #[help("no file was saved; try again, and use another member if the error persists")]
     Short { got: u64, announced: u64 },
-    #[error("the snapshot has no SHA-256 at its end: its size is {size} bytes")]
+    #[error("the snapshot ({size} bytes) does not end with a SHA-256 checksum")]
     #[info(code = "snapshot_corrupt", argument = None)]
-    #[help("no file was saved; use another member, and check this member's disk")]
+    #[help("no file was saved; use another member, and check the disk of the member that sent the snapshot")]
     NoTrailer { size: u64 },
     #[error("the snapshot is corrupt: its SHA-256 should be {announced}, not {found}")]
     #[info(code = "snapshot_corrupt", argument = None)]
-    #[help("no file was saved; use another member, and check this member's disk")]
+    #[help("no file was saved; use another member, and check the disk of the member that sent the snapshot")]
     Checksum { announced: String, found: String },
 }
 
@@ -464,7 +466,7 @@ pub fn io_error_code(source: &io::Error) -> &'static str {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot write the snapshot to standard output")]
 #[info(code = if _0.kind() == io::ErrorKind::BrokenPipe { "output_closed" } else { io_error_code(_0) })]
-#[help("what was written is no snapshot; check the program or the disk that takes it")]
+#[help("the output is not a complete snapshot; check the process or disk that receives it")]
 pub(super) struct OutputFailed(#[source] pub(super) io::Error);
 
 #[cfg(test)]
@@ -528,11 +530,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let error = save(&directory.path().join("none/a.db"), false, 700, &snapshot()).unwrap_err();
         assert_eq!((error.code(), error.argument_name()), ("file_failed", Some("path")));
-        assert!(error.help().unwrap().contains("folder"));
+        assert!(error.help().unwrap().contains("directory"));
     }
 
     #[test]
-    fn damaged_or_truncated_snapshot_is_refused_and_deleted() {
+    fn corrupt_or_truncated_snapshot_is_refused_and_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.db");
         let good = snapshot();
@@ -570,7 +572,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), b"mine");
         save(&path, true, 100, &snapshot()).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), snapshot());
-        // Devices, sockets and folders are not replaced, even with force.
+        // Devices, sockets and directories are not replaced, even with force.
         let socket = directory.path().join("socket");
         let _listening = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let errors = [false, true].map(|force| save(&socket, force, 100, &snapshot()).unwrap_err().code());
@@ -616,7 +618,7 @@ mod tests {
             names.sort();
             names
         };
-        let place = home.path().join("made");
+        let target = home.path().join("made");
         let others = [
             ".made.tmp-1234",
             ".made.tmp-000000000000000x",
@@ -627,14 +629,14 @@ mod tests {
             std::fs::create_dir(home.path().join(name)).unwrap();
         }
         let mut expected: Vec<_> = others.map(str::to_owned).into();
-        let in_use = StagingDir::create_beside(&place).unwrap();
+        let in_use = StagingDir::create_beside(&target).unwrap();
         std::fs::write(in_use.path().join("a"), "").unwrap();
-        let next = StagingDir::create_beside(&place).unwrap();
+        let next = StagingDir::create_beside(&target).unwrap();
         let name = |staged: &StagingDir| staged.path().file_name().unwrap().to_str().unwrap().to_owned();
         expected.extend([name(&in_use), name(&next)]);
         expected.sort();
         assert_eq!(names(), expected);
-        std::fs::rename(next.path(), &place).unwrap();
+        std::fs::rename(next.path(), &target).unwrap();
         drop((in_use, next));
         expected = others.map(str::to_owned).into();
         expected.push("made".to_owned());

@@ -1,5 +1,6 @@
-//! IDs of etcd. They are unsigned 64-bit numbers, which neither Nushell nor Rhai can hold exactly. Outside this file they are text
-//! in lower-case hex, as etcdctl prints them: lease IDs with all sixteen digits, the others without leading zeros.
+//! IDs of etcd. They are unsigned 64-bit numbers, which neither Nushell nor Rhai can hold exactly. Outside this file
+//! they are strings in lower-case hex, as etcdctl prints them: lease IDs with all sixteen digits, the others without
+//! leading zeros.
 
 use std::fmt;
 use std::str::FromStr;
@@ -29,9 +30,9 @@ macro_rules! hex_id {
 
             fn from_str(text: &str) -> Result<Self, NotAnId> {
                 let digits = text.strip_prefix("0x").unwrap_or(text);
-                let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
+                let is_hex = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
                 match u64::from_str_radix(digits, 16) {
-                    Ok(id) if plain => Ok($name(id)),
+                    Ok(id) if is_hex => Ok($name(id)),
                     _ => Err(NotAnId(text.to_owned())),
                 }
             }
@@ -70,7 +71,7 @@ hex_id! {
 #[error("should be an ID in hex such as 8e9e05c52164694d, not {0:?}")]
 pub struct NotAnId(String);
 
-/// A revision of the key-value store. Each change increases it by one.
+/// A revision of the key-value store. Each write increases it by one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Revision(pub i64);
 

@@ -1,4 +1,4 @@
-//! The words in which all other crates of etcdsh speak: values and units, errors, arguments and columns, events, waits and files.
+//! Types shared by all crates of etcdsh: values and units, errors, arguments and columns, events, waits and files.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 

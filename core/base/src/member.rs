@@ -38,10 +38,11 @@ impl Member {
         if self.has_started() { crate::units::escape_word(&self.name) } else { self.id.to_string() }
     }
 
-    /// Returns the name for a command in a text. A member chooses its own name, so one that would need quotes is replaced by the ID.
+    /// Returns the name for a command in a message. A member chooses its own name, so one that would need quotes is
+    /// replaced by the ID.
     pub fn command_name(&self) -> String {
-        let is_plain = self.name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
-        let is_usable = self.has_started() && is_plain && !self.name.starts_with('-');
+        let is_shell_safe = self.name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
+        let is_usable = self.has_started() && is_shell_safe && !self.name.starts_with('-');
         if is_usable { self.name.clone() } else { self.id.to_string() }
     }
 
@@ -51,8 +52,8 @@ impl Member {
     }
 }
 
-/// Finds a member whose peer URLs work on its own machine only, such as etcd's defaults. Returns none if all members are like that:
-/// they then run on one machine and reach each other.
+/// Finds a member whose peer URLs work on its own host only, such as etcd's defaults. Returns `None` if that is true of
+/// all members, because they then run on one host and can reach each other.
 pub fn find_local_only<'m>(members: impl IntoIterator<Item = &'m Member>) -> Option<&'m Member> {
     let is_loopback = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| url.is_loopback());
     let is_local = |member: &&Member| !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_loopback);
@@ -62,10 +63,10 @@ pub fn find_local_only<'m>(members: impl IntoIterator<Item = &'m Member>) -> Opt
 
 /// Checks and returns the name of a new member.
 pub fn check_member_name(name: String) -> Result<String, BadArgument> {
-    let plain = |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
-    if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(plain) {
+    let is_allowed = |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
+    if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(is_allowed) {
         // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the host.
-        let help = "use a name such as infra4, without blanks, commas, equals signs, quotes and slashes";
+        let help = "use a name such as infra4, without spaces, commas, equals signs, quotes or slashes";
         return Err(BadArgument::invalid("name", format!("cannot be {name:?}"), help));
     }
     Ok(name)
@@ -138,7 +139,7 @@ pub enum NoSuchMember {
     #[error("no member is named {wanted:?}; the members are {candidates}")]
     #[info(code = Self::UNKNOWN)]
     #[help(if let Some(near) = suggestion && !near.is_empty(), "did you mean {near}?")]
-    #[help("use the name, ID in hex, or URL of a member")]
+    #[help("specify a member by name, hex ID or URL")]
     Unknown { wanted: String, suggestion: Option<String>, candidates: String },
     #[error("several members are named {wanted:?}: {candidates}")]
     #[info(code = "member_ambiguous")]
@@ -151,7 +152,8 @@ impl NoSuchMember {
     pub const UNKNOWN: &str = "member_not_found";
 }
 
-/// The start configuration of an added member. etcd reads it only while the data dir is empty, and compares it with the member list.
+/// The start configuration of an added member. etcd reads it only while the data directory is empty, and compares it
+/// with the member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartConfiguration {
     /// The member's name.

@@ -1,15 +1,15 @@
-//! The findings and figures of a cluster, for monitoring systems.
+//! The findings and metrics of a cluster, for monitoring systems.
 
 use serde::Serialize;
 
 use crate::units::UtcTimestamp;
 
-/// The findings and figures of one run on one cluster.
+/// The findings and metrics of one run on one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterReading {
     /// The name of the profile, or else the first endpoint.
     pub cluster: String,
-    /// The errors and warnings, the gravest first.
+    /// The errors and warnings, the most severe first.
     pub findings: Vec<ReadingFinding>,
     pub gauges: Vec<ReadingGauge>,
     /// Set if the work was left to another run. The findings and gauges are then those of the last run here.
@@ -22,7 +22,7 @@ pub struct ClusterReading {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SkippedRun {
     pub reason: String,
-    /// The end of the last run that did the work on this machine.
+    /// The end of the last run that did the work on this host.
     pub last_run: Option<UtcTimestamp>,
 }
 
@@ -35,10 +35,10 @@ pub struct ReadingFinding {
     pub message: String,
 }
 
-/// A figure. A point in time is a gauge too, and an age never is: a file with an age goes on to look fresh.
+/// A metric. Times are exported as timestamps, never as ages, because an age in a stale file would still look recent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ReadingGauge {
-    /// The name without `etcdsh_`. That of a time ends with `_timestamp_seconds`.
+    /// The name without `etcdsh_`. The name of a timestamp ends with `_timestamp_seconds`.
     pub name: &'static str,
     pub help: &'static str,
     pub labels: Vec<(&'static str, String)>,

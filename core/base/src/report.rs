@@ -126,8 +126,8 @@ fn to_output<T: Serialize>(report: &T) -> Result<OperationOutput> {
 }
 
 /// Declares a row as a struct whose fields are the columns. The doc comment of a field is the help text of its column. A column with
-/// sentences of etcdsh, which may name commands, has the attribute `serde(serialize_with = "serialize_message")`. The attribute `role`
-/// sets its [`ColumnRole`].
+/// messages from etcdsh, which may mention commands, has the attribute `serde(serialize_with = "serialize_message")`.
+/// The attribute `role` sets its [`ColumnRole`].
 ///
 /// ```
 /// etcdsh_base::record! {
@@ -171,7 +171,7 @@ macro_rules! record {
         }
     };
     (@kind $type:ty) => { <$type as $crate::args::Typed>::KIND };
-    // The only serde attribute of columns is the one for sentences.
+    // The only serde attribute of columns is the one for messages.
     (@kind $type:ty, $($serde:tt)*) => { $crate::args::to_message_kind(<$type as $crate::args::Typed>::KIND) };
     (@role) => { $crate::report::ColumnRole::Plain };
     (@role $role:ident) => { $crate::report::ColumnRole::$role };

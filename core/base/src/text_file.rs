@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 /// An error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Debug, thiserror::Error)]
 enum EncodingError {
-    #[error("it is not UTF-8 (byte {byte:#04x} in line {line}): save it as UTF-8")]
+    #[error("the content is not valid UTF-8 (byte {byte:#04x} in line {line}); save it as UTF-8")]
     Byte { byte: u8, line: usize },
     /// The same without the byte, which is part of a secret.
-    #[error("it is not UTF-8: save it as UTF-8")]
+    #[error("the content is not valid UTF-8; save it as UTF-8")]
     Hidden,
 }
 
@@ -29,16 +29,16 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// # Errors
 /// The bytes are neither UTF-8 nor UTF-16.
 pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
-    let plain = to_utf8(bytes);
-    let valid = match std::str::from_utf8(&plain) {
+    let utf8 = to_utf8(bytes);
+    let valid = match std::str::from_utf8(&utf8) {
         // A zero byte means UTF-16 of unknown byte order, or no text at all.
         Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
-        Ok(_) => plain.len(),
+        Ok(_) => utf8.len(),
         Err(error) => error.valid_up_to(),
     };
-    let at = plain.iter().take(valid).position(|byte| *byte == 0).unwrap_or(valid);
-    let line = plain.iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
-    let byte = plain.get(at).copied().unwrap_or_default();
+    let at = utf8.iter().take(valid).position(|byte| *byte == 0).unwrap_or(valid);
+    let line = utf8.iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
+    let byte = utf8.get(at).copied().unwrap_or_default();
     Err(io::Error::new(io::ErrorKind::InvalidData, EncodingError::Byte { byte, line }))
 }
 
@@ -68,18 +68,18 @@ pub fn decode_secret(bytes: &[u8]) -> io::Result<String> {
 /// Converts a text file to UTF-8, without a byte order mark and with line feeds as line ends. Bytes in another encoding stay unchanged.
 pub fn to_utf8(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
     // A unit of UTF-16 has at most three bytes in UTF-8. The buffer never grows, so no copy of a key stays in memory.
-    let mut plain = Zeroizing::new(Vec::with_capacity(bytes.len() * 3 / 2 + 1));
-    if read_utf16(bytes, &mut plain).is_none() {
-        plain.clear();
-        plain.extend_from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes));
+    let mut utf8 = Zeroizing::new(Vec::with_capacity(bytes.len() * 3 / 2 + 1));
+    if read_utf16(bytes, &mut utf8).is_none() {
+        utf8.clear();
+        utf8.extend_from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes));
     }
-    unify_line_ends(&mut plain);
-    plain
+    unify_line_ends(&mut utf8);
+    utf8
 }
 
 /// Appends decoded UTF-16. Without a byte order mark, the first character must be ASCII, and all zero bytes must be upper halves.
 fn read_utf16(bytes: &[u8], text: &mut Vec<u8>) -> Option<()> {
-    let has_zeros_at = |place: usize| bytes.iter().enumerate().all(|(at, byte)| *byte != 0 || at % 2 == place);
+    let has_zeros_at = |parity: usize| bytes.iter().enumerate().all(|(at, byte)| *byte != 0 || at % 2 == parity);
     let (units, is_little_endian) = match bytes {
         [0xff, 0xfe, units @ ..] => (units, true),
         [0xfe, 0xff, units @ ..] => (units, false),

@@ -34,7 +34,7 @@ pub struct ClosureId(pub u64);
 pub struct KeyBytes(pub Vec<u8>);
 
 impl ShareOfWhole {
-    /// Calculates a share; none if the whole is nothing.
+    /// Calculates a share; returns `None` unless the whole is positive.
     #[expect(clippy::cast_precision_loss, reason = "a share needs no more digits")]
     pub fn of(part: i64, whole: i64) -> Option<Self> {
         (whole > 0).then(|| ShareOfWhole(part as f64 / whole as f64))
@@ -125,7 +125,7 @@ pub fn format_seconds(nanoseconds: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(nanoseconds).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// Formats a point in time in UTC, and in the time zone of this machine.
+/// Formats a point in time in UTC, and in the time zone of this host.
 pub fn format_with_local_time(nanoseconds: i64) -> String {
     let local = chrono::DateTime::from_timestamp_nanos(nanoseconds).with_timezone(&chrono::Local);
     format!("{} (local time {})", format_seconds(nanoseconds), local.format("%Y-%m-%d %H:%M:%S %:z"))
@@ -146,7 +146,7 @@ impl<'de> Deserialize<'de> for KeyBytes {
         impl<'v> serde::de::Visitor<'v> for KeyBytesVisitor {
             type Value = KeyBytes;
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("text or binary data")
+                f.write_str("a string or binary data")
             }
             fn visit_str<E>(self, text: &str) -> Result<KeyBytes, E> {
                 Ok(KeyBytes(text.as_bytes().to_vec()))
@@ -171,9 +171,9 @@ impl<'de> Deserialize<'de> for KeyBytes {
 /// characters that reorder text. Other keys stay bytes, so that they can neither control the terminal nor look like another key.
 pub fn printable_text(bytes: &[u8]) -> Option<&str> {
     // Most keys are plain ASCII and need no decoding, which matters for a million keys.
-    let plain = |byte: &u8| matches!(byte, 0x20..=0x7e | b'\t' | b'\n');
+    let is_printable_ascii = |byte: &u8| matches!(byte, 0x20..=0x7e | b'\t' | b'\n');
     let text = std::str::from_utf8(bytes).ok()?;
-    (bytes.iter().all(plain) || !text.chars().any(is_unsafe_to_print)).then_some(text)
+    (bytes.iter().all(is_printable_ascii) || !text.chars().any(is_unsafe_to_print)).then_some(text)
 }
 
 /// Escapes characters that are unsafe to print. Tabs and line feeds stay.
@@ -187,8 +187,8 @@ pub fn escape_word(text: &str) -> String {
     escape_if(text, |character| character.is_control() || is_unsafe_to_print(character))
 }
 
-/// Quotes a word for a command in a text, which front ends parse again. A word with a backtick or a control character cannot be part of
-/// such a command, and becomes a placeholder.
+/// Quotes a word for a command in a message, which front ends parse again. A word with a backtick or a control
+/// character cannot be part of such a command, and becomes a placeholder.
 pub fn quote_argument(word: &str) -> String {
     let is_unusable = |character: char| character == '`' || character.is_control() || is_unsafe_to_print(character);
     if word.contains(is_unusable) { "…".to_owned() } else { shell_words::quote(word).into_owned() }

@@ -20,7 +20,7 @@ pub enum Value {
     Float(f64),
     /// UTF-8 text.
     Text(String),
-    /// A sentence of etcdsh. A front end writes the commands in it in its own language.
+    /// A message from etcdsh. A front end translates the commands in it into its own syntax.
     Message(String),
     /// Binary data.
     Blob(Vec<u8>),
@@ -45,7 +45,7 @@ impl Value {
             Value::Bool(_) => "a boolean",
             Value::Int(_) => "an integer",
             Value::Float(_) => "a float",
-            Value::Text(_) | Value::Message(_) => "text",
+            Value::Text(_) | Value::Message(_) => "a string",
             Value::Blob(_) => "binary data",
             Value::Size(_) => "a size",
             Value::Elapsed(_) => "a duration",
@@ -56,7 +56,7 @@ impl Value {
         }
     }
 
-    /// Returns the text of a text or message.
+    /// Returns the content of a string or a message.
     pub fn as_text(&self) -> Option<&str> {
         match self {
             Value::Text(text) | Value::Message(text) => Some(text),
@@ -72,7 +72,7 @@ impl Value {
         }
     }
 
-    /// Returns the fields of a record value for changes.
+    /// Returns the fields of a record value, mutably.
     pub fn as_record_mut(&mut self) -> Option<&mut Record> {
         match self {
             Value::Record(record) => Some(record),
@@ -88,7 +88,7 @@ impl Value {
         }
     }
 
-    /// Returns the items of a list value for changes.
+    /// Returns the items of a list value, mutably.
     pub fn as_list_mut(&mut self) -> Option<&mut [Value]> {
         match self {
             Value::List(items) => Some(items),
@@ -161,12 +161,12 @@ impl Record {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// Returns the value of a field for changes.
+    /// Returns the value of a field, mutably.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
         self.0.iter_mut().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// Returns the record in a field for changes.
+    /// Returns the record in a field, mutably.
     pub fn get_record_mut(&mut self, name: &str) -> Option<&mut Record> {
         self.get_mut(name)?.as_record_mut()
     }
@@ -215,8 +215,9 @@ pub fn to_value<T: Serialize + ?Sized>(from: &T) -> Result<Value, SerError> {
     from.serialize(ValueSerializer)
 }
 
-/// Serializes a column that holds sentences of etcdsh: one text, an optional one, or a list. In a value they become messages; files have
-/// plain text. A row declares such a column with `#[serde(serialize_with = "serialize_message")]`.
+/// Serializes a column that holds messages from etcdsh: a string, an optional string, or a list. In a value they become
+/// [`Value::Message`]; files have ordinary strings. A row declares such a column with
+/// `#[serde(serialize_with = "serialize_message")]`.
 ///
 /// # Errors
 /// The serializer failed.
@@ -239,7 +240,7 @@ pub enum SerError {
     #[error("the number {0} does not fit a signed 64-bit integer")]
     TooLarge(u128),
     /// A map with keys that are not text.
-    #[error("the keys of a record must be text")]
+    #[error("the keys of a record must be strings")]
     Key,
     /// Error of a `Serialize` implementation.
     #[error("{0}")]
@@ -323,14 +324,14 @@ impl ser::Serializer for ValueSerializer {
         Ok(Value::Text(variant.to_owned()))
     }
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, v: &T) -> Result<Value, SerError> {
-        let plain = v.serialize(self)?;
-        Ok(match (name, plain) {
+        let inner = v.serialize(self)?;
+        Ok(match (name, inner) {
             ("$bytes", Value::Int(n)) => Value::Size(n),
             ("$elapsed", Value::Int(n)) => Value::Elapsed(n),
             ("$time", Value::Int(n)) => Value::Time(n),
-            ("$message", plain) => mark_message(plain),
+            ("$message", inner) => mark_message(inner),
             ("$hook", Value::Int(n)) => Value::Closure(usize::try_from(n).unwrap_or(usize::MAX)),
-            (_, plain) => plain,
+            (_, inner) => inner,
         })
     }
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -360,7 +361,7 @@ impl ser::Serializer for ValueSerializer {
         variant: &'static str,
         _: usize,
     ) -> Result<Self::SerializeTupleVariant, SerError> {
-        Err(SerError::Custom(format!("the variant {variant} has no form in the value tree")))
+        Err(SerError::Custom(format!("the variant {variant} cannot be represented as a value")))
     }
     fn serialize_map(self, len: Option<usize>) -> Result<RecordSerializer, SerError> {
         Ok(RecordSerializer { record: Record::with_capacity(len.unwrap_or(0)), key: None })
@@ -375,7 +376,7 @@ impl ser::Serializer for ValueSerializer {
         variant: &'static str,
         _: usize,
     ) -> Result<Self::SerializeStructVariant, SerError> {
-        Err(SerError::Custom(format!("the variant {variant} has no form in the value tree")))
+        Err(SerError::Custom(format!("the variant {variant} cannot be represented as a value")))
     }
 }
 
@@ -550,8 +551,8 @@ fn unit_nanoseconds(unit: &str) -> Option<f64> {
     })
 }
 
-/// Parses a point in time: a time value, or text in RFC 3339. The zone, the seconds and the time of day may be left out; the default is
-/// UTC and zero.
+/// Parses a point in time: a time value, or text in RFC 3339. The zone, the seconds and the time of day may be omitted;
+/// the default is UTC and zero.
 pub fn parse_time(value: &Value) -> Option<i64> {
     match value {
         Value::Time(nanoseconds) => Some(*nanoseconds),

@@ -60,10 +60,10 @@ impl VersionSpec {
     /// # Errors
     /// The text is not a version.
     pub fn parse(text: &str) -> Result<Self, NotAVersion> {
-        let plain = text.trim();
-        let numbers = plain.split(['-', '+']).next().unwrap_or_default().split('.').count();
-        let version = Version::parse(plain).filter(|_| numbers <= 3).ok_or_else(|| NotAVersion(text.to_owned()))?;
-        Ok(VersionSpec { version, exact: plain.matches('.').count() > 1 })
+        let trimmed = text.trim();
+        let numbers = trimmed.split(['-', '+']).next().unwrap_or_default().split('.').count();
+        let version = Version::parse(trimmed).filter(|_| numbers <= 3).ok_or_else(|| NotAVersion(text.to_owned()))?;
+        Ok(VersionSpec { version, exact: trimmed.matches('.').count() > 1 })
     }
 
     /// Returns the minor version with patch 0, as in etcd's cluster version.

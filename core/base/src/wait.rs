@@ -120,7 +120,7 @@ pub async fn sleep(span: Duration) {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("timed out after {timeout}, waiting until {what}; last status: {last}")]
+#[error("timed out after {timeout} while waiting until {what}; last status: {last}")]
 #[info(code = "wait_timeout", retryable)]
 pub struct WaitTimedOut {
     what: String,
@@ -164,10 +164,10 @@ mod tests {
             Ok(WaitStatus::Ready(checks))
         };
         let timeout = Duration::from_secs(60);
-        let found = poll_until(&call, "all serve", timeout, check).await.unwrap();
+        let found = poll_until(&call, "all members are healthy", timeout, check).await.unwrap();
         let events = call.events.into_inner().unwrap();
         assert_eq!((found, events.len()), (2, 2), "{events:?}");
-        assert_eq!(events[0], "waiting until all serve, for 1 s: infra2 is down");
+        assert_eq!(events[0], "waiting until all members are healthy (1 s): infra2 is down");
     }
 
     #[test]

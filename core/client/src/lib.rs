@@ -1,5 +1,5 @@
-//! The way to a cluster: [`profile`] says which one and how to reach it, and [`rpc`] sends the requests. No other crate knows gRPC.
-//! [`location`] is the way to its backups, in a folder or an object store.
+//! Access to a cluster: [`profile`] resolves the connection settings, and [`rpc`] sends the requests. No other crate
+//! uses gRPC. [`location`] gives access to the cluster's backups, in a directory or in object storage.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 

@@ -78,7 +78,7 @@ impl Declaration {
             };
             let is_known = list_methods().iter().any(|(known, ..)| key == known);
             if !is_known || self.values.insert(key.to_string(), value).is_some() {
-                return Err(syn::Error::new(key.span(), "this key is unknown, or given twice"));
+                return Err(syn::Error::new(key.span(), "unknown or duplicate key"));
             }
             input.parse::<Option<Token![,]>>()?;
         }
@@ -138,7 +138,7 @@ fn list_cases(input: &DeriveInput) -> syn::Result<Vec<(TokenStream, Declaration)
             let name = &variant.ident;
             (name, bind_fields(&quote!(Self::#name), &variant.fields), variant.attrs.as_slice())
         })),
-        Data::Union(_) => return Err(syn::Error::new(input.ident.span(), "an error is a struct or an enum")),
+        Data::Union(_) => return Err(syn::Error::new(input.ident.span(), "an error must be a struct or an enum")),
     };
     let mut cases = Vec::new();
     for (name, pattern, attributes) in parts {

@@ -23,7 +23,8 @@ pub fn from_record<T: DeserializeOwned>(record: Record) -> Result<T, BadArgument
     from_value(Value::Record(record))
 }
 
-/// Parses a duration as a point in time: that long ago. A time of day is the last one before now. A plain number is no time.
+/// Parses a relative time: a duration means that long ago, and a time of day means its most recent occurrence. A bare
+/// number is not accepted.
 fn parse_time_ago(value: &Value) -> Option<i64> {
     match value {
         Value::Text(text) if text.contains(':') => parse_time_of_day(text, UtcTimestamp::now().0),
@@ -42,14 +43,15 @@ impl ValueDeserializer {
 
 fn describe_value(value: &Value) -> String {
     match value {
-        Value::Text(text) if text.chars().count() <= 40 => format!("the text {text:?}"),
+        Value::Text(text) if text.chars().count() <= 40 => format!("the string {text:?}"),
         Value::Int(n) => format!("the integer {n}"),
         other => other.type_name().to_owned(),
     }
 }
 
 impl BadArgument {
-    /// Converts the error for a `Deserialize` implementation. serde only passes on a text, so the help follows in a second line.
+    /// Converts the error for a `Deserialize` implementation. serde only passes on a string, so the help is its second
+    /// line.
     pub fn into_custom<E: de::Error>(self) -> E {
         match self {
             BadArgument::Invalid { problem, help: Some(help), .. } => E::custom(format_args!("{problem}\n{help}")),
@@ -131,7 +133,7 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
     fn deserialize_str<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
             Value::Text(v) | Value::Message(v) => visitor.visit_string(v),
-            _ => Err(self.type_error("text")),
+            _ => Err(self.type_error("a string")),
         }
     }
 
@@ -216,7 +218,7 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
                 let word: StrDeserializer<'_, BadArgument> = word.as_str().into_deserializer();
                 visitor.visit_enum(word)
             }
-            _ => Err(self.type_error("a word")),
+            _ => Err(self.type_error("a string")),
         }
     }
 

@@ -17,16 +17,16 @@ use crate::profile::{AddressingStyle, CredentialSource, ObjectStorageSettings, S
 use crate::text_file::{decode_text, read_text};
 use crate::units::escape_word;
 
-/// All that is needed to reach a bucket.
+/// Everything needed to access a bucket.
 #[derive(Debug)]
 pub(super) struct BucketAccess {
-    /// The URL under which its objects are.
+    /// The base URL of its objects.
     pub(super) url: String,
     pub(super) region: String,
     pub(super) credentials: Credentials,
     pub(super) cacert: Option<PathBuf>,
     pub(super) proxies: Matcher,
-    /// Settings of encryption by the store, by the names that AWS uses.
+    /// Server-side encryption settings, under their AWS names.
     pub(super) encryption: Vec<(&'static str, SecretText)>,
     pub(super) sends_checksum_header: bool,
     pub(super) timeout: Duration,
@@ -34,9 +34,10 @@ pub(super) struct BucketAccess {
 
 #[derive(Debug)]
 pub(super) enum Credentials {
-    /// Keys, and their profile if they are from a file. That is read again, because other programs renew session tokens.
+    /// Access keys, and their profile if they come from a file. The file is reread, because other tools renew session
+    /// tokens.
     Keys(AccessKeys, Option<AwsProfile>),
-    /// A service hands them out. These are its settings, by the names that AWS uses.
+    /// Credentials issued by a service. These are its settings, under their AWS names.
     Service(Vec<(&'static str, String)>),
 }
 
@@ -48,17 +49,17 @@ pub(super) struct AccessKeys {
 }
 
 impl AccessKeys {
-    /// Reads the keys by the names that they have in a file. Without any, it returns none.
-    fn read(place: &str, find: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, AccessError> {
+    /// Reads the keys by the names that they have in a file. Returns `None` if there are no keys.
+    fn read(origin: &str, find: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, AccessError> {
         let [id, secret, token] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(find);
-        let invalid = |problem| AccessError::InvalidKeys { place: place.to_owned(), problem };
+        let invalid = |problem| AccessError::InvalidKeys { origin: origin.to_owned(), problem };
         if [&id, &token].into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(invalid("has an access key or a session token with blanks or special characters"));
+            return Err(invalid("has an access key ID or a session token that contains spaces or special characters"));
         }
         match [id, secret, token].map(|text| text.map(SecretText::new)) {
             [Some(id), Some(secret), token] => Ok(Some(AccessKeys { id, secret, token })),
             [None, None, _] => Ok(None),
-            _ => Err(invalid("has only one of the access key and the secret key")),
+            _ => Err(invalid("sets only one of the access key ID and the secret access key")),
         }
     }
 }
@@ -67,7 +68,7 @@ impl AccessKeys {
 #[derive(Debug, Clone)]
 pub(super) struct AwsProfile {
     name: String,
-    /// The file of settings, and that of credentials, which has precedence.
+    /// The config file, and the credentials file, which takes precedence.
     files: [PathBuf; 2],
 }
 
@@ -93,11 +94,11 @@ impl AwsProfile {
 
     /// Returns the keys that the files have now.
     pub(super) fn read_keys(&self) -> Result<Option<AccessKeys>> {
-        let (values, place) = (self.read_values()?, format!("the AWS profile {}", escape_word(&self.name)));
-        // Keys beside a role are those with which the role is assumed, and have other rights.
+        let (values, origin) = (self.read_values()?, format!("the AWS profile {}", escape_word(&self.name)));
+        // Keys in a profile with a role only serve to assume that role, and have different permissions.
         let lookup =
             |name: &str| values.get(name).filter(|_| !values.contains_key("role_arn")).map(|text| text.to_string());
-        Ok(AccessKeys::read(&place, lookup)?)
+        Ok(AccessKeys::read(&origin, lookup)?)
     }
 }
 
@@ -143,7 +144,7 @@ pub(super) fn resolve_access(
             AccessError::ProfileMissing { name: escape_word(&profile.name), path: profile.files[1].clone() }.into()
         );
     }
-    // A profile that our settings name belongs to this store, and the variables perhaps to another.
+    // An AWS profile named in our settings is meant for this bucket, whereas the variables may be meant for another.
     let choose = |own: &Option<String>, variables: &[&str], in_file: &str| {
         let (variable, in_file) = (variable(variables), values.get(in_file).map(|text| text.to_string()));
         own.clone().or(if settings.aws_profile.is_some() { in_file.or(variable) } else { variable.or(in_file) })
@@ -159,7 +160,7 @@ pub(super) fn resolve_access(
     let is_virtual = match (settings.addressing_style, values.get("addressing_style").map(|style| style.as_str())) {
         (Some(style), _) => style == AddressingStyle::Virtual,
         (None, Some(style @ ("path" | "virtual"))) => style == "virtual",
-        // The certificate of AWS covers one further label only.
+        // The wildcard certificate of AWS covers only one more DNS label.
         _ => endpoint.is_none() && !bucket.contains(['.', '_']),
     };
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
@@ -215,7 +216,7 @@ fn find_credentials(
             }
             let keys = profile.read_keys()?.ok_or_else(|| AccessError::KeysMissing {
                 profile: escape_word(&profile.name),
-                needs_program: profile.read_values().is_ok_and(|values| {
+                needs_external_tool: profile.read_values().is_ok_and(|values| {
                     ["role_arn", "sso_session", "sso_start_url", "credential_process"]
                         .iter()
                         .any(|it| values.contains_key(*it))
@@ -225,7 +226,7 @@ fn find_credentials(
         }
         CredentialSource::WebIdentity => {
             let mut found = read_all(&["aws_web_identity_token_file", "aws_role_arn"]);
-            // Without both, the library would ask the metadata address.
+            // Without both, the library would fall back to the instance metadata service.
             if found.len() < 2 {
                 return Err(AccessError::WebIdentityMissing.into());
             }
@@ -244,7 +245,7 @@ fn find_credentials(
 
 fn find_proxies(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Matcher {
     let variable = |name: &str| read_variable(dirs, &[&name.to_ascii_lowercase(), name]).unwrap_or_default();
-    // The metadata addresses mean the machine that asks.
+    // The metadata service responds for the host that sends the request, so it must not be reached through a proxy.
     let direct = "169.254.0.0/16,fd00:ec2::/32";
     match &settings.proxy {
         Some(proxy) => Matcher::builder().all(proxy).no(direct).build(),
@@ -280,51 +281,51 @@ fn read_customer_key(path: &Path) -> Result<String, AccessError> {
     key.map(|key| BASE64_STANDARD.encode(key)).ok_or_else(|| AccessError::CustomerKey { path: path.to_owned() })
 }
 
-/// The settings of a store are incomplete or invalid. No message shows a value that may be secret.
+/// The object storage settings are incomplete or invalid. No message shows a value that may be secret.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "invalid_config")]
 enum AccessError {
-    #[error("there are no credentials for the store, neither in the environment nor in the AWS profile {profile}")]
+    #[error("no object storage credentials were found in the environment or in the AWS profile {profile}")]
     #[info(code = "store_credentials_missing")]
     #[help(
-        if *needs_program,
-        "that profile needs a role, single sign-on or a program. Set the variables that this prints: aws configure \
-         export-credentials --format env"
+        if *needs_external_tool,
+        "the AWS profile uses a role, single sign-on or a credential process, which etcdsh does not support. Set the \
+         variables that this command prints: aws configure export-credentials --format env"
     )]
     #[help(
-        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them to ~/.aws/credentials. For the role of a pod or a machine, \
-         set credentials = \"web-identity\" or \"metadata\" in the table store of the profile"
+        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them to ~/.aws/credentials. To use the IAM role of \
+         a pod or an instance, set credentials = \"web-identity\" or \"metadata\" in the profile's [store] table"
     )]
-    KeysMissing { profile: String, needs_program: bool },
-    #[error("{place} {problem}")]
+    KeysMissing { profile: String, needs_external_tool: bool },
+    #[error("{origin} {problem}")]
     #[info(code = "store_credentials_missing")]
     #[help("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_SESSION_TOKEN for temporary keys")]
-    InvalidKeys { place: String, problem: &'static str },
-    #[error("a web identity needs the variables AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN")]
+    InvalidKeys { origin: String, problem: &'static str },
+    #[error("web identity credentials require the variables AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN")]
     #[info(code = "store_credentials_missing")]
-    #[help("give the pod a service account with a role")]
+    #[help("give the pod a service account with an IAM role")]
     WebIdentityMissing,
     #[error("there is no AWS profile named {name}")]
     #[info(code = "store_credentials_missing")]
-    #[help("add it to {}, or correct AWS_PROFILE or the setting aws_profile", path.display())]
+    #[help("add the profile to {}, or correct AWS_PROFILE or the setting aws_profile", path.display())]
     ProfileMissing { name: String, path: PathBuf },
     #[error("cannot read {}", path.display())]
-    #[help("make it readable, or name another file in AWS_CONFIG_FILE or AWS_SHARED_CREDENTIALS_FILE")]
+    #[help("make the file readable, or specify another file in AWS_CONFIG_FILE or AWS_SHARED_CREDENTIALS_FILE")]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("the endpoint of the store is no valid URL, or has a password")]
+    #[error("the object storage endpoint is not a valid URL, or contains a password")]
     #[help("set endpoint or AWS_ENDPOINT_URL to a URL such as https://s3.example.com:9000")]
     InvalidEndpoint,
-    #[error("the region of the store is not valid")]
+    #[error("the object storage region is not valid")]
     #[help("set region or AWS_REGION to a name such as eu-central-1")]
     InvalidRegion,
-    #[error("the store {url} has no TLS, so others on the network could read and change the backups")]
-    #[help("use https, or accept that with allow_http = true in the table store, or AWS_ALLOW_HTTP=true")]
+    #[error("the object storage endpoint {url} does not use TLS, so backups could be read or modified in transit")]
+    #[help("use https, or accept the risk with allow_http = true in the [store] table or with AWS_ALLOW_HTTP=true")]
     Plaintext { url: String },
-    #[error("the settings sse, sse_kms_key_id and sse_customer_key_file of the store do not fit together")]
-    #[help("set sse alone, sse_kms_key_id with or without it, or sse_customer_key_file alone")]
+    #[error("the object storage settings sse, sse_kms_key_id and sse_customer_key_file conflict")]
+    #[help("set sse alone, sse_kms_key_id with or without sse, or sse_customer_key_file alone")]
     EncryptionConflict,
-    #[error("{} is not a readable file with a key of 32 bytes", path.display())]
-    #[help("set sse_customer_key_file to a file with 32 bytes, or with their base64")]
+    #[error("{} is not a readable file with a 32-byte key", path.display())]
+    #[help("set sse_customer_key_file to a file that contains 32 bytes, raw or base64-encoded")]
     CustomerKey { path: PathBuf },
 }
 
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_leaves_this_machine_only_if_it_is_allowed() {
+    fn http_to_a_remote_host_must_be_allowed() {
         assert_eq!(describe("endpoint = 'http://127.0.0.1:9'", &[]), "http://127.0.0.1:9/etcd FILE");
         assert_eq!(describe("endpoint = 'http://minio'", &[]), "invalid_config");
         assert_eq!(describe("endpoint = 'http://minio', allow_http = true", &[]), "http://minio/etcd FILE");

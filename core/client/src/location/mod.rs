@@ -1,7 +1,8 @@
-//! A place for backups: a folder, or a prefix in a bucket. Both offer the same few requests, and a file appears whole or not at all.
+//! A backup location: a directory, or a prefix in a bucket. Both support the same few operations, and files are written
+//! atomically.
 //!
-//! `s3.rs` has all that is particular to S3 and its library, `aws_settings.rs` finds the endpoint and the credentials, and
-//! `transport.rs` carries the requests.
+//! `s3.rs` contains everything specific to S3 and its library, `aws_settings.rs` finds the endpoint and the
+//! credentials, and `transport.rs` carries the requests.
 
 mod aws_settings;
 mod s3;
@@ -21,7 +22,7 @@ use crate::profile::{Profile, find_object_storage_settings};
 use crate::units::UtcTimestamp;
 use s3::{Bucket, BucketUpload};
 
-/// A folder, or a prefix in a bucket.
+/// A directory, or a prefix in a bucket.
 #[derive(Debug, Clone)]
 pub struct Location {
     address: PathBuf,
@@ -35,11 +36,11 @@ pub struct StoredFile {
     pub size: u64,
     /// The time of its last change, by the clock of the location.
     pub modified: UtcTimestamp,
-    /// A text that changes with its content.
+    /// A string that changes with its content.
     pub version: String,
 }
 
-/// The files and the folders directly in a location, sorted by name.
+/// The files and directories directly in a location, sorted by name.
 #[derive(Debug, Default)]
 pub struct Listing {
     pub files: Vec<StoredFile>,
@@ -57,13 +58,13 @@ impl Location {
         };
         let invalid = |problem| Err(LocationError::InvalidAddress { problem }.into());
         if scheme != "s3" {
-            return invalid("is of another kind of store than S3");
+            return invalid("has an unsupported scheme; only S3-compatible object storage is supported");
         }
         if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
-            return invalid("has no valid name of a bucket");
+            return invalid("has no valid bucket name");
         }
         if !s3::is_valid_key(prefix) {
-            return invalid("has more than 900 bytes, a control character, or a part that is empty, . or ..");
+            return invalid("has a prefix with more than 900 bytes, a control character, or a segment that is empty, . or ..");
         }
         let settings = find_object_storage_settings(address, profile, dirs)?;
         let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, dirs)?)?;
@@ -71,12 +72,12 @@ impl Location {
         Ok(Location { address, bucket: Some(Arc::new(opened)) })
     }
 
-    /// Returns the path of the folder, or the address in the store.
+    /// Returns the path of the directory, or the object storage URL.
     pub fn address(&self) -> &Path {
         &self.address
     }
 
-    /// Returns true for a store.
+    /// Returns true for object storage.
     pub fn is_remote(&self) -> bool {
         self.bucket.is_some()
     }
@@ -104,7 +105,7 @@ impl Location {
         Ok(listing)
     }
 
-    /// Returns the time by the clock that dates the files: that of a store, to the second, or ours.
+    /// Returns the time of the clock that timestamps the files: the storage server's, to the second, or the local one.
     pub async fn read_clock(&self) -> Result<UtcTimestamp> {
         match &self.bucket {
             Some(bucket) => bucket.read_clock(&self.address).await,
@@ -263,7 +264,7 @@ impl Upload {
         }
     }
 
-    /// Removes what was sent so far. If the store does not answer soon, a later run clears it.
+    /// Removes what was sent so far. If the server does not respond in time, a later run removes it.
     pub async fn abort(self) {
         if let UploadTarget::Bucket(mut upload) = self.0 {
             upload.abort().await;
@@ -279,7 +280,7 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
 }
 
-/// Works on a path in another thread, since a share may hang.
+/// Works on a path in another thread, since a network share may hang.
 async fn on_disk<T: Send + 'static>(
     action: &'static str,
     path: PathBuf,
@@ -292,7 +293,7 @@ fn unless_missing<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
     result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
 }
 
-/// Creates a folder and those above it, so that they survive a power failure.
+/// Creates a directory and its parents, so that they survive a power failure.
 fn create_directory(directory: &Path) -> std::io::Result<()> {
     let missing = directory.ancestors().take_while(|above| !above.is_dir()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -302,7 +303,7 @@ fn create_directory(directory: &Path) -> std::io::Result<()> {
 fn list_directory(directory: &Path) -> std::io::Result<Listing> {
     let mut listing = Listing::default();
     let entries = match std::fs::read_dir(directory) {
-        // A backup folder may have a file with the name of a subfolder.
+        // A backup directory may contain a file where a subdirectory is expected.
         Err(error) if error.kind() == ErrorKind::NotADirectory => None,
         entries => unless_missing(entries)?,
     };
@@ -344,25 +345,26 @@ fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec<u8>>> {
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum LocationError {
-    /// It is not shown, since it may have a password.
-    #[error("the address {problem}")]
+    /// The URL is not shown, since it may contain a password.
+    #[error("the object storage URL {problem}")]
     #[info(code = "invalid_argument")]
     #[help(
-        "write it as s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        "use the form s3://BUCKET/PREFIX; set the server in AWS_ENDPOINT_URL, and the credentials in AWS_ACCESS_KEY_ID \
+         and AWS_SECRET_ACCESS_KEY"
     )]
     InvalidAddress { problem: &'static str },
     #[error("cannot {action} {}", path.display())]
     #[info(code = io_error_code(source))]
     #[help(if io_error_code(source) == "disk_full", "free some disk space, and try again")]
-    #[help("choose a folder that you can read and write")]
+    #[help("choose a directory that you can read and write")]
     Io { action: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("{} has more than {max_size} bytes, which is the limit for such a file", path.display())]
+    #[error("{} exceeds the limit of {max_size} bytes for this type of file", path.display())]
     #[info(code = "too_large")]
-    #[help("etcdsh did not write it; move it elsewhere")]
+    #[help("etcdsh did not write this file; move it out of the backup location")]
     TooLarge { path: PathBuf, max_size: u64 },
-    #[error("{} is under an object lock", path.display())]
+    #[error("{} is protected by an object lock", path.display())]
     #[info(code = "object_locked")]
-    #[help("it can be deleted when its retention period or legal hold has ended")]
+    #[help("the object can be deleted after its retention period expires or its legal hold is removed")]
     Locked { path: PathBuf },
 }
 

@@ -1,7 +1,7 @@
-//! A bucket of S3, or of a store that speaks it. Only this file uses `object_store`, whose interface changes often.
+//! A bucket in S3 or S3-compatible object storage. Only this file uses `object_store`, whose interface changes often.
 //!
-//! Every request can be repeated without harm, so each is tried again after any fault of the network. Each body is signed with its
-//! SHA-256, so a store that accepts it has confirmed its bytes.
+//! Every request is idempotent, so each is retried after any network failure. Each body is signed with its SHA-256, so
+//! a server that accepts it has verified its content.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -39,11 +39,11 @@ use crate::profile::SecretText;
 use crate::rpc::HttpsSetup;
 use crate::units::{UtcTimestamp, escape_text};
 
-/// The number of further tries of a request. They take 5 to 15 seconds.
+/// The number of retries of a request. They take 5 to 15 seconds.
 const RETRIES: usize = 6;
-/// The number of tries in a row without any progress after which a store counts as silent.
-const MAX_SILENCES: u32 = 3;
-/// The size of the parts of an upload: the least that S3 allows.
+/// The number of consecutive attempts without progress after which the server is considered unreachable.
+const MAX_TIMEOUTS: u32 = 3;
+/// The size of the parts of an upload: the minimum that S3 allows.
 const PART_SIZE: usize = 5 << 20;
 const MAX_PARTS: usize = 10_000;
 /// The number of parts in memory, each being filled or sent.
@@ -70,10 +70,10 @@ fn to_timestamp(time: DateTime<Utc>) -> UtcTimestamp {
 
 pub(super) struct Bucket {
     store: AmazonS3,
-    link: StoreLink,
+    link: S3Link,
     url: String,
     region: String,
-    /// Texts that no message may have, even if the store repeats them.
+    /// Strings that must not appear in any message, even if the server echoes them.
     secrets: Vec<SecretText>,
 }
 
@@ -95,7 +95,7 @@ impl Bucket {
         let BucketAccess { url, region, credentials, cacert, proxies, encryption, .. } = access;
         let transport = Transport::new(HttpsSetup::new(cacert)?, proxies, access.timeout);
         let link =
-            StoreLink(Arc::new(LinkState { transport, last_answer: Mutex::default(), silences: AtomicU32::new(0) }));
+            S3Link(Arc::new(LinkState { transport, last_response: Mutex::default(), timeouts: AtomicU32::new(0) }));
         let backoff =
             BackoffConfig { init_backoff: Duration::from_millis(300), max_backoff: Duration::from_secs(5), base: 3. };
         let mut builder = AmazonS3Builder::new()
@@ -128,9 +128,9 @@ impl Bucket {
 
     pub(super) async fn list(&self, address: &Path) -> Result<Listing> {
         let prefix = to_key(address)?;
-        let listed = retry_cut_answer(|| self.store.list_with_delimiter(Some(&prefix))).await;
+        let listed = retry_truncated_response(|| self.store.list_with_delimiter(Some(&prefix))).await;
         let listed = listed.map_err(|error| self.explain("list", address, &error))?;
-        // Some tools create an empty object for a folder.
+        // Some tools create an empty object for a directory.
         let files =
             listed.objects.iter().filter(|meta| meta.location != prefix).map(|meta| self.describe_file(meta)).collect();
         let directories = listed.common_prefixes.iter().filter_map(|key| Some(key.filename()?.to_owned())).collect();
@@ -142,7 +142,7 @@ impl Bucket {
             self.list(&address.join("clock")).await?;
         }
         let unknown =
-            || self.report("read the time of", address, StoreProblem::Failed("its answer has no date".to_owned()));
+            || self.report("read the server time for", address, S3Problem::Failed("the response has no Date header".to_owned()));
         self.link.read_clock().map(to_timestamp).ok_or_else(unknown)
     }
 
@@ -150,7 +150,7 @@ impl Bucket {
         let found = match self.store.get_opts(&to_key(path)?, GetOptions { head: true, ..GetOptions::default() }).await
         {
             Err(S3Error::NotFound { .. }) => return Ok(None),
-            // The answer to HEAD has no body with a reason, but that to GET has.
+            // A HEAD response has no body that explains the error, but a GET response does.
             Err(error) if find_status(&error).is_some_and(|status| status.starts_with('4')) => {
                 let detailed = self.store.get(&to_key(path)?).await.err().filter(|again| find_status(again).is_some());
                 return Err(self.explain("read", path, &detailed.unwrap_or(error)));
@@ -194,7 +194,7 @@ impl Bucket {
         Ok(Some(bytes))
     }
 
-    /// Fetches an object. It continues after any number of cuts, as long as each connection brings something.
+    /// Downloads an object. It resumes after any number of interruptions, as long as each connection makes progress.
     pub(super) async fn download(
         &self,
         path: &Path,
@@ -202,8 +202,8 @@ impl Bucket {
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
         let (key, mut output, mut done) = (to_key(path)?, tokio::fs::File::from_std(output), 0);
-        let failed = |error| self.explain("fetch", path, &error);
-        let not_written = |source| LocationError::Io { action: "keep a local copy of", path: path.to_owned(), source };
+        let failed = |error| self.explain("download", path, &error);
+        let not_written = |source| LocationError::Io { action: "write a local copy of", path: path.to_owned(), source };
         let mut options = GetOptions::default();
         loop {
             let found = self.store.get_opts(&key, options.clone()).await.map_err(failed)?;
@@ -222,9 +222,9 @@ impl Bucket {
                 Some(error) => return Err(failed(error)),
                 None => {
                     return Err(self.report(
-                        "fetch",
+                        "download",
                         path,
-                        StoreProblem::Failed(format!("it sent {done} of {size} bytes")),
+                        S3Problem::Failed(format!("received only {done} of {size} bytes")),
                     ));
                 }
             }
@@ -237,7 +237,7 @@ impl Bucket {
         let put = |mode: PutMode| self.store.put_opts(&key, payload.clone(), mode.into());
         let written = match put(if replaces { PutMode::Overwrite } else { PutMode::Create }).await {
             Err(S3Error::AlreadyExists { .. }) if !replaces => return Ok(false),
-            // An older store refuses the condition. Then a look must do.
+            // Older servers reject conditional writes, so fall back to checking whether the object exists.
             Err(error) if !replaces && find_element(&error, "Code").as_deref() == Some("NotImplemented") => {
                 if self.find(path).await?.is_some() {
                     return Ok(false);
@@ -256,7 +256,7 @@ impl Bucket {
         }
     }
 
-    /// Looks at up to 1,000 uploads, and leaves further ones to the next run.
+    /// Checks up to 1,000 uploads, and leaves further ones to the next run.
     pub(super) async fn clear_stale_uploads(
         &self,
         address: &Path,
@@ -311,52 +311,53 @@ impl Bucket {
             }
             quick_xml::de::from_reader(&*body).map_err(|error| failed(error.into()))
         };
-        retry_cut_answer(send).await.map_err(|error| self.explain("list the unfinished uploads of", address, &error))
+        retry_truncated_response(send).await.map_err(|error| self.explain("list the unfinished uploads of", address, &error))
     }
 
-    /// Converts an error of the library. Its own text is never shown: it has the whole answer, which may repeat the session token.
+    /// Converts an error of the library. Its own text is never shown: it has the whole response, which may repeat the
+    /// session token.
     fn explain(&self, action: &'static str, path: &Path, error: &S3Error) -> Error {
         let hide =
             |text: String| self.secrets.iter().fold(text, |text, secret| text.replace(secret.expose_secret(), "***"));
         let shorten = |text: String| escape_text(&hide(text).chars().take(200).collect::<String>());
         if let Some(cause) = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>()) {
             let problem =
-                if has_cause(cause, ErrorKind::InvalidData) { StoreProblem::Tls } else { StoreProblem::Unreachable };
+                if has_cause(cause, ErrorKind::InvalidData) { S3Problem::Tls } else { S3Problem::Unreachable };
             return self.report(action, path, problem(shorten(describe_causes(cause))));
         }
         let (status, code) = (find_status(error), find_element(error, "Code"));
         let status = status.as_deref();
         let answer = [code.clone().or(status.map(str::to_owned)), find_element(error, "Message")];
         let answer = shorten(answer.into_iter().flatten().collect::<Vec<_>>().join(": "));
-        let region = find_element(error, "Region").or_else(|| self.link.lock_answer().as_ref()?.region.clone());
+        let region = find_element(error, "Region").or_else(|| self.link.lock_last_response().as_ref()?.region.clone());
         let problem = match (code.as_deref(), status.and_then(|status| status.get(..3)), region) {
-            (Some("RequestTimeTooSkewed"), ..) => StoreProblem::Clock,
-            (Some("NoSuchBucket"), ..) => StoreProblem::BucketMissing,
+            (Some("RequestTimeTooSkewed"), ..) => S3Problem::Clock,
+            (Some("NoSuchBucket"), ..) => S3Problem::BucketMissing,
             (_, None | Some("301" | "307" | "400"), Some(region)) if region != self.region => {
-                StoreProblem::Region(shorten(region))
+                S3Problem::Region(shorten(region))
             }
-            (_, Some("401" | "403"), _) | (Some("ExpiredToken" | "InvalidToken"), ..) => StoreProblem::Denied(answer),
-            (_, Some(status), _) if status.starts_with('5') || status == "429" => StoreProblem::Unreachable(answer),
-            (None, None, _) => StoreProblem::Failed(shorten(describe_causes(error))),
-            _ => StoreProblem::Failed(answer),
+            (_, Some("401" | "403"), _) | (Some("ExpiredToken" | "InvalidToken"), ..) => S3Problem::Denied(answer),
+            (_, Some(status), _) if status.starts_with('5') || status == "429" => S3Problem::Unreachable(answer),
+            (None, None, _) => S3Problem::Failed(shorten(describe_causes(error))),
+            _ => S3Problem::Failed(answer),
         };
         self.report(action, path, problem)
     }
 
-    fn report(&self, action: &'static str, path: &Path, source: StoreProblem) -> Error {
-        StoreFailed { action, path: path.to_owned(), url: self.url.clone(), source }.into()
+    fn report(&self, action: &'static str, path: &Path, source: S3Problem) -> Error {
+        S3RequestFailed { action, path: path.to_owned(), url: self.url.clone(), source }.into()
     }
 }
 
-/// The words of the library before the status of an answer. The type of that error is private.
+/// The text that the library puts before the status of a response. The type of that error is private.
 const STATUS_PREFIX: &str = "non-2xx status code: ";
 
-/// Returns the status of an error answer, such as `403 Forbidden`.
+/// Returns the status of an error response, such as `403 Forbidden`.
 fn find_status(error: &S3Error) -> Option<String> {
     Some(error.to_string().split_once(STATUS_PREFIX)?.1.split(':').next()?.to_owned())
 }
 
-/// Returns an element of the XML in an error answer.
+/// Returns an element of the XML in an error response.
 fn find_element(error: &S3Error, name: &str) -> Option<String> {
     let text = error.to_string();
     Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0.to_owned())
@@ -367,15 +368,15 @@ fn encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// Repeats a request whose answer was cut within its body, which the library does not.
-async fn retry_cut_answer<T, F: Future<Output = Result<T, S3Error>>>(send: impl Fn() -> F) -> Result<T, S3Error> {
-    let is_cut = |error: &S3Error| {
+/// Retries a request whose response body was truncated, which the library does not do.
+async fn retry_truncated_response<T, F: Future<Output = Result<T, S3Error>>>(send: impl Fn() -> F) -> Result<T, S3Error> {
+    let is_truncated = |error: &S3Error| {
         let cause = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
         cause.is_some_and(|cause| cause.kind() == HttpErrorKind::Interrupted)
     };
-    for _ in 1..MAX_SILENCES {
+    for _ in 1..MAX_TIMEOUTS {
         match send().await {
-            Err(error) if is_cut(&error) => {}
+            Err(error) if is_truncated(&error) => {}
             result => return result,
         }
     }
@@ -459,12 +460,12 @@ impl BucketUpload {
         let (bucket, path, key) = (Arc::clone(&self.bucket), self.path.clone(), to_key(&self.path)?);
         if self.id.is_none() {
             let options = PutMultipartOptions { attributes: self.list_attributes(), ..PutMultipartOptions::default() };
-            let id = retry_cut_answer(|| bucket.store.create_multipart_opts(&key, options.clone())).await;
+            let id = retry_truncated_response(|| bucket.store.create_multipart_opts(&key, options.clone())).await;
             self.id = Some(id.map_err(|error| bucket.explain("write", &path, &error))?);
         }
         let (id, number) = (self.id.clone().unwrap_or_default(), self.sent.len() + self.sending.len());
         if number >= MAX_PARTS {
-            return Err(bucket.report("write", &path, StoreProblem::TooLarge));
+            return Err(bucket.report("write", &path, S3Problem::TooLarge));
         }
         let payload = PutPayload::from(std::mem::take(&mut self.buffer));
         self.sending.spawn(async move {
@@ -510,10 +511,10 @@ impl BucketUpload {
                 self.wait_for_parts(0).await?;
                 self.sent.sort_by_key(|(number, _)| *number);
                 let parts: Vec<_> = self.sent.drain(..).map(|(_, part)| part).collect();
-                retry_cut_answer(|| bucket.store.complete_multipart(&key, &id, parts.clone())).await
+                retry_truncated_response(|| bucket.store.complete_multipart(&key, &id, parts.clone())).await
             }
         };
-        // The object decides, not the answer: a repeated request no longer finds the upload that its first copy completed.
+        // Check the object rather than the response: a retry fails if the first attempt already completed the upload.
         let answer = answer.map_err(|error| bucket.explain("write", &self.path, &error));
         let found = match bucket.find(&self.path).await {
             Ok(Some(found)) if found.file.size == self.size && found.mark.as_ref() == Some(&self.mark) => return Ok(()),
@@ -521,11 +522,11 @@ impl BucketUpload {
         };
         let size = found.map_or(0, |found| found.file.size);
         let problem = format!(
-            "it accepted {} bytes, but has {size} bytes of {}, or another upload's",
+            "{} bytes were uploaded, but the stored object {} is missing, incomplete or from another upload ({size} bytes)",
             self.size,
             file_name(&self.path)
         );
-        Err(bucket.report("write", &self.path, StoreProblem::Failed(problem)))
+        Err(bucket.report("write", &self.path, S3Problem::Failed(problem)))
     }
 
     pub(super) async fn abort(&mut self) {
@@ -558,56 +559,56 @@ impl CredentialProvider for KeyProvider {
     }
 }
 
-/// Carries the requests of the library, and notes what it does not pass on.
+/// Sends the requests of the library, and records the response details that the library does not expose.
 #[derive(Clone)]
-struct StoreLink(Arc<LinkState>);
+struct S3Link(Arc<LinkState>);
 
 struct LinkState {
     transport: Transport<HttpRequestBody>,
-    last_answer: Mutex<Option<AnswerFacts>>,
+    last_response: Mutex<Option<ResponseDetails>>,
     /// The number of requests in a row that ran into the timeout.
-    silences: AtomicU32,
+    timeouts: AtomicU32,
 }
 
-struct AnswerFacts {
+struct ResponseDetails {
     received: Instant,
     date: Option<DateTime<Utc>>,
     region: Option<String>,
 }
 
-impl std::fmt::Debug for StoreLink {
+impl std::fmt::Debug for S3Link {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StoreLink")
+        f.write_str("S3Link")
     }
 }
 
-impl StoreLink {
-    fn lock_answer(&self) -> std::sync::MutexGuard<'_, Option<AnswerFacts>> {
-        self.0.last_answer.lock().unwrap_or_else(PoisonError::into_inner)
+impl S3Link {
+    fn lock_last_response(&self) -> std::sync::MutexGuard<'_, Option<ResponseDetails>> {
+        self.0.last_response.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the time of the store, if it has answered within the last minute.
+    /// Returns the server's time, if it has responded within the last minute.
     fn read_clock(&self) -> Option<DateTime<Utc>> {
-        let (date, age) = self.lock_answer().as_ref().map(|facts| (facts.date, facts.received.elapsed()))?;
+        let (date, age) = self.lock_last_response().as_ref().map(|facts| (facts.date, facts.received.elapsed()))?;
         date.filter(|_| age.as_secs() < 60).map(|date| date + age)
     }
 }
 
-impl HttpConnector for StoreLink {
+impl HttpConnector for S3Link {
     fn connect(&self, _: &ClientOptions) -> Result<HttpClient, S3Error> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait::async_trait]
-impl HttpService for StoreLink {
+impl HttpService for S3Link {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let checksum = request.headers().get(CHECKSUM_HEADER).cloned();
         let (mut head, body) = match self.0.transport.send(request).await {
             Ok(response) => response.into_parts(),
             Err(error) => {
                 let is_unresponsive = has_cause(&error, ErrorKind::TimedOut)
-                    && self.0.silences.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_SILENCES;
+                    && self.0.timeouts.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_TIMEOUTS;
                 // The library repeats requests with the second kind of error, and gives up with the first.
                 let is_final = is_unresponsive || error.is_connect() && has_cause(&error, ErrorKind::InvalidData);
                 return Err(HttpError::new(
@@ -616,17 +617,17 @@ impl HttpService for StoreLink {
                 ));
             }
         };
-        self.0.silences.store(0, Ordering::Relaxed);
+        self.0.timeouts.store(0, Ordering::Relaxed);
         if checksum.zip(head.headers.get(CHECKSUM_HEADER)).is_some_and(|(sent, confirmed)| sent != confirmed) {
             return Err(HttpError::new_boxed(
                 HttpErrorKind::Request,
-                "it confirmed another checksum than was sent".into(),
+                "the server returned a different checksum than the one sent".into(),
             ));
         }
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         let date = header("date").and_then(|date| Some(DateTime::parse_from_rfc2822(date).ok()?.to_utc()));
         let region = header("x-amz-bucket-region").map(str::to_owned);
-        *self.lock_answer() = Some(AnswerFacts { received: Instant::now(), date, region });
+        *self.lock_last_response() = Some(ResponseDetails { received: Instant::now(), date, region });
         head.extensions.insert(head.headers.clone());
         let body = body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error));
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
@@ -635,36 +636,38 @@ impl HttpService for StoreLink {
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot {action} {} at {url}", path.display())]
-#[info(code = source.code(), retryable = matches!(source, StoreProblem::Unreachable(_)))]
+#[info(code = source.code(), retryable = matches!(source, S3Problem::Unreachable(_)))]
 #[help(source.help())]
-struct StoreFailed {
+struct S3RequestFailed {
     action: &'static str,
     path: PathBuf,
     url: String,
-    source: StoreProblem,
+    source: S3Problem,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-enum StoreProblem {
-    #[error("the store is not available: {0}")]
+enum S3Problem {
+    #[error("the object storage is unavailable: {0}")]
     #[info(code = "store_unreachable")]
-    #[help("check the endpoint and the network, and try again; for a store other than AWS, set AWS_ENDPOINT_URL")]
+    #[help("check the endpoint and the network, and try again; for a provider other than AWS, set AWS_ENDPOINT_URL")]
     Unreachable(String),
-    #[error("TLS with the store failed: {0}")]
+    #[error("the TLS connection to the object storage failed: {0}")]
     #[info(code = "store_tls")]
     #[help(
-        "for a private CA, set cacert in the table store, or AWS_CA_BUNDLE; a store without TLS needs an endpoint with http://"
+        "for a private CA, set AWS_CA_BUNDLE, or cacert in the [store] table; for a server without TLS, use an http:// \
+         endpoint"
     )]
     Tls(String),
-    #[error("the store refused the request: {0}")]
+    #[error("the object storage denied the request: {0}")]
     #[info(code = "store_denied")]
     #[help(
-        "check the keys, the end of their session, and their rights on this bucket; a bucket may also demand the setting sse"
+        "check that the credentials are correct, have not expired, and have permissions for this bucket; the bucket \
+         may also require server-side encryption (the sse setting)"
     )]
     Denied(String),
-    #[error("the clock of this machine differs too much from that of the store")]
+    #[error("the clock of this host differs too much from the clock of the object storage")]
     #[info(code = "store_denied")]
-    #[help("set the clock of this machine")]
+    #[help("synchronize the clock of this host")]
     Clock,
     #[error("the bucket does not exist")]
     #[info(code = "bucket_not_found")]
@@ -672,16 +675,17 @@ enum StoreProblem {
     BucketMissing,
     #[error("the bucket is in the region {0}")]
     #[info(code = "store_region")]
-    #[help("set region = \"{_0}\" in the table store, or AWS_REGION")]
+    #[help("set region = \"{_0}\" in the [store] table, or set AWS_REGION")]
     Region(String),
-    #[error("an upload can have at most 48 GiB")]
+    #[error("the upload exceeds the limit of 48 GiB")]
     #[info(code = "store_failed")]
-    #[help("save the backup to a folder, or make the database smaller with `compact` and `defrag`")]
+    #[help("save the backup to a directory, or make the database smaller with `compact` and `defrag`")]
     TooLarge,
-    #[error("the store failed: {0}")]
+    #[error("the object storage request failed: {0}")]
     #[info(code = "store_failed")]
     #[help(
-        "try again; if the store does not know checksum headers, set skip_checksum_header = true in the table store"
+        "try again; if the server does not support checksum headers, set skip_checksum_header = true in the [store] \
+         table"
     )]
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! HTTP for object stores: TLS, proxies, and a limit on the time without progress. A request that moves may take any time.
+//! HTTP for object storage: TLS, proxies, and an idle timeout. A request may take any time while it makes progress.
 
 use std::io;
 use std::pin::Pin;
@@ -23,9 +23,9 @@ use crate::rpc::HttpsSetup;
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Buffers on the way may hold this much of a request, and hide its progress.
+/// Network buffers may hold this much of a request, and hide its progress.
 const MAX_BUFFERED: usize = 8 << 20;
-/// The slowest link on which that is not taken for silence, in bytes per second.
+/// The slowest link on which draining those buffers is not mistaken for a stall, in bytes per second.
 const MIN_SPEED: u32 = 128 << 10;
 
 /// Sends requests over connections that it keeps open.
@@ -45,7 +45,7 @@ impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Tran
     }
 
     pub(super) async fn send(&self, mut request: http::Request<B>) -> Result<http::Response<Incoming>, ClientError> {
-        // Within a tunnel, the password of the proxy would reach the store.
+        // Within a tunnel, the password of the proxy would reach the storage server.
         let proxy = self.proxies.intercept(request.uri()).filter(|_| request.uri().scheme_str() == Some("http"));
         let password = proxy.and_then(|proxy| proxy.basic_auth().cloned());
         request.headers_mut().extend(password.map(|password| (PROXY_AUTHORIZATION, password)));
@@ -76,7 +76,7 @@ impl Connector {
         let stream = match &proxy {
             None => tcp.call(uri.clone()).await?,
             Some(proxy) if proxy.uri().scheme_str() != Some("http") => {
-                return Err(of_proxy("only a proxy with http:// is supported".into()));
+                return Err(of_proxy("only http:// proxies are supported".into()));
             }
             Some(proxy) if uses_tls => {
                 let tunnel = Tunnel::new(proxy.uri().clone(), tcp);
@@ -115,7 +115,7 @@ impl Service<Uri> for Connector {
         let this = self.clone();
         Box::pin(async move {
             let stream = tokio::time::timeout(this.timeout, this.connect(uri)).await;
-            stream.map_err(|_| report_silence(this.timeout))?.map(TokioIo::new)
+            stream.map_err(|_| create_timeout_error(this.timeout))?.map(TokioIo::new)
         })
     }
 }
@@ -143,7 +143,7 @@ impl WatchedStream {
             return polled;
         }
         ready!(self.deadline.as_mut().poll(cx));
-        Poll::Ready(Err(report_silence(self.timeout)))
+        Poll::Ready(Err(create_timeout_error(self.timeout)))
     }
 }
 
@@ -194,7 +194,7 @@ impl Connection for WatchedStream {
     }
 }
 
-fn report_silence(timeout: Duration) -> io::Error {
+fn create_timeout_error(timeout: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("no progress for {timeout:?}"))
 }
 

@@ -1,5 +1,5 @@
-//! Settings for the upkeep of one cluster: its labels, the rules of `maintain`, further copies and keys of its backups, and the way to
-//! an object store. No flag or variable sets them.
+//! Settings for the scheduled maintenance of one cluster: its labels, the rules of `maintain`, additional backup
+//! locations, encryption keys, and object storage. No flag or variable sets them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,84 +17,84 @@ use crate::value::{Record, Value};
 pub(super) const CLUSTER_SETTINGS: [&str; 3] = ["labels", "maintain", "backups_also"];
 /// Settings at the top of a file that apply to every profile, so that choosing one never switches encryption off.
 pub(super) const INHERITED_SETTINGS: [&str; 3] = ["encrypt_to", "identity", "store"];
-/// The table at the top of a file with the settings of stores by address.
+/// The table at the top of a file with object storage settings by URL.
 pub(super) const STORES: &str = "stores";
 
 crate::choice! {
-    /// The origin of the credentials for a store.
+    /// The source of the object storage credentials.
     pub enum CredentialSource {
         /// The AWS_* variables, or the files in ~/.aws.
         Keys = "keys",
         /// The token of a pod's service account.
         WebIdentity = "web-identity",
-        /// The metadata address of the cloud.
+        /// The instance metadata service of the cloud provider.
         Metadata = "metadata",
     }
 }
 
 crate::choice! {
-    /// The place of the bucket's name in a request.
+    /// Where the bucket name appears in a request: in the path or in the host name.
     pub enum AddressingStyle {
         /// In the path.
         Path = "path",
-        /// In the name of the host.
+        /// In the host name.
         Virtual = "virtual",
     }
 }
 
 crate::choice! {
-    /// Encryption by the store.
+    /// Server-side encryption.
     pub enum ServerEncryption {
-        /// With keys of the store.
+        /// With keys managed by the object storage.
         Aes256 = "AES256",
         /// With a key in KMS.
         Kms = "aws:kms",
-        /// Twice, with a key in KMS.
+        /// Dual-layer, with a key in KMS.
         DualKms = "aws:kms:dsse",
     }
 }
 
 crate::args! {
-    /// The way to an object store. It has no secret.
+    /// Object storage settings. They contain no secrets.
     pub struct ObjectStorageSettings() {
-        /// URL of the store, unless it is AWS.
+        /// Endpoint URL of the object storage; not needed for AWS.
         endpoint: Option<String>,
         /// Region of the bucket.
         region: Option<String>,
-        /// The place of the bucket's name in a request.
+        /// Where the bucket name appears in a request: in the path or in the host name.
         addressing_style: Option<AddressingStyle>,
-        /// Use an endpoint without TLS on another machine.
+        /// Allow an endpoint without TLS on a remote host.
         allow_http: bool,
         /// CA certificate file.
         cacert: Option<PathBuf>,
         /// URL of an HTTP proxy.
         proxy: Option<String>,
-        /// The origin of the credentials.
+        /// Source of the credentials.
         credentials: CredentialSource = "keys",
         /// Profile in ~/.aws.
         aws_profile: Option<String>,
-        /// Encryption by the store.
+        /// Server-side encryption.
         sse: Option<ServerEncryption>,
-        /// Key in KMS.
+        /// ID of the KMS key for server-side encryption.
         sse_kms_key_id: Option<String>,
-        /// File with a key of 32 bytes for the store to encrypt with.
+        /// File with a 32-byte key for server-side encryption (SSE-C).
         sse_customer_key_file: Option<PathBuf>,
-        /// Send no checksum header, for stores that refuse it.
+        /// Omit the checksum header, for servers that reject it.
         skip_checksum_header: bool,
-        /// Time without progress after which a request is tried again.
+        /// Time without progress after which a request is retried.
         timeout: ElapsedTime = "30s",
     }
 }
 
 fn read_store(table: &Value, dirs: &CallerDirs) -> Result<ObjectStorageSettings, BadArgument> {
-    let help = "write it as a table, with settings such as endpoint and region";
+    let help = "use a table with settings such as endpoint and region";
     let table = table.as_record().ok_or_else(|| BadArgument::invalid("store", "is not a table", help))?;
     let whole = complete_args(&[ObjectStorageSettings::PARAMS], table.clone(), &|path| dirs.absolute_path(path))?;
     let settings = ObjectStorageSettings::read(whole)?;
     for (name, url) in [("endpoint", &settings.endpoint), ("proxy", &settings.proxy)] {
         if url.as_ref().is_some_and(|url| url.contains('@')) {
-            let help = "leave them out; a proxy with a password belongs in the variable HTTPS_PROXY";
-            return Err(BadArgument::invalid(name, "has a user or a password", help));
+            let help = "remove the credentials from the URL; for a proxy that needs a password, set HTTPS_PROXY";
+            return Err(BadArgument::invalid(name, "contains a user name or password", help));
         }
     }
     if settings.timeout.0 <= 0 {
@@ -103,7 +103,7 @@ fn read_store(table: &Value, dirs: &CallerDirs) -> Result<ObjectStorageSettings,
     Ok(settings)
 }
 
-/// Takes the settings of this file out of a layer, checks them, and makes their paths absolute.
+/// Takes the settings of this module out of a layer, checks them, and makes their paths absolute.
 pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Record> {
     let mut taken = Record::new();
     for name in CLUSTER_SETTINGS.into_iter().chain(INHERITED_SETTINGS) {
@@ -113,19 +113,19 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
         let texts = || {
             let items = value.as_list().unwrap_or(std::slice::from_ref(&value)).iter();
             let texts: Option<Vec<_>> = items.map(|item| item.as_text().filter(|text| !text.is_empty())).collect();
-            texts.ok_or_else(|| invalid("should be a text, or a list of texts", "put each in quotes"))
+            texts.ok_or_else(|| invalid("should be a string or a list of strings", "put each value in quotes"))
         };
         let checked = match (name, &value) {
             ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
-            ("labels", _) => return Err(invalid("is not a table of texts", "write it as { env = \"prod\" }")),
+            ("labels", _) => return Err(invalid("is not a table of strings", "use the form { env = \"prod\" }")),
             ("maintain", Value::Record(_)) => value,
-            ("maintain", _) => return Err(invalid("is not a table", "write it as [profiles.NAME.maintain]")),
+            ("maintain", _) => return Err(invalid("is not a table", "use the form [profiles.NAME.maintain]")),
             ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
             ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
-                return Err(invalid("has a private key", "write the public key, which begins with age1"));
+                return Err(invalid("contains a private key", "use the public key, which begins with age1"));
             }
             ("identity", Value::Text(path)) if !path.is_empty() && !is_key(path) => absolute(path),
-            ("identity", _) => return Err(invalid("is not a path", "name the file that age-keygen wrote")),
+            ("identity", _) => return Err(invalid("is not a path", "use the path of the file that age-keygen created")),
             _ => Value::List(
                 texts()?.iter().map(|it| if is_key(it) { Value::from(*it) } else { absolute(it) }).collect(),
             ),
@@ -135,7 +135,7 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
     Ok(taken)
 }
 
-/// Moves the checked settings of this file from the merged layers into a new profile.
+/// Moves the checked settings of this module from the merged layers into a new profile.
 pub(super) fn start_profile(merged: &mut Record) -> Profile {
     let [labels, maintain, also] = CLUSTER_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
     let [encrypt_to, identity, store] = INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
@@ -161,9 +161,10 @@ fn list_profiles(file: &Record) -> impl Iterator<Item = (&str, &Record)> {
     profiles.filter_map(|(name, settings)| Some((name, settings.as_record()?)))
 }
 
-/// Returns the settings for an address. A restore on a new machine has no cluster, so the address alone must be enough to find them.
-/// The first of these counts: the longest entry of `stores` that covers the address; the `store` of the call's profile, unless its
-/// backups are in another bucket; that of a profile with backups in this bucket; the `store` at the top of a file.
+/// Returns the settings for a URL. A restore on a new host has no cluster, so the URL alone must be enough to find
+/// them. In order of precedence: the longest entry of `stores` that covers the URL; the `store` of the call's profile,
+/// unless its backups are in another bucket; the `store` of a profile with backups in this bucket; the `store` at the
+/// top of a file.
 ///
 /// # Errors
 /// A file or the settings are invalid.
@@ -181,7 +182,7 @@ pub fn find_object_storage_settings(
         for (covered, table) in file.get(STORES).and_then(Value::as_record).into_iter().flat_map(Record::iter) {
             if find_bucket(covered.as_ref()).is_none() {
                 let invalid =
-                    BadArgument::invalid(STORES, "has an entry that is no address", "write [stores.\"s3://BUCKET\"]");
+                    BadArgument::invalid(STORES, "has an entry that is not a bucket URL", "use [stores.\"s3://BUCKET\"]");
                 return Err(invalid.in_layer(layer));
             }
             found.extend(address.starts_with(covered).then(|| ((4, covered.len()), table.clone(), layer)));
@@ -202,13 +203,13 @@ pub fn find_object_storage_settings(
     }
     let best = found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank));
     let (_, table, layer) = best.unwrap_or(((0, 0), Value::Record(Record::new()), SettingLayer::Flags));
-    read_store(&table, dirs).map_err(|error| error.in_part("the settings of the store", layer))
+    read_store(&table, dirs).map_err(|error| error.in_part("the object storage settings", layer))
 }
 
-/// Returns the files of private keys that the settings name, and that exist on this machine.
+/// Returns the private key files that the settings name and that exist on this host.
 ///
 /// # Errors
-/// A file of settings is invalid.
+/// A configuration file is invalid.
 pub fn find_identity_files(profile: Option<&Profile>, dirs: &CallerDirs) -> Result<Vec<PathBuf>> {
     let files = read_config_files(dirs)?;
     let tables = files.iter().flat_map(|(_, file)| list_profiles(file).map(|(_, settings)| settings).chain([file]));
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn store_is_found_by_its_address() {
+    fn object_storage_settings_are_found_by_url() {
         let home = tempfile::tempdir().unwrap();
         let dirs = write_files(home.path(), USER);
         let region = |address: &str, profile: Option<&str>| {

@@ -1,4 +1,5 @@
-//! `hosts` in a profile: access to the members' machines and processes. It is a nested record, so no flag or variable sets it.
+//! `hosts` in a profile: access to the members' hosts and processes. It is a nested record, so no flag or variable sets
+//! it.
 
 use std::collections::BTreeMap;
 use std::iter::successors;
@@ -14,9 +15,9 @@ crate::choice! {
     pub enum DriverKind {
         /// A systemd unit.
         Systemd = "systemd",
-        /// A static pod, which a kubelet runs from its manifest folder.
+        /// A static pod, which a kubelet runs from its manifest directory.
         StaticPod = "static_pod",
-        /// Your own commands for start and stop.
+        /// Custom start and stop commands.
         Command = "command",
         /// A member of a sandbox.
         Sandbox = "sandbox",
@@ -31,33 +32,33 @@ crate::args! {
     pub struct HostSettings() {
         /// Driver of the process: systemd, static_pod, command or sandbox.
         driver: Option<DriverKind>,
-        /// SSH destination of the machine; by default this machine.
+        /// SSH destination of the member's host; by default the local host.
         host: Option<String>,
-        /// Run commands on that machine with sudo, which must not ask for a password.
+        /// Run commands on the member's host with sudo, which must not ask for a password.
         sudo: bool,
         /// Name of the systemd unit.
         unit: Option<String>,
-        /// Data dir on that machine.
+        /// Data directory on the member's host.
         data_dir: Option<String>,
-        /// WAL dir on that machine, if it is not in the data dir.
+        /// WAL directory on the member's host, if it is not in the data directory.
         wal_dir: Option<String>,
         /// Environment file that start settings are written to; for a unit by default a file below /run.
         env_file: Option<String>,
-        /// Drop-in folder of the unit; by default the one below /run.
+        /// Drop-in directory of the unit; by default the one below /run.
         drop_in_dir: Option<String>,
-        /// Manifest file of the static pod on that machine.
+        /// Manifest file of the static pod on the member's host.
         manifest: Option<String>,
         /// The kubelet's fileCheckFrequency; by default 20s.
         file_check: Option<ElapsedTime>,
-        /// Command that starts etcd on that machine; {name}, {data_dir}, {task} and {start} are replaced.
+        /// Command that starts etcd on the member's host; {name}, {data_dir}, {task} and {start} are replaced.
         start: Option<String>,
-        /// Command that stops etcd on that machine.
+        /// Command that stops etcd on the member's host.
         stop: Option<String>,
-        /// Command that exits with 0 while etcd runs or is kept running, and else with 1 to 3.
+        /// Command that exits with code 0 while etcd is running or being restarted, and with code 1 to 3 otherwise.
         state: Option<String>,
-        /// Config file that the start command gives to etcd; start settings are written to it.
+        /// Config file that the start command passes to etcd; start settings are written to it.
         config_file: Option<String>,
-        /// Log file of etcd, if the log is not in the journal, the kubelet's log folder or the output of start.
+        /// Log file of etcd, if the log is not in the journal, the kubelet's log directory or the output of start.
         log: Option<String>,
         /// The member's peer URLs.
         peer_urls: Vec<String>,
@@ -77,17 +78,17 @@ pub enum HostsConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHost {
-    /// SSH destination of the machine; `None` for this machine.
+    /// SSH destination of the host; `None` for the local host.
     pub host: Option<String>,
     /// Run commands there with sudo.
     pub sudo: bool,
-    /// Data dir on that machine.
+    /// Data directory on the member's host.
     pub data_dir: String,
-    /// WAL dir on that machine, if it is not in the data dir.
+    /// WAL directory on the member's host, if it is not in the data directory.
     pub wal_dir: Option<String>,
     /// The member's peer URLs, if configured.
     pub peer_urls: Option<Vec<String>>,
-    /// Log file, if it is not in the default place.
+    /// Log file, if it is not in the default location.
     pub log: Option<String>,
     /// Process manager that runs etcd.
     pub runs: ProcessManager,
@@ -102,7 +103,7 @@ pub enum ProcessManager {
         unit: String,
         /// Environment file for start settings.
         env_file: Option<String>,
-        /// Drop-in folder of the unit.
+        /// Drop-in directory of the unit.
         drop_ins: Option<String>,
     },
     /// A kubelet, which runs a static pod.
@@ -112,7 +113,7 @@ pub enum ProcessManager {
         /// Time until the kubelet notices a removed manifest, at most.
         file_check: Duration,
     },
-    /// The user's own commands.
+    /// Custom commands.
     Commands(MemberCommands),
 }
 
@@ -140,17 +141,17 @@ impl CommandLine {
     /// Quotation marks do not match, there is no command, or a field is unknown.
     pub fn parse(argument: &str, text: &str, known: &[&str], example: &str) -> Result<Self, BadArgument> {
         let words = shell_words::split(text).map_err(|_| {
-            let help = "close it, or write \\' for the character";
-            BadArgument::invalid(argument, "has a quotation mark without its partner", help)
+            let help = "close the quotation mark, or write \\' for a literal one";
+            BadArgument::invalid(argument, "has an unmatched quotation mark", help)
         })?;
         if words.first().is_none_or(String::is_empty) {
-            return Err(BadArgument::invalid(argument, "is empty", format!("give a command such as '{example}'")));
+            return Err(BadArgument::invalid(argument, "is empty", format!("specify a command such as '{example}'")));
         }
         let line = CommandLine { words };
         let Some(field) = line.fields().into_iter().find(|field| !known.contains(field)) else { return Ok(line) };
         let near = find_similar_name(field, known).map(|near| format!("did you mean {{{near}}}?"));
-        let help = near.unwrap_or_else(|| format!("it can have {{{}}}", known.join("}, {")));
-        Err(BadArgument::invalid(argument, format!("has the unknown field {{{field}}}"), help))
+        let help = near.unwrap_or_else(|| format!("the valid placeholders are {{{}}}", known.join("}, {")));
+        Err(BadArgument::invalid(argument, format!("has the unknown placeholder {{{field}}}"), help))
     }
 
     /// Returns the first word, which may have fields.
@@ -174,7 +175,7 @@ impl CommandLine {
         let mut words: Vec<String> = Vec::new();
         for word in &self.words {
             if word == "{start}" {
-                // ssh gives its words to a shell.
+                // ssh passes its arguments to a remote shell, so they must be quoted.
                 if words.iter().any(|word| is_ssh(word)) {
                     words.extend(quoted());
                 } else {
@@ -222,9 +223,9 @@ pub(super) fn read_hosts(hosts: &Value, profile: Option<&str>) -> Result<HostsCo
     };
     let mut read = BTreeMap::new();
     for (name, member) in members.iter() {
-        let place = || format!("hosts.members.{name}");
-        let merged = merge_member(&record, member).map_err(|error| (place(), error.for_argument(name)))?;
-        let host = read_settings(merged).and_then(build_member_host).map_err(|error| (place(), error))?;
+        let origin = || format!("hosts.members.{name}");
+        let merged = merge_member(&record, member).map_err(|error| (origin(), error.for_argument(name)))?;
+        let host = read_settings(merged).and_then(build_member_host).map_err(|error| (origin(), error))?;
         read.insert(name.to_owned(), host);
     }
     Ok(HostsConfig::Members(read))
@@ -232,11 +233,11 @@ pub(super) fn read_hosts(hosts: &Value, profile: Option<&str>) -> Result<HostsCo
 
 fn read_sandbox(common: HostSettings, members: &Value, profile: Option<&str>) -> Result<HostsConfig, BadArgument> {
     if *members != Value::Null {
-        let help = "remove members: a sandbox knows its own";
-        return Err(BadArgument::invalid("members", "cannot be combined with the driver sandbox", help));
+        let help = "remove the members setting; a sandbox defines its own members";
+        return Err(BadArgument::invalid("members", "cannot be combined with the sandbox driver", help));
     }
     let name = common.sandbox.or_else(|| profile.map(str::to_owned)).ok_or_else(|| {
-        BadArgument::invalid("sandbox", "is missing, and the profile has no name", "set it to the name of the sandbox")
+        BadArgument::invalid("sandbox", "is missing, and the profile has no name", "set sandbox to the name of the sandbox")
     })?;
     Ok(HostsConfig::Sandbox { name })
 }
@@ -266,21 +267,21 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
     let HostSettings { driver, host, unit, data_dir, wal_dir, env_file, drop_in_dir, manifest, .. } = settings;
     let HostSettings { log, peer_urls, file_check, sudo, start, stop, state, config_file, .. } = settings;
     let runs = match driver {
-        None => return Err(missing_setting("driver", "set it to systemd, static_pod, command or sandbox")),
+        None => return Err(missing_setting("driver", "set driver to systemd, static_pod, command or sandbox")),
         Some(DriverKind::Sandbox) => {
-            let help = "set the driver sandbox for all members, directly under hosts";
+            let help = "set the sandbox driver for all members, directly under hosts";
             return Err(BadArgument::invalid("driver", "cannot be sandbox for a single member", help));
         }
         Some(DriverKind::Systemd) => {
             let unit =
-                unit.ok_or_else(|| missing_setting("unit", "set it to the unit that runs etcd, such as etcd"))?;
+                unit.ok_or_else(|| missing_setting("unit", "set unit to the systemd unit that runs etcd, such as etcd"))?;
             let (env_file, drop_ins) =
                 (check_remote_path("env_file", env_file)?, check_remote_path("drop_in_dir", drop_in_dir)?);
             ProcessManager::Unit { unit: check_unit_name(unit)?, env_file, drop_ins }
         }
         Some(DriverKind::Command) => {
             if env_file.is_some() && config_file.is_some() {
-                let help = "remove env_file: with a config file, etcd ignores its variables";
+                let help = "remove env_file: with a config file, etcd ignores environment variables";
                 return Err(BadArgument::invalid("config_file", "cannot be combined with env_file", help));
             }
             ProcessManager::Commands(MemberCommands {
@@ -295,7 +296,7 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
             path: check_remote_path("manifest", manifest)?.ok_or_else(|| {
                 missing_setting(
                     "manifest",
-                    "set it to the static pod's file, such as /etc/kubernetes/manifests/etcd.yaml",
+                    "set manifest to the static pod's file, such as /etc/kubernetes/manifests/etcd.yaml",
                 )
             })?,
             file_check: file_check.map_or(FILE_CHECK, ElapsedTime::to_duration),
@@ -303,11 +304,11 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
     };
     let data_dir = check_remote_path("data_dir", data_dir)?;
     let data_dir =
-        data_dir.ok_or_else(|| missing_setting("data_dir", "set it to etcd's --data-dir, such as /var/lib/etcd"))?;
-    // The default WAL dir moves with the data dir, so it is not treated as a separate one.
+        data_dir.ok_or_else(|| missing_setting("data_dir", "set data_dir to etcd's --data-dir, such as /var/lib/etcd"))?;
+    // The default WAL directory moves with the data directory, so it is not treated as a separate one.
     let wal_dir = check_remote_path("wal_dir", wal_dir)?.filter(|wal| *wal != format!("{data_dir}/member/wal"));
     if wal_dir.as_ref() == Some(&data_dir) {
-        let help = "set it to etcd's --wal-dir, or remove it if etcd has none";
+        let help = "set wal_dir to etcd's --wal-dir, or remove the setting if etcd does not use that flag";
         return Err(BadArgument::invalid("wal_dir", "is the same as data_dir", help));
     }
     let (host, peer_urls, log) =
@@ -318,25 +319,25 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
 /// Reads a command of the driver `command`.
 fn read_command(task: &str, text: Option<String>) -> Result<CommandLine, BadArgument> {
     let example = format!("/usr/local/bin/etcd-member {task} {{name}}");
-    let text = text.ok_or_else(|| missing_setting(task, &format!("set it to a command such as '{example}'")))?;
+    let text = text.ok_or_else(|| missing_setting(task, &format!("set {task} to a command such as '{example}'")))?;
     let line = CommandLine::parse(task, &text, &["data_dir", "name", "start", "task"], &example)?;
     let program = line.program();
     let is_operator = |word: &&String| {
         ["&&", "||", "|", "&", ";"].contains(&word.as_str()) || word.trim_start_matches('2').starts_with('>')
     };
     let (problem, help) = if let Some(word) = line.words.iter().find(is_operator) {
-        (format!("has {word}, but no shell runs it"), "put it into a script, or write sh -c '…'")
+        (format!("contains {word}, but is not run by a shell"), "put the command in a script, or use sh -c '…'")
     } else if program.contains('=') || program.starts_with('-') || program == "{start}" {
-        (format!("begins with {program}, which is no program"), "write env before variables")
+        (format!("begins with {program}, which is not a command"), "to set variables, start the command with env")
     } else if program.contains('/') && !program.starts_with(['/', '{']) {
         (
             format!("begins with {program}, which is not an absolute path"),
-            "use an absolute path on the member's machine",
+            "use an absolute path on the member's host",
         )
     } else if is_ssh(program) {
         (
             "begins with ssh".to_owned(),
-            "set `host` instead: the commands run on that machine, where the process and its data are checked",
+            "set `host` instead: etcdsh then runs the commands on that host, and checks the process and its data there",
         )
     } else {
         return Ok(line);
@@ -356,7 +357,7 @@ fn missing_setting(name: &str, help: &str) -> BadArgument {
 fn check_ssh_destination(host: String) -> Result<String, BadArgument> {
     let odd = |letter: char| letter.is_whitespace() || letter.is_control() || matches!(letter, '\'' | '"' | '\\' | '`');
     if host.is_empty() || host.starts_with('-') || host.contains(odd) {
-        let help = "set it to user@host, host, or a name from the SSH configuration";
+        let help = "set host to user@host, a host name, or a name from the SSH configuration";
         return Err(BadArgument::invalid("host", format!("is {host:?}, which is not a valid SSH destination"), help));
     }
     Ok(host)
@@ -372,19 +373,19 @@ fn check_unit_name(unit: String) -> Result<String, BadArgument> {
     Ok(if unit.ends_with(".service") { unit } else { format!("{unit}.service") })
 }
 
-/// Checks a path on the member's machine. It must be absolute, since this machine's folders do not apply there.
+/// Checks a path on the member's host. It must be absolute, since the local working directory does not apply there.
 fn check_remote_path(name: &str, path: Option<String>) -> Result<Option<String>, BadArgument> {
     let Some(path) = path else { return Ok(None) };
-    let plain = path.trim_end_matches('/');
-    let steps = || plain.split('/').skip(1);
-    if !plain.starts_with('/')
+    let trimmed = path.trim_end_matches('/');
+    let steps = || trimmed.split('/').skip(1);
+    if !trimmed.starts_with('/')
         || steps().any(|step| matches!(step, "" | "." | ".."))
-        || plain.contains(char::is_control)
+        || trimmed.contains(char::is_control)
     {
-        let help = "use an absolute path on the member's machine";
+        let help = "use an absolute path on the member's host";
         return Err(BadArgument::invalid(name, format!("is {path:?}, which is not an absolute path"), help));
     }
-    Ok(Some(plain.to_owned()))
+    Ok(Some(trimmed.to_owned()))
 }
 
 fn check_peer_urls(urls: &[String]) -> Result<Option<Vec<String>>, BadArgument> {

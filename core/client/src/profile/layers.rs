@@ -80,7 +80,7 @@ impl<'a> KnownProfiles<'a> {
     pub fn resolve(&self, name: &str) -> Result<Profile> {
         let mut flags = self.layers.flags.clone();
         flags.insert("profile", name);
-        // Each profile would get a summary of all others.
+        // Pass on only this profile; otherwise every profile would get a summary of all the others.
         let profiles = self.layers.shell.as_ref().and_then(|shell| shell.get("profiles")?.as_record());
         let own = profiles.into_iter().flat_map(Record::iter).filter(|(known, _)| normalize_name(known) == name);
         let own = Value::Record(own.map(|(known, settings)| (known.to_owned(), settings.clone())).collect());
@@ -185,7 +185,7 @@ pub fn profile_names(shell: Option<&Record>, dirs: &CallerDirs) -> Result<Vec<St
     Ok(names)
 }
 
-/// Name of the profile file in a sandbox's folder.
+/// Name of the profile file in a sandbox's directory.
 pub const SANDBOX_PROFILE: &str = "profile.toml";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -250,7 +250,7 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &
     Err(ProfileError::ProfileNotFound { name: name.to_owned(), suggestion, known: known.join(", "), file }.into())
 }
 
-/// Returns whether a text can be the name of a sandbox or of its member. It becomes part of a path.
+/// Returns whether a string can be the name of a sandbox or of its member. It becomes part of a path.
 pub fn is_valid_sandbox_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= 64
@@ -258,7 +258,7 @@ pub fn is_valid_sandbox_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// Reads the file of the user, then that of the system. That one may be for root or a service only, and then does not count.
+/// Reads the user's file, then the system's. The latter is skipped if only root or a service may read it.
 pub fn read_config_files(dirs: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
     let is_denied =
         |path: &Path| matches!(std::fs::File::open(path), Err(error) if error.kind() == ErrorKind::PermissionDenied);
@@ -281,7 +281,7 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
     Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect())
 }
 
-/// Converts a TOML value. Paths are relative to the file's folder.
+/// Converts a TOML value. Paths are relative to the file's directory.
 fn from_toml(name: &str, value: toml::Value, directory: &Path) -> Value {
     let is_path = [BACKUPS, "backups_also", "encrypt_to", "identity", "sse_customer_key_file"].contains(&name)
         || ConnectionSettings::PARAMS.iter().any(|param| param.name == name && param.kind == crate::args::Kind::Path);
@@ -311,7 +311,7 @@ fn from_toml(name: &str, value: toml::Value, directory: &Path) -> Value {
 
 /// Checks one layer and makes its paths absolute. Errors name the layer.
 pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Record> {
-    let upkeep = backups::take_settings(&mut layer, which, dirs)?;
+    let maintenance = backups::take_settings(&mut layer, which, dirs)?;
     let secrets = ["password", TOKEN].map(|name| (name, layer.remove(name)));
     let [hosts, backups, metrics] =
         ["hosts", BACKUPS, METRICS].map(|name| layer.remove(name).filter(|value| *value != Value::Null));
@@ -326,7 +326,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         match secret {
             None | Some(Value::Null) => {}
             Some(Value::Text(text)) => kept.insert(name, Value::Text(text)),
-            Some(_) => return Err(BadArgument::invalid(name, "should be text", "put it in quotes").in_layer(which)),
+            Some(_) => return Err(BadArgument::invalid(name, "should be a string", "put the value in quotes").in_layer(which)),
         }
     }
     keep_one_password(&mut kept);
@@ -354,7 +354,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         read_metrics(&metrics).map_err(|error| error.in_layer(which))?;
         kept.insert(METRICS, metrics);
     }
-    Ok(kept.into_iter().chain(upkeep).collect())
+    Ok(kept.into_iter().chain(maintenance).collect())
 }
 
 /// Checks endpoints and timeouts beyond their types.
@@ -379,20 +379,20 @@ pub(super) trait LayerContext {
 impl LayerContext for BadArgument {
     fn in_layer(self, layer: SettingLayer<'_>) -> Error {
         // An error in a flag points at the flag itself.
-        let Some(place) = layer.describe_source(self.argument_name()) else { return self.into() };
-        ProfileError::InvalidLayer { place, source: self }.into()
+        let Some(origin) = layer.describe_source(self.argument_name()) else { return self.into() };
+        ProfileError::InvalidLayer { origin, source: self }.into()
     }
 
     fn in_part(self, part: &str, layer: SettingLayer<'_>) -> Error {
-        let place = layer
+        let origin = layer
             .describe_source(self.argument_name())
-            .map_or_else(|| part.to_owned(), |place| format!("{part} in {place}"));
-        ProfileError::InvalidLayer { place, source: self }.into()
+            .map_or_else(|| part.to_owned(), |origin| format!("{origin}, under {part}"));
+        ProfileError::InvalidLayer { origin, source: self }.into()
     }
 }
 
 fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSwitches) -> Result<Profile> {
-    let upkeep = backups::start_profile(&mut merged);
+    let maintenance = backups::start_profile(&mut merged);
     let password = merged.remove("password");
     let token = read_token(merged.remove(TOKEN))?;
     let hosts = merged.remove("hosts");
@@ -435,7 +435,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         hosts,
         backups,
         metrics,
-        ..upkeep
+        ..maintenance
     })
 }
 
@@ -529,9 +529,9 @@ fn parse_bool(variable: &str, text: &str) -> Result<bool> {
             let source = BadArgument::Invalid {
                 name: None,
                 problem: format!("is {text:?}, not true or false"),
-                help: Some("set it to true or false, or unset it".to_owned()),
+                help: Some("set the variable to true or false, or unset it".to_owned()),
             };
-            Err(ProfileError::InvalidLayer { place: format!("the variable {variable}"), source }.into())
+            Err(ProfileError::InvalidLayer { origin: format!("the variable {variable}"), source }.into())
         }
     }
 }
@@ -640,25 +640,25 @@ fn read_credentials(
     Ok(Some(UserCredentials { name, password: SecretText::new(password) }))
 }
 
-// Settings of a profile for monitoring: the folder with the backups, and the addresses of the members' metrics. Like `hosts` they
+// Settings of a profile for monitoring: the backup location, and the members' metrics URLs. Like `hosts` they
 // describe one cluster, so no flag or variable sets them.
 
-/// Setting with the folder of the backups.
+/// Setting with the backup location.
 const BACKUPS: &str = "backups";
-/// Setting with the addresses of the metrics.
+/// Setting with the metrics URLs.
 const METRICS: &str = "metrics";
 
-/// Reads the folder of the backups.
+/// Reads the backup location.
 pub(super) fn read_backups(value: &Value, absolute: &dyn Fn(&str) -> PathBuf) -> Result<PathBuf, BadArgument> {
     match value.as_text() {
         Some(path) if !path.is_empty() => Ok(absolute(path)),
-        _ => Err(BadArgument::invalid(BACKUPS, "is not a folder", "set it to a path, such as \"/backup/etcd\"")),
+        _ => Err(BadArgument::invalid(BACKUPS, "is not a backup location", "set backups to a path, such as \"/backup/etcd\"")),
     }
 }
 
-/// Reads the addresses of the metrics: a record of member names and URLs.
+/// Reads the metrics URLs: a record of member names and URLs.
 pub(super) fn read_metrics(value: &Value) -> Result<BTreeMap<String, Endpoint>, BadArgument> {
-    let help = "set it to a record of member names and URLs, such as { infra1 = \"http://10.0.0.1:2381\" }";
+    let help = "set metrics to a record of member names and URLs, such as { infra1 = \"http://10.0.0.1:2381\" }";
     let members = value.as_record().ok_or_else(|| BadArgument::invalid(METRICS, "is not a record", help))?;
     let read = |(name, url): (&str, &Value)| {
         let url = url.as_text().ok_or_else(|| BadArgument::invalid(METRICS, format!("has no URL for {name}"), help))?;
@@ -684,15 +684,15 @@ pub enum ProfileError {
     ProfileNotFound { name: String, suggestion: Option<String>, known: String, file: PathBuf },
     #[error("the profile {name:?} should be a record of settings, not {found}")]
     #[info(argument = "profile")]
-    #[help("add settings such as endpoints to it")]
+    #[help("define the profile as a record of settings such as endpoints")]
     NotARecord { name: String, found: &'static str },
-    #[error("{place} cannot be used")]
+    #[error("invalid configuration in {origin}")]
     #[help(source.help())]
-    InvalidLayer { place: String, source: BadArgument },
+    InvalidLayer { origin: String, source: BadArgument },
     #[error("cannot read {}", path.display())]
     #[help(if source.kind() == ErrorKind::InvalidData, None)]
-    #[help(if path.starts_with("/etc/etcdsh"), "run this as a user who may read that file")]
-    #[help(if path.ends_with("etcdsh/config.toml"), "make it readable, or set XDG_CONFIG_HOME to a folder with another one")]
+    #[help(if path.starts_with("/etc/etcdsh"), "run the command as a user who can read the file")]
+    #[help(if path.ends_with("etcdsh/config.toml"), "make the file readable, or set XDG_CONFIG_HOME to another directory")]
     #[help("pass the path of a readable file")]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{} is not valid TOML: line {line}: {problem}", path.display())]

@@ -52,7 +52,7 @@ crate::args! {
         user: Option<String>,
         /// File with the user's password.
         password_file: Option<PathBuf>,
-        /// Send the password to other machines even without TLS, where others on the network can read it.
+        /// Allow sending the password to remote hosts without TLS, where anyone on the network can read it.
         allow_plaintext_credentials: bool,
         /// Cluster ID in hex; servers of other clusters are refused.
         cluster_id: Option<crate::id::ClusterId>,
@@ -76,7 +76,7 @@ impl crate::args::Typed for ProfileName {
 pub struct SecretText(zeroize::Zeroizing<String>);
 
 impl SecretText {
-    /// Wraps a secret text.
+    /// Wraps a secret.
     pub fn new(text: String) -> Self {
         SecretText(zeroize::Zeroizing::new(text))
     }
@@ -152,7 +152,7 @@ pub struct Profile {
     pub lacks_password: bool,
     /// Ready-made JWT, used instead of a user.
     pub token: Option<SecretText>,
-    /// Allows sending the password or the token to other machines without TLS.
+    /// Allows sending the password or the token to remote hosts without TLS.
     pub allow_plaintext_credentials: bool,
     /// `ETCDCTL_INSECURE_SKIP_TLS_VERIFY` is set. Certificates are verified anyway; an error about them says so.
     pub wants_no_verify: bool,
@@ -166,15 +166,15 @@ pub struct Profile {
     pub assumed: bool,
     /// Access to the members' hosts, if configured.
     pub hosts: Option<HostsConfig>,
-    /// Folder or address with the backups of the cluster.
+    /// Backup location of the cluster.
     pub backups: Option<PathBuf>,
-    /// Folders or addresses of further copies.
+    /// Backup locations for additional copies.
     pub backups_also: Vec<PathBuf>,
     /// Public keys to encrypt backups to, or files with such keys.
     pub encrypt_to: Vec<String>,
     /// File with the private keys of encrypted backups.
     pub identity: Option<PathBuf>,
-    /// Checked settings of the object store.
+    /// Validated object storage settings.
     pub store: Option<Record>,
     /// Names and values by which `--label` selects the profile.
     pub labels: BTreeMap<String, String>,
@@ -225,7 +225,7 @@ impl Default for Profile {
 }
 
 impl Profile {
-    /// Returns the name of its cluster in reports: its own, or else where it connects.
+    /// Returns the name of the cluster in reports: the profile's name, or else its domain or first endpoint.
     pub fn display_name(&self) -> String {
         let domain = self.discovery.as_ref().map(|discovery| discovery.domain.clone());
         self.name.clone().or(domain).or_else(|| Some(self.endpoints.first()?.to_address())).unwrap_or_default()
@@ -244,7 +244,7 @@ impl Profile {
             "others on the network can read the password or token".to_owned()
         } else if self.tls.cacert.is_some() || self.tls.cert.is_some() {
             format!(
-                "the certificates are not used, and all data is plain text; for TLS use {}",
+                "the certificates are not used, and all data is sent in plain text; for TLS use {}",
                 endpoint.with_tls(true)
             )
         } else {

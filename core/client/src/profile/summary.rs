@@ -15,7 +15,7 @@ pub struct ProfileSummary {
     pub name: String,
     /// Endpoints, or the domain that lists them.
     pub endpoints: Vec<String>,
-    /// Place that defines it.
+    /// Where the profile is defined.
     pub source: String,
     /// Problem that makes it unusable.
     pub error: Option<String>,
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn profiles_of_all_places_are_described() {
+    fn profiles_of_all_sources_are_described() {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let write = |path: &str, text: &str| {

@@ -45,7 +45,7 @@ impl Node {
                         Ok(token) => return Ok(token),
                         Err(failed) => failed,
                     };
-                // Authentication goes through raft, so it fails during an election. That passes.
+                // Authentication goes through raft, so it fails during an election, but only temporarily.
                 let has_no_leader = self.select_error(&failed).code() == codes::NO_LEADER;
                 if !has_no_leader || Instant::now() + RETRY_INTERVAL >= deadline {
                     return Err(failed);

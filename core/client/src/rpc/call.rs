@@ -32,8 +32,8 @@ pub(super) enum CallKind {
 }
 
 /// A response without its type, so that all calls share the machine code of retries, tokens and connections.
-type BoxedAnswer = Box<dyn Any + Send>;
-type SendOnce<'a> = dyn Fn() -> BoxFuture<'a, Result<BoxedAnswer, EtcdError>> + Sync + 'a;
+type BoxedResponse = Box<dyn Any + Send>;
+type SendOnce<'a> = dyn Fn() -> BoxFuture<'a, Result<BoxedResponse, EtcdError>> + Sync + 'a;
 
 /// The response to one attempt of a call.
 pub(super) trait Attempt<T>: Future<Output = Result<T, EtcdError>> + Send {}
@@ -69,9 +69,9 @@ impl Node {
         deadline: Instant,
         send: impl Fn() -> F + Sync,
     ) -> Result<(T, OpenStream), RpcError> {
-        let send = || send().map_ok(|answer| Box::new(answer) as BoxedAnswer).boxed();
+        let send = || send().map_ok(|answer| Box::new(answer) as BoxedResponse).boxed();
         let (answer, opened) = self.run_call(method, kind, deadline, &send).await?;
-        Ok((*answer.downcast().map_err(|_| self.invalid_response("it has another type than its call"))?, opened))
+        Ok((*answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?, opened))
     }
 
     /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
@@ -81,11 +81,11 @@ impl Node {
         kind: CallKind,
         deadline: Instant,
         send: &'a SendOnce<'r>,
-    ) -> BoxFuture<'a, Result<(BoxedAnswer, OpenStream), RpcError>> {
+    ) -> BoxFuture<'a, Result<(BoxedResponse, OpenStream), RpcError>> {
         Box::pin(async move {
             let timeout = deadline.saturating_duration_since(Instant::now());
             let mut entry = CallLogEntry::start_entry(method, self);
-            let _open = self.note_open_call();
+            let _open = self.track_open_call();
             let done =
                 self.call_with_retries(method, kind, deadline, timeout, send).instrument(entry.span.clone()).await;
             entry.set_outcome(&done);
@@ -100,7 +100,7 @@ impl Node {
         deadline: Instant,
         timeout: Duration,
         send: &SendOnce<'_>,
-    ) -> Result<(BoxedAnswer, Http2Connection), RpcError> {
+    ) -> Result<(BoxedResponse, Http2Connection), RpcError> {
         let (mut repeated, mut renewed) = (false, 0);
         loop {
             let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;
@@ -166,7 +166,7 @@ impl Node {
                 if connection.monitor.received_bytes() == before {
                     self.link.drop_connection(connection);
                 }
-                Err(RpcError::unanswered(self.endpoint(), format!("the answer to {method}"), timeout))
+                Err(RpcError::unanswered(self.endpoint(), format!("the response to {method}"), timeout))
             }
         }
     }
@@ -292,7 +292,8 @@ pub(super) struct RangeStreamResponse {
 }
 
 impl Node {
-    /// Sends a read without etcd-client, which limits responses to 4 MiB and leaves out some fields. `path` ends with the method.
+    /// Sends a read without etcd-client, which limits responses to 4 MiB and omits some fields. `path` ends with the
+    /// method.
     pub(super) async fn send_raw_read<Q, R>(
         &self,
         path: &'static str,

@@ -1,4 +1,4 @@
-//! Certificates: what one says, and how they are read from the files of a profile and from the port of a server.
+//! Certificates: their fields, and how they are read from the files of a profile and from a server.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -32,13 +32,13 @@ use crate::units::UtcTimestamp;
 pub struct CertificateFacts {
     /// Its subject, for example `CN=infra1`.
     pub subject: String,
-    /// The authority that issued it.
+    /// The CA that issued it.
     pub issuer: String,
     /// Host names and addresses that it is valid for.
     pub names: Vec<String>,
-    /// Begin of its validity.
+    /// Start of its validity period.
     pub not_before: UtcTimestamp,
-    /// End of its validity.
+    /// Expiry time.
     pub not_after: UtcTimestamp,
     der: CertificateDer<'static>,
 }
@@ -115,21 +115,21 @@ enum TlsFileProblem {
     #[help(if *is_key, "pass a PEM file with the private key")]
     #[help("pass a PEM file with the certificate")]
     TooLarge { is_key: bool },
-    #[error("is not PEM")]
+    #[error("is not in PEM format")]
     #[help(if *is_key, "pass a PEM file with the private key")]
     #[help("pass a PEM file with the certificate")]
     NotPem { is_key: bool },
-    #[error("is DER, not PEM")]
-    #[help(if *is_key, "convert it with `openssl pkey -inform der -in {path}`")]
-    #[help("convert it with `openssl x509 -inform der -in {path}`")]
+    #[error("is in DER format, not PEM")]
+    #[help(if *is_key, "convert the key with `openssl pkey -inform der -in {path}`")]
+    #[help("convert the certificate with `openssl x509 -inform der -in {path}`")]
     Der { path: String, is_key: bool },
-    #[error("is PKCS #12, not PEM")]
-    #[help("convert it with `openssl pkcs12 -nodes -in {path}`")]
+    #[error("is in PKCS #12 format, not PEM")]
+    #[help("convert the file with `openssl pkcs12 -nodes -in {path}`")]
     Pkcs12 { path: String },
     #[error("contains no certificate")]
     #[help("pass a PEM file with the certificate")]
     NoCertificate,
-    #[error("contains an invalid certificate: number {number}")]
+    #[error("contains an invalid certificate (number {number} in the file)")]
     #[help("pass a PEM file with the certificate")]
     BadCertificate { number: usize },
     #[error("contains no private key")]
@@ -137,7 +137,7 @@ enum TlsFileProblem {
     NoKey,
     #[error("contains an encrypted key")]
     #[info(code = "tls_key_encrypted")]
-    #[help("decrypt it with `openssl pkey -in {path}`")]
+    #[help("decrypt the key with `openssl pkey -in {path}`")]
     EncryptedKey { path: String },
     #[error("contains an unusable key: {why}")]
     #[help("pass a PEM file with the private key")]
@@ -152,7 +152,7 @@ enum TlsFileProblem {
     Expired { on: String },
     #[error("contains a certificate that is not valid before {from}; the local time is {now}")]
     #[info(code = "tls_file_expired")]
-    #[help("correct the clock of this machine, or of the one that issued the certificate")]
+    #[help("correct the clock of this host, or of the host that issued the certificate")]
     NotYetValid { from: String, now: String },
     #[error("requires the setting {setting}")]
     #[help("pass `--{setting}` too")]
@@ -322,7 +322,7 @@ pub(super) fn format_unix_time(seconds: i64) -> String {
 /// Certificates that a server presents.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PresentedCertificates {
-    /// The server's certificate, and those of its authorities that it sends.
+    /// The server's certificate, and the CA certificates that it sends.
     pub chain: Vec<CertificateFacts>,
     /// True if the server asks for a client certificate.
     pub asks_for_certificate: bool,
@@ -332,7 +332,7 @@ impl Cluster {
     /// Reads the certificates of a client or peer port. The server sees a connection that ends during the handshake.
     ///
     /// # Errors
-    /// The port does not answer in time, or not with TLS.
+    /// The port does not respond in time, or not with TLS.
     pub async fn read_certificates(&self, endpoint: &Endpoint) -> Result<PresentedCertificates> {
         let dialer = &self.context.dialer;
         let failed = |failure| RpcError::never_sent(endpoint, failure);

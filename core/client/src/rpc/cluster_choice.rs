@@ -21,7 +21,7 @@ use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 
 /// Time for which a response proves that its cluster still runs.
-const EVIDENCE_LASTS: Duration = Duration::from_secs(10);
+const RECENT_RESPONSE_AGE: Duration = Duration::from_secs(10);
 
 /// ID of the cluster in use: the one in the profile, otherwise that of the first response. `Cluster::select_cluster` can change
 /// it later.
@@ -46,7 +46,7 @@ impl KnownCluster {
 
     /// Returns true if the cluster responded recently.
     pub(super) fn is_recent(&self) -> bool {
-        self.answered.elapsed() < EVIDENCE_LASTS
+        self.answered.elapsed() < RECENT_RESPONSE_AGE
     }
 }
 
@@ -174,9 +174,9 @@ impl Cluster {
         };
         let (meant, known) = (lists.cluster_id, identity.current_cluster());
         // If only a stray server responds, but the previous cluster responded recently, that cluster is still the intended one.
-        let mut silent = endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
+        let mut unresponsive = endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
         if let Some(known) = known.filter(|known| known.id != meant && known.is_recent())
-            && silent.any(|endpoint| !lists.has_address(endpoint))
+            && unresponsive.any(|endpoint| !lists.has_address(endpoint))
         {
             let (at, expected) = (known.endpoint.to_string(), known.id);
             return Err(RpcError::cluster_mismatch(&lists.endpoint, meant, at, expected).into());
@@ -224,12 +224,12 @@ impl ServerIdentity {
 
     /// Returns the member whose address is used by a server of another cluster.
     fn find_displaced(&self, other: &ServerIdentity) -> Option<&Member> {
-        let mut dirs: Vec<Endpoint> =
+        let mut addresses: Vec<Endpoint> =
             other.members.iter().filter(|member| member.id == other.member_id).flat_map(member_endpoints).collect();
-        // Many servers advertise localhost. That identifies a member only if the server runs on this machine.
-        dirs.retain(|place| !place.is_loopback() || other.endpoint.is_loopback());
-        dirs.push(other.endpoint.clone());
-        self.members.iter().find(|member| member_endpoints(member).any(|address| dirs.contains(&address)))
+        // Many servers advertise localhost. That identifies a member only if the server runs on this host.
+        addresses.retain(|address| !address.is_loopback() || other.endpoint.is_loopback());
+        addresses.push(other.endpoint.clone());
+        self.members.iter().find(|member| member_endpoints(member).any(|address| addresses.contains(&address)))
     }
 }
 

@@ -24,7 +24,7 @@ use crate::endpoint::Endpoint;
 
 /// etcd closes connections with pings more often than every 5 s, even during a long call such as a defragmentation.
 const PING_EVERY: Duration = Duration::from_secs(10);
-const PING_ANSWERED_WITHIN: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum idle time before a new connection is made. Firewalls and load balancers silently drop idle connections after some
 /// minutes, and etcd allows no pings without a call. During a call, ping responses keep the connection active.
 const IDLE_FOR: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ impl EndpointChannel {
             Some(_) => "http://localhost".to_owned(),
             None => endpoint.to_string(),
         };
-        let origin = origin.parse().map_err(|_| RpcError::invalid_response(&endpoint, "is not a URL"))?;
+        let origin = origin.parse().map_err(|_| RpcError::invalid_response(&endpoint, "the endpoint is not a valid URL"))?;
         Ok(EndpointChannel {
             endpoint,
             origin,
@@ -78,7 +78,7 @@ impl EndpointChannel {
     }
 
     /// Returns the open connection, or connects. A connection is open once the server has sent its first HTTP/2 frame, so a port
-    /// that is silent or uses another protocol is detected before a request is sent.
+    /// that does not respond or uses another protocol is detected before a request is sent.
     pub(super) async fn connect(&self) -> Result<Http2Connection, RpcError> {
         // The future of a TLS handshake is large. Without the box it would be part of every call's future, and a change with many
         // calls would overflow the stack of a plugin's thread.
@@ -117,7 +117,7 @@ where
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_ANSWERED_WITHIN)
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(false)
         .handshake(TokioIo::new(MonitoredStream::new(stream, Arc::clone(&monitor))))
         .await?;

@@ -140,7 +140,7 @@ impl ConnectAttempt<'_> {
             Err(_) if is_tls_server(self.endpoint, self.deadline).await => {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
-            Err(source) => Err(RpcFailure::ConnectionLost { during: "before HTTP/2 began", source }),
+            Err(source) => Err(RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }),
         }
     }
 
@@ -168,7 +168,7 @@ impl ConnectAttempt<'_> {
         match head {
             Ok(head) if is_settings_frame(&head) => Ok(connection),
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(end) => Err(self.explain_closing(end, &asked, "before HTTP/2 began").await),
+            Err(end) => Err(self.explain_closing(end, &asked, "before the HTTP/2 handshake").await),
         }
     }
 
@@ -178,7 +178,7 @@ impl ConnectAttempt<'_> {
         match find_tls_error(&end) {
             Some(rustls::Error::InvalidMessage(_)) => RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() },
             Some(error) => RpcFailure::Tls(TlsFailure::from_rustls(error, asked, has_certificate)),
-            None if asked && has_certificate => RpcFailure::Tls(TlsFailure::ClientCertificateRejected { said: None }),
+            None if asked && has_certificate => RpcFailure::Tls(TlsFailure::ClientCertificateRejected { reason: None }),
             None if asked => RpcFailure::Tls(TlsFailure::ClientCertificateRequired),
             None if is_plain_http_server(self.endpoint, self.deadline).await => {
                 RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() }
@@ -198,9 +198,9 @@ impl ConnectAttempt<'_> {
     {
         let connection = http2_handshake(stream, Arc::clone(&monitor)).await.map_err(|error| {
             let source = monitor.end_error().unwrap_or_else(|| io::Error::other(error.to_string()).into());
-            RpcFailure::ConnectionLost { during: "before HTTP/2 began", source }
+            RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }
         })?;
-        let head = self.handshake_within("HTTP/2 to begin", monitor.first_bytes()).await?;
+        let head = self.handshake_within("the HTTP/2 handshake", monitor.first_bytes()).await?;
         Ok((connection, head))
     }
 }

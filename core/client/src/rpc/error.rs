@@ -37,25 +37,25 @@ struct RpcErrorDetails {
 pub(super) enum RpcFailure {
     #[error("cannot resolve the host name {host:?}")]
     #[info(code = "dns")]
-    #[help("check the spelling, and that this machine can resolve the name")]
+    #[help("check the spelling, and that this host can resolve the name")]
     Dns { host: String, source: Arc<io::Error> },
     #[error("cannot connect")]
     #[info(code = "unreachable", retryable)]
-    #[help("check the address and the port, and that etcd runs there")]
+    #[help("check the address and port, and that etcd is running on that host")]
     Unreachable { source: Arc<io::Error> },
-    #[error("not connected within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
+    #[error("could not connect within {:?}: timed out waiting for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "connect_timeout", retryable)]
     #[help("check that the host is up and that no firewall blocks the port")]
     ConnectTimeout { waiting_for: &'static str, timeout: Duration },
-    #[error("connected, but the server did not respond within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
+    #[error("connected, but the server did not complete {waiting_for} within {:?}", round_timeout(*timeout))]
     #[info(code = "handshake_timeout", retryable)]
     #[help(
-        "etcd does not respond before it has reached a quorum: check that the other members run, and that each member's peer \
-         certificate is valid for its own address, not for that of the machine it was copied from; see the members' logs. \
-         Otherwise the process may be suspended, or not etcd"
+        "after a start, etcd does not respond until it reaches a quorum: check that the other members are running, and \
+         that each member's peer certificate is valid for its own address and was not copied from another host; see \
+         the members' logs. Otherwise the process may be suspended, or may not be etcd"
     )]
     HandshakeTimeout { waiting_for: &'static str, timeout: Duration },
-    #[error("no answer within {:?}; waited for {waiting_for}", round_timeout(*timeout))]
+    #[error("timed out after {:?} waiting for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "timeout", retryable)]
     #[help("`health` shows which members respond; a slow one may need a longer `--timeout`")]
     Timeout { waiting_for: String, timeout: Duration },
@@ -63,7 +63,7 @@ pub(super) enum RpcFailure {
     #[info(code = "timeout", retryable)]
     #[help(
         "etcd needs a quorum to authenticate users: start the members that are down, for example with `systemctl start etcd` on \
-         their machines, or with `sandbox restart`"
+         their hosts, or with `sandbox restart`"
     )]
     Authentication { why: String },
     #[error("the server requires TLS, but the endpoint uses http")]
@@ -81,13 +81,13 @@ pub(super) enum RpcFailure {
     Tls(TlsFailure),
     #[error("the connection was lost {during}")]
     #[info(code = "connection_lost", retryable)]
-    #[help("try again; if it happens again, see the member's log")]
+    #[help("try again; if the error persists, see the member's log")]
     ConnectionLost { during: &'static str, source: Arc<io::Error> },
     #[error("the server is not etcd; it responded with {answered:?}")]
     #[info(code = "not_etcd")]
     #[help("pass the members' client URLs; the default client port is 2379")]
     NotEtcd { answered: String },
-    #[error("this is a gRPC proxy, which does not list the members of the cluster")]
+    #[error("the endpoint is a gRPC proxy, which does not list the members of the cluster")]
     #[info(code = "grpc_proxy")]
     #[help(
         "pass the client URLs of the members; through the proxy, only `status`, `snapshot save` and reads of keys work"
@@ -102,11 +102,12 @@ pub(super) enum RpcFailure {
     #[info(code = "protocol")]
     #[help("try another endpoint; this member, or a proxy in front of it, returns invalid responses")]
     InvalidResponse(String),
-    #[error("cluster ID is {found}, but {known} has {expected}")]
+    #[error("the cluster ID is {found}, but {known} has the cluster ID {expected}")]
     #[info(code = "cluster_mismatch")]
     #[help(
         if known == PROFILE_SOURCE,
-        "a restored or recreated cluster has a new ID: if it is the right cluster, update cluster_id in the profile, or remove it there"
+        "a restored or recreated cluster has a new ID: if this is the right cluster, update or remove cluster_id in \
+         the profile"
     )]
     #[help(
         "pass endpoints of one cluster only, or select one with `--cluster-id`. If a member runs as its own cluster, replace it \
@@ -147,8 +148,8 @@ impl RpcError {
     /// Marks a failure in a step before the call: the call itself was never sent.
     pub(super) fn before_sending(self) -> Self {
         let RpcErrorDetails { endpoint, sent, failure } = &*self.0;
-        let is_silence = matches!(failure, RpcFailure::Timeout { .. } | RpcFailure::ConnectionLost { .. });
-        if *sent == SendState::Maybe && is_silence { RpcError::never_sent(endpoint, failure.clone()) } else { self }
+        let has_no_response = matches!(failure, RpcFailure::Timeout { .. } | RpcFailure::ConnectionLost { .. });
+        if *sent == SendState::Maybe && has_no_response { RpcError::never_sent(endpoint, failure.clone()) } else { self }
     }
 
     /// Converts a timeout or a missing leader into an authentication failure of the endpoint that needed the token. Another one may have
@@ -196,7 +197,7 @@ fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMon
     // A status from the server has no source; one created by the client has.
     if let Some(innermost) = causes().last() {
         let source = monitor.end_error().unwrap_or_else(|| Arc::new(io::Error::other(innermost.to_string())));
-        let failure = RpcFailure::ConnectionLost { during: "before the answer", source };
+        let failure = RpcFailure::ConnectionLost { during: "before the response arrived", source };
         return RpcError::new(endpoint, SendState::Maybe, failure);
     }
     let answer = find_server_error(status);
@@ -256,7 +257,8 @@ const UNKNOWN_USER_HELP: &str =
     "pass an existing user with `--user`; without it, etcd uses the common name of the client certificate";
 const LEARNER_HELP: &str = "this member is a learner: pass the client URL of a voter; a learner serves only `status`, \
                                   `snapshot save` and reads with `--serializable`";
-const DENIED_HELP: &str = "pass another user with `--user`: maintenance and users need the role root, and a lease needs access to all its keys";
+const DENIED_HELP: &str = "pass another user with `--user`: maintenance and user management require the root role, and \
+                           a lease operation requires access to all keys of the lease";
 const SEE_LOG_HELP: &str = "see the member's log, or try another endpoint";
 
 /// The first entry whose text is part of the message applies, so longer texts come before shorter ones.
@@ -273,13 +275,13 @@ static SERVER_ERRORS: &[KnownServerError] = &[
         .with_token_renewal()
         .help("try again; users or roles have just changed"),
     server_error("invalid user ID or password", "unauthenticated").help("check the user and the password"),
-    server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key`, and no user"),
+    server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key` instead of a user"),
     server_error("user name not found", "unauthenticated").help(UNKNOWN_USER_HELP),
     // Returned by streams of servers before 3.6.
     server_error("auth: user not found", "unauthenticated").help(UNKNOWN_USER_HELP),
     server_error("permission denied", "permission_denied")
         .help(DENIED_HELP),
-    server_error("authentication is not enabled", "auth_not_enabled").help("remove the user from the call or the profile"),
+    server_error("authentication is not enabled", "auth_not_enabled").help("remove the user from the command or the profile"),
     // Leader and quorum. A proposal made before the leader was lost may still be applied.
     server_error("not leader", "not_leader").help("try again; the leader has changed"),
     server_error("no leader", "no_leader").with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
@@ -303,8 +305,8 @@ static SERVER_ERRORS: &[KnownServerError] = &[
     server_error("role name not found", "role_not_found").help("`role list` shows the roles"),
     server_error("root user does not", "root_missing").help("run `user add root`, then `user grant root root`"),
     server_error("invalid auth management", "root_protected")
-        .help("the user root keeps the role root while authentication is enabled; run `auth disable` first"),
-    server_error("requested lease not found", "lease_not_found").help("`lease list` shows the leases; it may have expired"),
+        .help("the root user must keep the root role while authentication is enabled; run `auth disable` first"),
+    server_error("requested lease not found", "lease_not_found").help("`lease list` shows the leases; the lease may have expired"),
     // Members.
     server_error("member not found", "member_not_found").help("`member list` shows the members and their IDs"),
     server_error("member ID already exist", "member_exists").help("`member list` shows the members and their IDs"),
@@ -335,7 +337,7 @@ static SERVER_ERRORS: &[KnownServerError] = &[
     server_error("wrong downgrade target version format", "bad_downgrade_target").help("write the version as 3.5 or 3.5.0"),
     server_error("cluster version not found", "no_cluster_version")
         .with_retry()
-        .help("try again a few seconds after the start, when the members have agreed on a cluster version"),
+        .help("try again a few seconds after startup, when the members have agreed on a cluster version"),
     server_error("corrupt cluster", "corrupt").help("`alarm list` shows the corrupt member; replace it with `member replace`"),
     server_error("too many operations in txn", "too_large").help("raise the members' --max-txn-ops"),
     server_error("request is too large", "too_large").help("send a smaller request; the server's --max-request-bytes is the limit"),
@@ -348,8 +350,8 @@ static SERVER_ERRORS: &[KnownServerError] = &[
     server_error("unknown service", "not_etcd").help("pass the members' client URLs; the default client port is 2379"),
     server_error("mapped from HTTP status code", "not_etcd")
         .help("pass the members' client URLs; the default client port is 2379"),
-    server_error("unknown method", "unsupported").help("this server's etcd version does not support the call yet"),
-    server_error("not capable", "unsupported").help("a member's etcd version does not support this yet"),
+    server_error("unknown method", "unsupported").help("the server's etcd version is too old for this request"),
+    server_error("not capable", "unsupported").help("a member's etcd version is too old for this request"),
     server_error("missing grpc-status trailer", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
     server_error("Unexpected EOF decoding stream", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
     server_error("failed to decode Protobuf", "protocol").help(INVALID_RESPONSE_HELP),
@@ -360,7 +362,7 @@ static PERMISSION_DENIED: KnownServerError = server_error("", "permission_denied
 static UNAUTHENTICATED: KnownServerError =
     server_error("", "unauthenticated").with_token_renewal().help("check the user and the password");
 static UNSUPPORTED: KnownServerError =
-    server_error("", "unsupported").help("this server's etcd version does not support the call");
+    server_error("", "unsupported").help("the server's etcd version does not support this request");
 static UNAVAILABLE: KnownServerError =
     server_error("", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
 static OTHER: KnownServerError = server_error("", "server").help(SEE_LOG_HELP);

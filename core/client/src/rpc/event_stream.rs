@@ -78,8 +78,8 @@ pub struct EventStream {
 impl Node {
     /// Watches all keys from a revision on. The watch fails if the member loses its leader.
     ///
-    /// It does not ask the server for fragments, because the server cuts them in quadratic time. Large responses are cut here instead,
-    /// while they arrive.
+    /// It does not ask the server for fragments, because the server splits in quadratic time. Large responses are split
+    /// here instead, while they arrive.
     ///
     /// # Errors
     /// The server did not confirm the watch in time, or refused it.
@@ -99,7 +99,7 @@ impl Node {
         };
         let ((stream, first), opened) = self.open_call("Watch", CallKind::Read, deadline, ask).await?;
         let cluster_id = ClusterId(self.check_header(first.header)?.cluster_id);
-        let incoming = ResponseStream::new(self, opened, "the next changes", Duration::from_secs(u32::MAX.into()));
+        let incoming = ResponseStream::new(self, opened, "the next watch events", Duration::from_secs(u32::MAX.into()));
         Ok(EventStream { incoming, stream, first: Some(first), cluster_id })
     }
 }
@@ -140,7 +140,7 @@ impl EventStream {
             return Ok(EventBatch::Compacted(Revision(answer.compact_revision)));
         }
         if answer.events.iter().any(|event| !matches!(event.kind, 0 | 1)) {
-            return Err(node.invalid_response("a change is neither a put nor a delete").into());
+            return Err(node.invalid_response("a watch event is neither a put nor a delete").into());
         }
         Ok(EventBatch::Events { events: answer.events, whole: !answer.fragment })
     }

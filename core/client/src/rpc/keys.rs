@@ -20,7 +20,7 @@ use crate::format::view::{KeyQuery, StoredKey};
 use crate::id::{LeaseId, Revision};
 
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
-const EMPTY_PAGE: &str = "it announces more keys but contains none";
+const EMPTY_PAGE: &str = "the page is empty, but indicates that more keys follow";
 
 /// Key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -321,7 +321,7 @@ pub async fn find_reader(cluster: &Arc<Cluster>, consistency: ReadConsistency) -
     cluster.read_any(deadline, serves).await
 }
 
-/// Returns the keys that begin with a text, each up to its next slash, for completion.
+/// Returns the keys that begin with a prefix, each up to its next slash, for completion.
 /// No page is requested after `last_page`. The flag is true if keys may be missing.
 pub async fn list_next_level(
     cluster: &Cluster,
@@ -339,7 +339,7 @@ pub async fn list_next_level(
         for KeyValue { mut key, .. } in page.items {
             let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
             key.truncate(slash.map_or(key.len(), |at| begun.len() + at + 1));
-            // The next page begins behind this level.
+            // The next page begins after this level.
             query.key = if slash.is_some() { prefix_end(&key) } else { [key.as_slice(), &[0]].concat() };
             found.push(key);
         }
@@ -414,7 +414,7 @@ impl KeyReader {
             RangeMode::Stream => None,
         };
         self.query.limit = match (self.remaining, most) {
-            // An answer can be interrupted after its last key. A limit of 0 would mean no limit to the server.
+            // A response can be interrupted after its last key. A limit of 0 would mean no limit to the server.
             (Some(left), _) if left <= 0 => return Ok(false),
             (Some(left), Some(most)) => left.min(most),
             (left, most) => left.or(most).unwrap_or(0),
@@ -460,7 +460,7 @@ fn next_page_size(page: i64, took: Duration, timeout: Duration) -> i64 {
     }
 }
 
-/// Approximate size of a key in an answer, without its own bytes and those of its value.
+/// Approximate size of a key in a response, without its own bytes and those of its value.
 const KEY_OVERHEAD: usize = 20;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The last member list behind a set of endpoints, in the state folder. It leads to the cluster while these endpoints are silent.
+//! Caches the last member list for a set of endpoints in the state directory, so that the cluster can still be reached
+//! while these endpoints are down.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -15,7 +16,7 @@ use crate::id::ClusterId;
 use crate::member::{ClusterMembership, Member};
 use crate::profile::Profile;
 
-const FORM: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct MemberCache {
@@ -24,7 +25,7 @@ struct MemberCache {
     members: Vec<Member>,
 }
 
-/// Returns the path of the note for the endpoints and the cluster ID of a profile.
+/// Returns the path of the cache file for the endpoints and the cluster ID of a profile.
 pub(super) fn build_path(state: &Path, profile: &Profile) -> PathBuf {
     let mut words: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
     words.sort();
@@ -32,49 +33,51 @@ pub(super) fn build_path(state: &Path, profile: &Profile) -> PathBuf {
     state.join("members").join(format!("{}.json", to_hex(digest(&SHA256, words.join(",").as_bytes()).as_ref())))
 }
 
-/// Reads a note. A damaged one counts as missing.
-pub(super) fn read_note(path: &Path) -> Option<ClusterMembership> {
+/// Reads a cache file. A corrupt one is treated as missing.
+pub(super) fn read_cache(path: &Path) -> Option<ClusterMembership> {
     let MemberCache { form, cluster_id, members } = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
-    (form == FORM).then_some(ClusterMembership { cluster_id, members, linearizable: false })
+    (form == FORMAT_VERSION).then_some(ClusterMembership { cluster_id, members, linearizable: false })
 }
 
-/// Brings a note up to date. No command fails over it: the state folder may be read-only.
-pub(super) fn update_note(path: &Path, profile: &Profile, list: &ClusterMembership) {
-    let updated = match read_note(path).filter(|noted| noted.cluster_id == list.cluster_id) {
-        Some(noted) if noted.members == list.members => return,
+/// Updates a cache file. Errors are only logged, because the state directory may be read-only.
+pub(super) fn update_cache(path: &Path, profile: &Profile, list: &ClusterMembership) {
+    let updated = match read_cache(path).filter(|cached| cached.cluster_id == list.cluster_id) {
+        Some(cached) if cached.members == list.members => return,
         None if is_forwarded(profile, &list.members) => fs::remove_file(path),
-        // A note outlasts the member at the endpoint, which leaves the list while it is replaced.
-        _ => write_note(path, list),
+        // Keep the cache even if the member at the endpoint is missing from the list, as it is during a replacement.
+        _ => write_cache(path, list),
     };
     if let Err(error) = updated {
-        tracing::debug!(%error, "the members are not noted");
+        tracing::debug!(%error, "cannot cache the member list");
     }
 }
 
-fn write_note(path: &Path, list: &ClusterMembership) -> io::Result<()> {
-    let note = MemberCache { form: FORM, cluster_id: list.cluster_id, members: list.members.clone() };
-    let text = serde_json::to_vec(&note)?;
+fn write_cache(path: &Path, list: &ClusterMembership) -> io::Result<()> {
+    let cache = MemberCache { form: FORMAT_VERSION, cluster_id: list.cluster_id, members: list.members.clone() };
+    let text = serde_json::to_vec(&cache)?;
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     let part = path.with_extension(format!("{}.part", random_suffix()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
     file.write_all(&text).and_then(|()| fs::rename(&part, path)).inspect_err(|_| drop(fs::remove_file(&part)))
 }
 
-/// Returns true if a profile has only ports of this machine, and no member runs there. Tomorrow they may stand for another cluster.
+/// Returns true if all endpoints are local ports on which no member runs. Such ports are forwarded, and may later lead
+/// to another cluster.
 fn is_forwarded(profile: &Profile, members: &[Member]) -> bool {
-    let is_tunnel = |at: &Endpoint| is_on_this_machine(at) && !members.iter().any(|member| is_local_port(member, at));
+    let is_tunnel = |at: &Endpoint| is_on_this_host(at) && !members.iter().any(|member| is_local_port(member, at));
     profile.cluster_id.is_none() && profile.endpoints.iter().all(is_tunnel)
 }
 
-/// Returns true if a member runs on this machine with the port of an endpoint. Under kubeadm it does not advertise 127.0.0.1.
+/// Returns true if a member runs on this host with the port of an endpoint. Under kubeadm it does not advertise
+/// 127.0.0.1.
 fn is_local_port(member: &Member, at: &Endpoint) -> bool {
     let urls: Vec<_> = member.client_urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()).collect();
     urls.iter().any(|url| url.port() == at.port() && url.socket_path() == at.socket_path())
-        && urls.iter().all(is_on_this_machine)
+        && urls.iter().all(is_on_this_host)
 }
 
-fn is_on_this_machine(endpoint: &Endpoint) -> bool {
-    // Only an address of this machine can be bound. Nothing is sent.
+fn is_on_this_host(endpoint: &Endpoint) -> bool {
+    // Only an address of this host can be bound. Nothing is sent.
     endpoint.is_loopback() || endpoint.host().parse::<IpAddr>().is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok())
 }
 

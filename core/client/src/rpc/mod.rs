@@ -45,7 +45,7 @@ use auth::SharedToken;
 use cluster_choice::ClusterIdentity;
 use dial::EndpointDialer;
 use error::RpcError;
-use member_cache::{build_path, read_note, update_note};
+use member_cache::{build_path, read_cache, update_cache};
 pub(crate) use tls::HttpsSetup;
 use tls::{TlsSetup, check_endpoint};
 
@@ -69,7 +69,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the last member list that any process has read through the endpoints of a profile.
 pub fn read_remembered_members(state: &Path, profile: &Profile) -> Option<ClusterMembership> {
-    read_note(&build_path(state, profile))
+    read_cache(&build_path(state, profile))
 }
 
 /// Client for one cluster.
@@ -90,7 +90,7 @@ struct ClusterContext {
     /// Members in the latest member list.
     members: Mutex<Vec<Member>>,
     /// File that keeps the member list for later processes.
-    note: Mutex<Option<PathBuf>>,
+    cache: Mutex<Option<PathBuf>>,
 }
 
 impl Cluster {
@@ -111,7 +111,7 @@ impl Cluster {
             token: Arc::new(SharedToken::new(profile.user.clone(), profile.token.as_ref())),
             nodes: Mutex::default(),
             members: Mutex::default(),
-            note: Mutex::default(),
+            cache: Mutex::default(),
             profile,
         };
         Ok(Cluster { context: Arc::new(context), timeout, is_for_keys: false })
@@ -122,7 +122,8 @@ impl Cluster {
         Cluster { context: Arc::clone(&self.context), timeout, ..*self }
     }
 
-    /// Returns a client with the same connections for work on keys, which goes on if the user may not see the members' status.
+    /// Returns a client with the same connections for work on keys, which continues if the user may not see the
+    /// members' status.
     pub fn for_keys(&self) -> Arc<Self> {
         Arc::new(Cluster { is_for_keys: true, ..self.with_timeout(self.timeout) })
     }
@@ -175,7 +176,8 @@ impl Cluster {
         self.context.node(endpoint)
     }
 
-    /// Returns a client for the pages of an endpoint, which need no user. So it may be one that no user is sent to.
+    /// Returns a client for the HTTP pages of an endpoint. They need no credentials, so an endpoint without TLS is
+    /// allowed.
     pub fn page_node(&self, endpoint: &Endpoint) -> Result<Arc<Node>> {
         self.node(endpoint).or_else(|_| Ok(Arc::new(Node::new(endpoint.clone(), &self.context)?)))
     }
@@ -196,21 +198,21 @@ impl Cluster {
         Ok(found)
     }
 
-    /// Notes all further member lists in a state folder.
+    /// Caches all further member lists in a state directory.
     pub fn remember_in(&self, state: &Path) {
         let path = build_path(state, self.profile());
-        *self.context.note.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+        *self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
     }
 
     /// Returns the last member list that any process has read through the endpoints in the profile.
     pub fn remembered_members(&self) -> Option<ClusterMembership> {
-        read_note(self.context.note.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
+        read_cache(self.context.cache.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
     }
 
     fn accept_members(&self, list: &ClusterMembership) {
         self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
-        if let Some(path) = &*self.context.note.lock().unwrap_or_else(PoisonError::into_inner) {
-            update_note(path, self.profile(), list);
+        if let Some(path) = &*self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) {
+            update_cache(path, self.profile(), list);
         }
     }
 
@@ -220,7 +222,7 @@ impl Cluster {
         advertised.filter(|endpoint| !self.seed_endpoints().contains(endpoint)).collect()
     }
 
-    /// Asks the endpoints in the profile for their members, briefly. Their answer overrules what is remembered.
+    /// Asks the endpoints in the profile for their members, briefly. Their response overrides the cached list.
     ///
     /// # Errors
     /// No endpoint has listed the members within half the time for connecting.
@@ -237,7 +239,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks the members of an earlier list. If one answers for the same cluster, calls use its members, and its endpoint is returned.
+    /// Asks the members of an earlier list. If one responds for the same cluster, calls use its members, and its
+    /// endpoint is returned.
     pub async fn reach_through(&self, cluster_id: ClusterId, members: &[Member]) -> Option<Endpoint> {
         let deadline = self.call_deadline();
         let ask = |node: Arc<Node>| async move {
@@ -420,7 +423,7 @@ const SPECIFIC_CODES: &[&str] = &[
     codes::TLS_TO_PLAIN_PORT,
     codes::NOT_ETCD,
 ];
-/// Least specific error codes, first to last. Any dead machine causes them.
+/// Least specific error codes, first to last. Any host that is down causes them.
 const UNSPECIFIC_CODES: &[&str] = &[
     codes::NO_LEADER,
     codes::TIMEOUT,
@@ -433,9 +436,9 @@ const UNSPECIFIC_CODES: &[&str] = &[
 
 /// Returns the rank of an error code; lower ranks are more specific.
 fn rank_error_code(code: &str) -> usize {
-    let place = |list: &[&str]| list.iter().position(|known| *known == code);
+    let position = |list: &[&str]| list.iter().position(|known| *known == code);
     let unnamed = SPECIFIC_CODES.len();
-    place(SPECIFIC_CODES).or_else(|| place(UNSPECIFIC_CODES).map(|place| unnamed + 1 + place)).unwrap_or(unnamed)
+    position(SPECIFIC_CODES).or_else(|| position(UNSPECIFIC_CODES).map(|position| unnamed + 1 + position)).unwrap_or(unnamed)
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Counts a call as open until the result is dropped.
-    pub(super) fn note_open_call(&self) -> Arc<Instant> {
+    pub(super) fn track_open_call(&self) -> Arc<Instant> {
         let (start, mut calls) =
             (Arc::new(Instant::now()), self.open_calls.lock().unwrap_or_else(PoisonError::into_inner));
         calls.retain(|call| call.strong_count() > 0);
@@ -208,7 +208,7 @@ impl Node {
     pub async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
         let answer = self.request_members(false, deadline).await?;
         let Some(header) = answer.header.filter(|_| answer.members.len() <= MAX_MEMBERS) else {
-            return Err(self.invalid_response("the member list is not that of a member").into());
+            return Err(self.invalid_response("the member list did not come from an etcd member").into());
         };
         let mut members: Vec<_> = answer.members.into_iter().map(read_member).collect();
         members.sort_by_key(|member| member.id);
@@ -251,7 +251,7 @@ impl Node {
         }
         let header = self.check_header(header)?;
         if members.is_empty() || members.len() > MAX_MEMBERS {
-            return Err(self.invalid_response(format!("{} members", members.len())));
+            return Err(self.invalid_response(format!("the member list has {} members", members.len())));
         }
         let mut members: Vec<Member> = members.into_iter().map(read_member).collect();
         members.sort_by_key(|member| member.id);
@@ -270,7 +270,7 @@ impl Node {
             self.check_header(answer.header)?;
         }
         if answer.alarms.len() > MAX_ALARMS {
-            return Err(self.invalid_response(format!("{} alarms", answer.alarms.len())).into());
+            return Err(self.invalid_response(format!("the alarm list has {} alarms", answer.alarms.len())).into());
         }
         let read = |alarm: etcd_client::proto::PbAlarmMember| {
             let kind = match alarm.alarm {
@@ -337,12 +337,12 @@ impl Node {
         Ok(answer.version)
     }
 
-    /// Returns the calls that change the cluster. Only the engine of changes may use them.
+    /// Returns the calls that change the cluster. Only the change engine may use them.
     pub fn cluster_writer(&self) -> ClusterWriter<'_> {
         ClusterWriter { node: self }
     }
 
-    /// Returns the calls for locks. Only the lock of changes may use them.
+    /// Returns the calls for locks. Only the change lock may use them.
     pub fn lease_lock(&self) -> LeaseLock<'_> {
         LeaseLock { node: self }
     }
@@ -433,7 +433,7 @@ impl Node {
         Ok(answer.leases.iter().map(|lease| LeaseId(lease.id.cast_unsigned())).collect())
     }
 
-    /// Returns a lease with its remaining TTL, or `None` if it has expired. The leader answers.
+    /// Returns a lease with its remaining TTL, or `None` if it has expired. The leader serves this request.
     pub async fn lease_status(&self, id: LeaseId, deadline: Instant) -> Result<Option<LiveLease>> {
         let answer = self.ask_lease(id, true, deadline).await?;
         let (granted, remaining, keys) = (answer.granted_ttl, answer.ttl, answer.keys.len() as u64);

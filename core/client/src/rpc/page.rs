@@ -20,7 +20,7 @@ const MAX_PAGE_SIZE: usize = 16 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpPage {
     pub text: String,
-    /// Time at which the server answered, by its own clock, in whole seconds since 1970; none if it sent none.
+    /// Time at which the server responded, by its own clock, in whole seconds since 1970, if it sent a date.
     pub server_time: Option<i64>,
 }
 

@@ -1,5 +1,5 @@
-//! Users who have some keys only: what their permissions cover, why a request was denied, and what replaces the calls that some
-//! releases keep for root.
+//! Users with access to only some keys: what their permissions cover, why a request was denied, and fallbacks for the
+//! calls that some releases restrict to root.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,7 +21,7 @@ use crate::member::{ClusterMembership, Member};
 use crate::profile::Profile;
 use crate::units::{printable_text, quote_argument};
 
-/// Returns none in place of a denial.
+/// Converts a `permission_denied` error into `None`.
 pub fn ignore_denial<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Err(error) if error.code() == codes::PERMISSION_DENIED => Ok(None),
@@ -71,8 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the member list of a member. The first of those releases keep it for root too. A client for keys then knows only the
-    /// member that answers, whose linearizable read proves a quorum.
+    /// Returns the member list of a member. The first of those releases restrict it to root too. A client for keys then
+    /// knows only the member that responds, whose linearizable read proves a quorum.
     pub(super) async fn ask_members(
         &self,
         node: Arc<Node>,
@@ -96,13 +96,14 @@ impl Cluster {
 }
 
 impl Node {
-    /// Reads what the header of any response tells. Every user may ask for a lease that does not exist.
+    /// Reads the status fields that the header of any response contains. Every user may ask for a lease that does not
+    /// exist.
     async fn read_bare_status(&self, deadline: Instant) -> Result<StatusResponse> {
         let header = self.check_header(self.ask_lease(LeaseId(0), false, deadline).await?.header)?;
         Ok(StatusResponse {
             cluster_id: ClusterId(header.cluster_id),
             member_id: MemberId(header.member_id),
-            // A leader has answered, but the header does not name it. No member has this ID.
+            // A leader has responded, but the header does not name it. No member has this ID.
             leader: Some(MemberId(0)),
             raft_term: self.to_signed("raft term", header.raft_term)?,
             revision: Revision(self.check_not_negative("revision", header.revision)?),
@@ -156,7 +157,7 @@ fn format_range(key: &[u8], end: &[u8]) -> (String, String) {
     match (key, end) {
         ([] | [0], [0]) => ("all keys".to_owned(), "--all".to_owned()),
         (_, []) => (first.clone(), first),
-        (_, [0]) => (format!("all keys from {first} on"), format!("--from {first}")),
+        (_, [0]) => (format!("all keys starting from {first}"), format!("--from {first}")),
         _ if prefix_end(key) == end => (format!("all keys with the prefix {first}"), format!("--prefix {first}")),
         _ => (format!("all keys from {first} up to {}", quote(end)), format!("{first} --range-end {}", quote(end))),
     }
@@ -187,7 +188,7 @@ impl KeysDenied {
         let (user, access, keys) = (quote_argument(&self.user), self.access, &self.keys.1);
         match self.roles.first().map(|role| quote_argument(role)) {
             Some(role) => format!(
-                "as root, run `role grant {role} --access {access} {keys}`; it applies to all users of that role"
+                "as root, run `role grant {role} --access {access} {keys}`; the permission applies to all users with that role"
             ),
             None => format!(
                 "as root, run `role add {user}`, `role grant {user} --access {access} {keys}` and `user grant {user} {user}`"

@@ -85,12 +85,12 @@ impl SnapshotProgress {
         *self = match *self {
             // The server computes a signed number, so a negative one arrives as a huge unsigned one.
             _ if i64::try_from(remaining).is_err() => {
-                return Err(format!("{} bytes of the snapshot remain", remaining.cast_signed()));
+                return Err(format!("the remaining size of the snapshot is {} bytes", remaining.cast_signed()));
             }
             SnapshotProgress::Data { remaining: 0 } if remaining == 0 && blob.len() == SHA256 => {
                 SnapshotProgress::Whole
             }
-            SnapshotProgress::Data { remaining: 0 } => return Err(format!("{length} bytes instead of the SHA-256")),
+            SnapshotProgress::Data { remaining: 0 } => return Err(format!("received {length} bytes instead of the SHA-256")),
             SnapshotProgress::Whole => return Err("the snapshot continues after its SHA-256".to_owned()),
             SnapshotProgress::Start | SnapshotProgress::Data { .. } if blob.is_empty() => {
                 return Err(format!(
@@ -98,7 +98,7 @@ impl SnapshotProgress {
                 ));
             }
             SnapshotProgress::Data { remaining: before } if remaining.checked_add(length) != Some(before) => {
-                return Err(format!("{remaining} bytes of the snapshot remain after {length} of {before}"));
+                return Err(format!("the remaining size went from {before} to {remaining} bytes after a chunk of {length}"));
             }
             SnapshotProgress::Start | SnapshotProgress::Data { .. } => SnapshotProgress::Data { remaining },
         };
@@ -140,15 +140,15 @@ mod tests {
     #[case(&[], "the snapshot is empty")]
     #[case(&[(10, 2)], "the snapshot ended while 2 bytes remained")]
     #[case(&[(10, 0)], "the snapshot ended without its SHA-256")]
-    #[case(&[(10, 0), (31, 0)], "31 bytes instead of the SHA-256")]
-    #[case(&[(10, 0), (32, 1)], "32 bytes instead of the SHA-256")]
+    #[case(&[(10, 0), (31, 0)], "received 31 bytes instead of the SHA-256")]
+    #[case(&[(10, 0), (32, 1)], "received 32 bytes instead of the SHA-256")]
     #[case(&[(10, 0), (32, 0), (32, 0)], "the snapshot continues after its SHA-256")]
     #[case(&[(0, 5)], "empty chunk with 5 bytes remaining; the server cannot read its database")]
     #[case(&[(5, 5), (0, 5)], "empty chunk with 5 bytes remaining; the server cannot read its database")]
-    #[case(&[(5, 5), (3, 5)], "5 bytes of the snapshot remain after 3 of 5")]
-    #[case(&[(5, 5), (3, 3)], "3 bytes of the snapshot remain after 3 of 5")]
-    #[case(&[(5, 5), (3, 7)], "7 bytes of the snapshot remain after 3 of 5")]
-    #[case(&[(5, 5), (8, u64::MAX - 2)], "-3 bytes of the snapshot remain")]
+    #[case(&[(5, 5), (3, 5)], "the remaining size went from 5 to 5 bytes after a chunk of 3")]
+    #[case(&[(5, 5), (3, 3)], "the remaining size went from 5 to 3 bytes after a chunk of 3")]
+    #[case(&[(5, 5), (3, 7)], "the remaining size went from 5 to 7 bytes after a chunk of 3")]
+    #[case(&[(5, 5), (8, u64::MAX - 2)], "the remaining size of the snapshot is -3 bytes")]
     fn only_complete_snapshots_pass(#[case] pieces: &[(usize, u64)], #[case] problem: &str) {
         assert_eq!(send(pieces), problem);
     }

@@ -147,7 +147,7 @@ pub(super) enum TlsSettingError {
     Pin,
     #[error("server_name {name:?} is neither a host name nor an IP address")]
     #[info(code = "invalid_config", argument = "server_name")]
-    #[help("use a name in the server's certificate")]
+    #[help("use one of the names in the server's certificate")]
     ServerName { name: String },
     #[error("endpoint {endpoint} does not use TLS, so {settings} would have no effect")]
     #[info(code = "plain_endpoint", argument = "endpoints", endpoint)]
@@ -156,8 +156,8 @@ pub(super) enum TlsSettingError {
     #[error("endpoint {endpoint} does not use TLS, so {secret} is not sent to it")]
     #[info(code = "plaintext_credentials", argument = "endpoints", endpoint)]
     #[help(
-        "use {}. If the cluster has no TLS, pass `--allow-plaintext-credentials`, or use local ports as endpoints that `ssh -L` \
-         forwards to the members",
+        "use {}. If the cluster has no TLS, pass `--allow-plaintext-credentials`, or forward local ports to the members with \
+         `ssh -L` and use those as endpoints",
         endpoint.with_tls(true)
     )]
     PlaintextCredentials { endpoint: Endpoint, secret: String },
@@ -280,7 +280,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
                 return Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure));
             }
             CertificatePolicy::RejectAll => {
-                TlsFailure::UnknownAuthority { issuer: issuer_name(leaf, intermediates), trusted: TrustSource::System }
+                TlsFailure::UnknownCa { issuer: issuer_name(leaf, intermediates), trusted: TrustSource::System }
             }
         };
         Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(failure)))))
@@ -332,9 +332,9 @@ fn explain_rejection(
     };
     let (issuer, trusted) = (issuer_name(leaf, intermediates), trusted.clone());
     match error {
-        CertificateError::UnknownIssuer => TlsFailure::UnknownAuthority { issuer, trusted },
+        CertificateError::UnknownIssuer => TlsFailure::UnknownCa { issuer, trusted },
         // A recreated CA often keeps its name.
-        CertificateError::BadSignature => TlsFailure::OtherAuthority { issuer, trusted },
+        CertificateError::BadSignature => TlsFailure::CaKeyMismatch { issuer, trusted },
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             TlsFailure::Name { wanted: name.to_str().into_owned(), names: certificate_names(leaf) }
         }
@@ -362,7 +362,7 @@ fn find_expired<'a>(mut chain: impl Iterator<Item = &'a CertificateDer<'a>>, now
 fn describe_error(error: &CertificateError) -> String {
     match error {
         CertificateError::Other(other) if other.0.to_string().contains("CaUsedAsEndEntity") => {
-            "it is a CA certificate, as --auto-tls generates".to_owned()
+            "the certificate is a CA certificate, such as those that --auto-tls generates".to_owned()
         }
         CertificateError::Other(other) => other.0.to_string(),
         other => other.to_string(),
@@ -408,23 +408,23 @@ pub(super) enum TlsFailure {
     #[info(code = "tls_unknown_authority")]
     #[help(if let TrustSource::System = trusted, "pass the cluster's CA certificate with `--cacert`")]
     #[help("pass the certificate of that CA with `--cacert`")]
-    UnknownAuthority { issuer: String, trusted: TrustSource },
-    #[error("the server's certificate names {issuer:?} as its issuer, but the CA of that name in {} has another key", trusted.name())]
+    UnknownCa { issuer: String, trusted: TrustSource },
+    #[error("the server's certificate names {issuer:?} as its issuer, but the CA of that name in {} has a different key", trusted.name())]
     #[info(code = "tls_unknown_authority")]
     #[help("the CA was recreated; pass its new certificate with `--cacert`")]
-    OtherAuthority { issuer: String, trusted: TrustSource },
+    CaKeyMismatch { issuer: String, trusted: TrustSource },
     #[error("the server's certificate expired on {on} (the local time is {now})")]
     #[info(code = "tls_expired")]
-    #[help("renew the server's certificate, or correct this machine's clock")]
+    #[help("renew the server's certificate, or correct this host's clock")]
     Expired { on: String, now: String },
     #[error("the server's certificate is not valid before {from} (the local time is {now})")]
     #[info(code = "tls_expired")]
-    #[help("correct the clock of this machine, or of the one that issued the certificate")]
+    #[help("correct the clock of this host, or of the host that issued the certificate")]
     NotYetValid { from: String, now: String },
     #[error("the server's certificate is not valid for {wanted}{}", describe_names(names))]
     #[info(code = "tls_name")]
-    #[help(if names.is_empty(), "create it again with a subjectAltName, or pass its SHA-256 as `--tls-pin`")]
-    #[help("use one of its names in the endpoint, or pass `--server-name`")]
+    #[help(if names.is_empty(), "reissue the certificate with a subjectAltName, or pass its SHA-256 as `--tls-pin`")]
+    #[help("use one of the certificate's names in the endpoint, or pass `--server-name`")]
     Name { wanted: String, names: Vec<String> },
     #[error("the server's certificate does not match tls_pin; its SHA-256 is {found}")]
     #[info(code = "tls_pin")]
@@ -432,17 +432,17 @@ pub(super) enum TlsFailure {
     Pin { found: String },
     #[error("the server's certificate is not accepted: {why}")]
     #[info(code = "tls_certificate")]
-    #[help("compare its SHA-256 with the certificate file on the server; if they match, pass `--tls-pin {found}`")]
+    #[help("compare the certificate's SHA-256 with that of the file on the server; if they match, pass `--tls-pin {found}`")]
     Certificate { why: String, found: String },
     #[error("the server requires a client certificate")]
     #[info(code = "tls_client_certificate_required")]
     #[help("pass `--cert` and `--key`")]
     ClientCertificateRequired,
     /// The server rejected the client certificate.
-    #[error("{}", describe_rejection(said.as_deref()))]
+    #[error("{}", describe_rejection(reason.as_deref()))]
     #[info(code = "tls_client_certificate_rejected")]
-    #[help("pass a `--cert` for client use, issued by the CA in the servers' --trusted-ca-file")]
-    ClientCertificateRejected { said: Option<String> },
+    #[help("pass a client certificate with `--cert` that was issued by the CA in the servers' --trusted-ca-file")]
+    ClientCertificateRejected { reason: Option<String> },
     #[error("the TLS handshake failed: {why}")]
     #[info(code = "tls")]
     Handshake { why: String },
@@ -461,7 +461,7 @@ impl TrustSource {
     fn name(&self) -> &str {
         match self {
             TrustSource::File(path) => path,
-            TrustSource::System => "this system's store",
+            TrustSource::System => "the system trust store",
         }
     }
 
@@ -479,7 +479,7 @@ fn describe_names(names: &[String]) -> String {
 
 fn describe_rejection(reason: Option<&str>) -> String {
     match reason {
-        Some(said) => format!("the server rejected the client certificate: {said}"),
+        Some(reason) => format!("the server rejected the client certificate: {reason}"),
         None => "the server closed the connection after it received the client certificate".to_owned(),
     }
 }
@@ -505,7 +505,7 @@ impl TlsFailure {
                 | AlertDescription::UnknownCA
                 | AlertDescription::AccessDenied
                 | AlertDescription::DecryptError => {
-                    TlsFailure::ClientCertificateRejected { said: Some(describe_alert(*alert)) }
+                    TlsFailure::ClientCertificateRejected { reason: Some(describe_alert(*alert)) }
                 }
                 _ => TlsFailure::Handshake { why: error.to_string() },
             },
@@ -516,10 +516,10 @@ impl TlsFailure {
 
 fn describe_alert(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::BadCertificate => "it is invalid or not for client use".to_owned(),
-        AlertDescription::CertificateExpired => "it has expired".to_owned(),
-        AlertDescription::CertificateRevoked => "it is revoked".to_owned(),
-        AlertDescription::UnknownCA => "the server does not know its CA".to_owned(),
+        AlertDescription::BadCertificate => "the certificate is invalid or not intended for client authentication".to_owned(),
+        AlertDescription::CertificateExpired => "the certificate has expired".to_owned(),
+        AlertDescription::CertificateRevoked => "the certificate has been revoked".to_owned(),
+        AlertDescription::UnknownCA => "the server does not trust the issuing CA".to_owned(),
         other => format!("{other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Watch: changes of keys from a revision on, in order.
+//! Watch: key events from a revision on, in order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ use crate::version::Version;
 use crate::wait;
 
 /// Versions from which a server responds to a progress request only after the watch has caught up. Older ones respond at once with
-/// the newest revision, while older changes are still to come (etcd issue 15220).
+/// the newest revision, while older events are still to come (etcd issue 15220).
 const WATCH_PROGRESS_SINCE: [Version; 2] = [Version::new(3, 4, 25), Version::new(3, 5, 8)];
-/// Time without a change after which a watch would end. Lost connections are found by the pings of HTTP/2.
+/// Time without an event after which a watch would end. Lost connections are found by the pings of HTTP/2.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// First key of the store, and end of an unlimited range.
 const ZERO_KEY: [u8; 1] = [0];
@@ -39,8 +39,9 @@ impl Node {
         listed.is_err_and(|error| error.code() == codes::GRPC_PROXY)
     }
 
-    /// Watches a server that may not report its progress, so that the end of the history shows. Every revision has a change of some key,
-    /// so `all` keys are watched. For a user who may not, the stream has only the keys from `key` to `end`, and finds its progress itself.
+    /// Watches a server that may not report its progress, in a way that still reveals the end of the history. Every
+    /// revision has an event for some key, so `all` keys are watched. If the user may not read them all, the stream has
+    /// only the keys from `key` to `end`, and determines its progress itself.
     pub async fn watch_without_progress(
         self: &Arc<Self>,
         all: WatchScope<'_>,
@@ -70,8 +71,8 @@ impl Node {
         idle: Duration,
     ) -> Result<KeyChangeStream> {
         let options = WatchOptions::new().with_start_revision(from.0);
-        // A server splits the changes of one revision in quadratic time: 100,000 deletions keep it busy for minutes. So only watches
-        // that get few changes of a revision, or large values, ask for parts.
+        // A server splits the events of one revision in quadratic time: 100,000 deletions keep it busy for minutes. So
+        // only watches that get few events per revision, or large values, ask for parts.
         let (key, options) = match of {
             WatchScope::Key(key) => (key, options.with_fragment()),
             WatchScope::All => (&ZERO_KEY[..], options.with_range(ZERO_KEY).with_fragment()),
@@ -84,8 +85,8 @@ impl Node {
         self.open_watch(ConnectOptions::new(), key, &options, from, (idle, idle)).await
     }
 
-    /// Watches keys from a revision on, however long no change comes. The watch fails if the member loses its leader: it would
-    /// otherwise stay silent while the other members go on.
+    /// Watches keys from a revision on, without an idle timeout. The watch fails if the member loses its leader,
+    /// because it would otherwise receive no events while the other members continue.
     ///
     /// # Errors
     /// The server did not confirm the watch within `timeout`, or refused it.
@@ -103,8 +104,8 @@ impl Node {
         Ok(KeyChangeStream { endless: true, ..stream })
     }
 
-    /// Opens a watch. The limits are for its confirmation and for each further response. A transaction can make millions of changes,
-    /// which arrive in one message, so messages are split while they arrive.
+    /// Opens a watch. The limits are for its confirmation and for each further response. A transaction can cause
+    /// millions of events, which arrive in one message, so messages are split while they arrive.
     async fn open_watch(
         self: &Arc<Self>,
         connect: ConnectOptions,
@@ -117,10 +118,10 @@ impl Node {
         let ask = || async {
             let mut watches = client.watch_client().max_decoding_message_size(MAX_RESPONSE);
             let mut stream = watches.watch(key, Some(options.clone())).await?;
-            require_answer(&mut stream).await.map(|first| (stream, first))
+            require_response(&mut stream).await.map(|first| (stream, first))
         };
         let ((stream, first), opened) = self.open_call("Watch", CallKind::Read, Instant::now() + timeout, ask).await?;
-        let incoming = ResponseStream::new(self, opened, "the next changes", idle);
+        let incoming = ResponseStream::new(self, opened, "the next watch events", idle);
         let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
         // The response that confirms the watch has no events.
         let first = Some(first).filter(|first| !first.created || first.canceled);
@@ -138,8 +139,8 @@ impl Node {
 }
 
 /// Reads a response of a watch that must not end without one.
-async fn require_answer(stream: &mut WatchStream) -> Result<PbWatchResponse, EtcdError> {
-    let answer = read_answer(stream, None).await?;
+async fn require_response(stream: &mut WatchStream) -> Result<PbWatchResponse, EtcdError> {
+    let answer = read_response(stream, None).await?;
     answer.ok_or_else(|| EtcdError::WatchError("the watch ended without a response".to_owned()))
 }
 
@@ -171,7 +172,7 @@ pub struct WatchQuery {
     pub key: Vec<u8>,
     /// End of the range, exclusive: empty for a single key, one zero byte for no end.
     pub end: Vec<u8>,
-    /// Return the key as it was before each change.
+    /// Return the key as it was before each event.
     pub previous: bool,
 }
 
@@ -181,22 +182,24 @@ pub struct KeyChange {
     pub key: Vec<u8>,
     /// New value; `None` if the key was deleted.
     pub put: Option<KeyValue>,
-    /// Key before the change, if it was requested and existed.
+    /// Key before the event, if it was requested and existed.
     pub previous: Option<KeyValue>,
 }
 
 #[derive(Debug)]
 pub enum WatchEvent {
-    /// Changes, in order. Those of one revision can arrive in several parts; `whole` says that the last revision is complete.
+    /// Events, in order. Those of one revision can arrive in several parts; `whole` says that the last revision is
+    /// complete.
     Changes { changes: Vec<KeyChange>, whole: bool },
-    /// All changes up to this revision have arrived.
+    /// All events up to this revision have arrived.
     Progress(Revision),
-    /// The store was compacted to this revision, so the next changes are lost. The watch has ended.
+    /// The store was compacted to this revision, so the next events are lost. The watch has ended.
     Compacted(Revision),
 }
 
-/// Finds out when a watch has caught up. A server sends old changes in rounds, for up to 512 watches at once, and begins each round by
-/// ending the watches of compacted revisions. Two such ends without a change between them enclose a round with nothing left to send.
+/// Finds out when a watch has caught up. A server sends old events in rounds, for up to 512 watches at once, and begins
+/// each round by ending the watches of compacted revisions. Two such ends without an event between them enclose a round
+/// with nothing left to send.
 #[derive(Default)]
 struct RoundMarker {
     key: Vec<u8>,
@@ -204,7 +207,7 @@ struct RoundMarker {
     is_open: bool,
     /// The header of the first marking watch. The server had this revision before all counted rounds.
     header: Option<PbResponseHeader>,
-    /// Rounds that began since the last change.
+    /// Rounds that began since the last event.
     quiet_rounds: u8,
     /// The server refuses marking watches. Only releases that report their progress do.
     is_refused: bool,
@@ -215,7 +218,7 @@ impl RoundMarker {
     const ALWAYS_COMPACTED: i64 = -2;
 
     /// Returns the next response of the watch itself, or one with its progress.
-    async fn read_answer(&mut self, stream: &mut WatchStream) -> Result<Option<PbWatchResponse>, EtcdError> {
+    async fn read_response(&mut self, stream: &mut WatchStream) -> Result<Option<PbWatchResponse>, EtcdError> {
         while !self.is_refused {
             if self.quiet_rounds >= 2 {
                 self.quiet_rounds = 0;
@@ -240,12 +243,12 @@ impl RoundMarker {
                 }
             }
         }
-        read_answer(stream, Some(wait::MAX_PAUSE)).await
+        read_response(stream, Some(wait::MAX_PAUSE)).await
     }
 }
 
 /// Waits for the next response, and meanwhile requests the progress in an interval.
-async fn read_answer(
+async fn read_response(
     stream: &mut WatchStream,
     ask_every: Option<Duration>,
 ) -> Result<Option<PbWatchResponse>, EtcdError> {
@@ -293,8 +296,8 @@ impl KeyChangeStream {
     pub async fn next(&mut self, ask_every: Option<Duration>) -> Result<WatchEvent> {
         let answer = match (self.first.take(), &mut self.marker) {
             (Some(first), _) => Some(first),
-            (None, Some(marker)) => self.incoming.next_message(marker.read_answer(&mut self.stream)).await?,
-            (None, None) => self.incoming.next_message(read_answer(&mut self.stream, ask_every)).await?,
+            (None, Some(marker)) => self.incoming.next_message(marker.read_response(&mut self.stream)).await?,
+            (None, None) => self.incoming.next_message(read_response(&mut self.stream, ask_every)).await?,
         };
         let node = &self.incoming.node;
         let answer = answer.ok_or_else(|| match self.endless {
@@ -318,9 +321,9 @@ impl KeyChangeStream {
         let mut changes = Vec::with_capacity(answer.events.len());
         for event in answer.events {
             let change =
-                to_key_change(event).ok_or_else(|| node.invalid_response("a change is neither a put nor a delete"))?;
+                to_key_change(event).ok_or_else(|| node.invalid_response("a watch event is neither a put nor a delete"))?;
             if change.revision.0 < self.from {
-                return Err(node.invalid_response("the changes are not in order").into());
+                return Err(node.invalid_response("the watch events are not in order").into());
             }
             self.from = change.revision.0;
             changes.push(change);
@@ -328,9 +331,9 @@ impl KeyChangeStream {
         Ok(WatchEvent::Changes { changes, whole: !answer.fragment })
     }
 
-    /// Creates an error for a missing change.
+    /// Creates an error for a missing event.
     pub fn missing_change(&self, revision: Revision) -> Error {
-        self.incoming.node.invalid_response(format!("the change of revision {revision} is missing")).into()
+        self.incoming.node.invalid_response(format!("the watch event for revision {revision} is missing")).into()
     }
 }
 
@@ -372,7 +375,7 @@ impl Node {
             let options = WatchOptions::new().with_start_revision(1);
             let mut watch = self.client.watch_client().watch(key, Some(options)).await?;
             loop {
-                let answer = require_answer(&mut watch).await?;
+                let answer = require_response(&mut watch).await?;
                 if answer.canceled {
                     return Ok(answer);
                 }

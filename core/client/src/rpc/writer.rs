@@ -263,7 +263,7 @@ impl ClusterWriter<'_> {
         let existing: Vec<bool> = existing.collect();
         // Otherwise the caller would try the same keys endlessly.
         if existing.len() != items.len() || !existing.contains(&true) {
-            return Err(self.node.invalid_response("it refuses to create keys, but none exists").into());
+            return Err(self.node.invalid_response("the transaction to create the keys failed, although none of them exists").into());
         }
         Ok(CreatedKeys::Existing(existing))
     }
@@ -420,7 +420,7 @@ impl LeaseLock<'_> {
     /// Grants a lease with an ID, or with any for 0.
     ///
     /// # Errors
-    /// The same, or the lease exists.
+    /// The server refused, its response was lost, or the lease exists.
     pub async fn grant_lease_with_id(&self, id: LeaseId, ttl: Duration, deadline: Instant) -> Result<LeaseId> {
         let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let options = || Some(LeaseGrantOptions::new().with_id(id.0.cast_signed()));

@@ -43,7 +43,7 @@ fn answer(message: &[u8]) -> Vec<u8> {
 }
 
 /// Sends one response to the first call of each connection.
-async fn serve_answer(answer: Vec<u8>) -> u16 {
+async fn serve_response(answer: Vec<u8>) -> u16 {
     start_server(move |mut stream| {
         let answer = answer.clone();
         async move {
@@ -57,7 +57,7 @@ async fn serve_answer(answer: Vec<u8>) -> u16 {
 }
 
 async fn response_error(answer: Vec<u8>) -> Error {
-    request_status("http", serve_answer(answer).await, TlsSettings::default()).await.unwrap_err()
+    request_status("http", serve_response(answer).await, TlsSettings::default()).await.unwrap_err()
 }
 
 /// Start of a valid response: a header with a cluster ID and a member ID.
@@ -66,7 +66,7 @@ const MINUS_ONE: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
 
 #[tokio::test]
 async fn valid_response_is_accepted() {
-    let port = serve_answer(answer(&[HEADER, b"\x12\x053.6.1"].concat())).await;
+    let port = serve_response(answer(&[HEADER, b"\x12\x053.6.1"].concat())).await;
     let status = request_status("http", port, TlsSettings::default()).await.unwrap();
     assert_eq!((status.cluster_id.0, status.member_id.0, status.version.as_str()), (1, 2, "3.6.1"));
 }
@@ -121,7 +121,7 @@ async fn invalid_status_details_header_is_ignored() {
 #[case(&b"\x12\x00".repeat(1001), "1001 members")]
 #[tokio::test]
 async fn invalid_member_lists_are_protocol_errors(#[case] members: &[u8], #[case] problem: &str) {
-    let port = serve_answer(answer(&[HEADER, members].concat())).await;
+    let port = serve_response(answer(&[HEADER, members].concat())).await;
     let cluster = Cluster::new(profile(&format!("http://127.0.0.1:{port}"), TlsSettings::default())).unwrap();
     let error = cluster.list_members(ReadConsistency::Serializable, Instant::now() + TIMEOUT).await.unwrap_err();
     assert_eq!(error.code(), "protocol");
@@ -131,7 +131,7 @@ async fn invalid_member_lists_are_protocol_errors(#[case] members: &[u8], #[case
 #[tokio::test]
 async fn unknown_alarm_kinds_are_kept() {
     // Reading them with etcd-client would be undefined behaviour.
-    let port = serve_answer(answer(&[HEADER, b"\x12\x04\x08\x07\x10\x63\x12\x04\x08\x08\x10\x01"].concat())).await;
+    let port = serve_response(answer(&[HEADER, b"\x12\x04\x08\x07\x10\x63\x12\x04\x08\x08\x10\x01"].concat())).await;
     let cluster = Cluster::new(profile(&format!("http://127.0.0.1:{port}"), TlsSettings::default())).unwrap();
     let alarms =
         cluster.node(&cluster.seed_endpoints()[0]).unwrap().list_alarms(Instant::now() + TIMEOUT).await.unwrap();
@@ -141,8 +141,8 @@ async fn unknown_alarm_kinds_are_kept() {
 
 #[tokio::test]
 async fn endpoint_of_another_cluster_is_refused() {
-    let one = serve_answer(answer(HEADER)).await;
-    let other = serve_answer(answer(b"\x0a\x02\x08\x09")).await;
+    let one = serve_response(answer(HEADER)).await;
+    let other = serve_response(answer(b"\x0a\x02\x08\x09")).await;
     let mut profile = profile(&format!("http://127.0.0.1:{one}"), TlsSettings::default());
     profile.endpoints.push(Endpoint::parse(&format!("127.0.0.1:{other}"), false).unwrap());
     let cluster = Cluster::new(profile).unwrap();
@@ -164,8 +164,8 @@ async fn shared_login_failure_names_the_endpoint_of_each_call(#[case] both_respo
     let refusal = [GRPC, ("grpc-status", "14"), ("grpc-message", "etcdserver: request timed out")];
     let refusal = frame(HEADERS, END_HEADERS | END_STREAM, &headers(OK, &refusal));
     let closed_port = async || TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-    let first = serve_answer(refusal.clone()).await;
-    let ports = [first, if both_respond { serve_answer(refusal).await } else { closed_port().await }];
+    let first = serve_response(refusal.clone()).await;
+    let ports = [first, if both_respond { serve_response(refusal).await } else { closed_port().await }];
     let mut profile = profile(&format!("http://127.0.0.1:{}", ports[0]), TlsSettings::default());
     profile.endpoints.push(Endpoint::parse(&format!("127.0.0.1:{}", ports[1]), false).unwrap());
     profile.user = Some(UserCredentials { name: "root".to_owned(), password: SecretText::new("pw".to_owned()) });

@@ -36,7 +36,7 @@ async fn closed_port_is_unreachable() {
 #[case("http", "HTTP/2")]
 #[case("https", "TLS")]
 #[tokio::test]
-async fn silent_server_is_a_handshake_timeout(#[case] scheme: &str, #[case] step: &str) {
+async fn unresponsive_server_is_a_handshake_timeout(#[case] scheme: &str, #[case] step: &str) {
     let port = start_server(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
     let error = refused(scheme, port, TlsSettings::default()).await;
     assert_eq!(unsent_code(&error), "handshake_timeout");
@@ -114,7 +114,7 @@ async fn port_that_closes_at_once_is_a_lost_connection() {
 
 #[tokio::test]
 async fn wrong_scheme_is_detected() {
-    let server = Authority::new("the authority").sign(&params("server", &["127.0.0.1"]));
+    let server = TestCa::new("the authority").sign(&params("server", &["127.0.0.1"]));
     let port = serve_tls(&server, None).await;
     let error = refused("http", port, TlsSettings::default()).await;
     assert_eq!(unsent_code(&error), "plain_to_tls_port");
@@ -135,7 +135,7 @@ async fn wrong_scheme_is_detected() {
 }
 
 /// Starts a server with a certificate, and returns the code and message for a client that trusts a CA.
-async fn certificate_error(authority: &Authority, server: &Certificate) -> (String, String) {
+async fn certificate_error(authority: &TestCa, server: &Certificate) -> (String, String) {
     let directory = TempDir::new().unwrap();
     let tls = TlsSettings { cacert: Some(write(&directory, "ca.crt", &authority.pem)), ..TlsSettings::default() };
     let port = serve_tls(server, None).await;
@@ -145,12 +145,12 @@ async fn certificate_error(authority: &Authority, server: &Certificate) -> (Stri
 
 #[tokio::test]
 async fn unknown_ca_is_named() {
-    let server = Authority::new("other").sign(&params("server", &["127.0.0.1"]));
-    let (code, unknown) = certificate_error(&Authority::new("the authority"), &server).await;
+    let server = TestCa::new("other").sign(&params("server", &["127.0.0.1"]));
+    let (code, unknown) = certificate_error(&TestCa::new("the authority"), &server).await;
     assert_eq!(code, "tls_unknown_authority");
     assert!(unknown.contains("CN=other") && unknown.contains("DIR/ca.crt"), "{unknown}");
     // A CA with the same name but another key has its own message.
-    let (code, same_name) = certificate_error(&Authority::new("other"), &server).await;
+    let (code, same_name) = certificate_error(&TestCa::new("other"), &server).await;
     assert_eq!(code, "tls_unknown_authority");
     assert!(same_name.contains("CN=other") && same_name.contains("DIR/ca.crt"), "{same_name}");
     let without_port = |text: &str| text.split_once(": ").map(|(_, message)| message.to_owned());
@@ -159,7 +159,7 @@ async fn unknown_ca_is_named() {
 
 #[tokio::test]
 async fn certificate_outside_its_validity_period_shows_the_date() {
-    let authority = Authority::new("the authority");
+    let authority = TestCa::new("the authority");
     let server = authority.sign(&expired(params("server", &["127.0.0.1"])));
     let (code, message) = certificate_error(&authority, &server).await;
     assert_eq!(code, "tls_expired");
@@ -172,7 +172,7 @@ async fn certificate_outside_its_validity_period_shows_the_date() {
 
 #[tokio::test]
 async fn certificate_for_other_names_lists_them() {
-    let authority = Authority::new("the authority");
+    let authority = TestCa::new("the authority");
     let named = authority.sign(&params("server", &["example.com", "10.0.0.1", "::1"]));
     let (code, message) = certificate_error(&authority, &named).await;
     assert_eq!(code, "tls_name");
@@ -190,7 +190,7 @@ async fn accepted(port: u16, tls: TlsSettings) {
 #[tokio::test]
 async fn server_is_accepted_by_ca_and_server_name() {
     let directory = TempDir::new().unwrap();
-    let authority = Authority::new("the authority");
+    let authority = TestCa::new("the authority");
     let ca = write(&directory, "ca.crt", &authority.pem);
     let server = authority.sign(&params("server", &["127.0.0.1"]));
     accepted(serve_tls(&server, None).await, TlsSettings { cacert: Some(ca.clone()), ..TlsSettings::default() }).await;
@@ -204,7 +204,7 @@ async fn server_is_accepted_by_ca_and_server_name() {
 async fn ca_certificate_as_server_certificate_needs_its_pin() {
     // etcd's --auto-tls generates such certificates. The CA certificate in the file has the same name and key, but is another one.
     let directory = TempDir::new().unwrap();
-    let own = Authority::with(params("self", &["127.0.0.1"]));
+    let own = TestCa::with(params("self", &["127.0.0.1"]));
     let mut listed = params("self", &[]);
     listed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let listed = listed.self_signed(own.issuer.key()).unwrap().pem();
@@ -234,7 +234,7 @@ async fn ca_certificate_as_server_certificate_needs_its_pin() {
 #[tokio::test]
 async fn server_certificate_in_cacert_file_is_accepted(#[case] params: CertificateParams, #[case] code: &str) {
     let directory = TempDir::new().unwrap();
-    let own = Authority::with(params);
+    let own = TestCa::with(params);
     let key = PrivateKeyDer::try_from(own.issuer.key().serialize_der()).unwrap();
     let port = serve_tls_with(own.der.clone(), key, None).await;
     // With a second, valid CA in the file, an expired one is not an error of the file.
@@ -243,7 +243,7 @@ async fn server_certificate_in_cacert_file_is_accepted(#[case] params: Certifica
         request_status("https", port, TlsSettings { cacert, ..TlsSettings::default() }).await.unwrap_err().code(),
         code
     );
-    let both = format!("{}{}", own.pem, Authority::new("other").pem);
+    let both = format!("{}{}", own.pem, TestCa::new("other").pem);
     let code = if code == "tls_file_expired" { "tls_expired" } else { code };
     let cacert = Some(write(&directory, "both.crt", both));
     assert_eq!(
@@ -255,7 +255,7 @@ async fn server_certificate_in_cacert_file_is_accepted(#[case] params: Certifica
 #[tokio::test]
 async fn server_requires_a_client_certificate() {
     let directory = TempDir::new().unwrap();
-    let authority = Authority::new("the authority");
+    let authority = TestCa::new("the authority");
     let server = authority.sign(&params("server", &["127.0.0.1"]));
     let port = serve_tls(&server, Some(&authority)).await;
     let tls = |client: Option<&Certificate>| TlsSettings {
@@ -266,7 +266,7 @@ async fn server_requires_a_client_certificate() {
     };
     let error = refused("https", port, tls(None)).await;
     assert_eq!(unsent_code(&error), "tls_client_certificate_required");
-    let foreign = Authority::new("foreign").sign(&params("client", &[]));
+    let foreign = TestCa::new("foreign").sign(&params("client", &[]));
     let error = refused("https", port, tls(Some(&foreign))).await;
     assert_eq!(unsent_code(&error), "tls_client_certificate_rejected");
     accepted(port, tls(Some(&authority.sign(&params("client", &[]))))).await;

@@ -34,13 +34,13 @@ fn failed_calls_have_codes_and_help() {
         RpcFailure::Unreachable { source: reset() },
         RpcFailure::ConnectTimeout { waiting_for: "the address of the host", timeout },
         RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", timeout },
-        RpcFailure::Timeout { waiting_for: "the answer to Status".to_owned(), timeout },
-        RpcFailure::Authentication { why: "no answer within 2s".to_owned() },
+        RpcFailure::Timeout { waiting_for: "the response to Status".to_owned(), timeout },
+        RpcFailure::Authentication { why: "timed out after 2s".to_owned() },
         RpcFailure::PlainToTlsPort { endpoint: endpoint_at(2379) },
         RpcFailure::TlsToPlainPort { endpoint: endpoint_at(2379) },
-        lost("before HTTP/2 began"),
+        lost("before the HTTP/2 handshake"),
         lost("during the TLS handshake"),
-        lost("before the answer"),
+        lost("before the response arrived"),
         RpcFailure::NotEtcd { answered: "HTTP/1.1".to_owned() },
         RpcFailure::InvalidResponse("no header".to_owned()),
         RpcFailure::ClusterMismatch {
@@ -113,10 +113,10 @@ fn tls_failures_have_codes_and_help() {
         names: names.iter().map(|name| (*name).to_owned()).collect(),
     };
     let refusals = [
-        TlsFailure::UnknownAuthority { issuer: issuer(), trusted: file() },
-        TlsFailure::UnknownAuthority { issuer: issuer(), trusted: TrustSource::System },
-        TlsFailure::OtherAuthority { issuer: issuer(), trusted: file() },
-        TlsFailure::OtherAuthority { issuer: issuer(), trusted: TrustSource::System },
+        TlsFailure::UnknownCa { issuer: issuer(), trusted: file() },
+        TlsFailure::UnknownCa { issuer: issuer(), trusted: TrustSource::System },
+        TlsFailure::CaKeyMismatch { issuer: issuer(), trusted: file() },
+        TlsFailure::CaKeyMismatch { issuer: issuer(), trusted: TrustSource::System },
         TlsFailure::Expired { on: early(), now: late() },
         TlsFailure::NotYetValid { from: late(), now: early() },
         name(&[]),
@@ -124,7 +124,7 @@ fn tls_failures_have_codes_and_help() {
         TlsFailure::Pin { found: "aa11".to_owned() },
         TlsFailure::Certificate { why: "it is for another use".to_owned(), found: "aa11".to_owned() },
         TlsFailure::ClientCertificateRequired,
-        TlsFailure::ClientCertificateRejected { said: None },
+        TlsFailure::ClientCertificateRejected { reason: None },
         TlsFailure::Handshake { why: "no common version".to_owned() },
     ];
     let errors = refusals.map(|refusal| at(2379, RpcFailure::Tls(refusal)));
@@ -162,7 +162,7 @@ fn alerts_about_the_client_certificate_are_rejections() {
     use rustls::AlertDescription::{AccessDenied, BadCertificate, CertificateExpired, CertificateRevoked, UnknownCA};
     let alerts = [BadCertificate, CertificateExpired, CertificateRevoked, UnknownCA, AccessDenied];
     let reason = |alert| match TlsFailure::from_rustls(&rustls::Error::AlertReceived(alert), true, true) {
-        TlsFailure::ClientCertificateRejected { said } => said,
+        TlsFailure::ClientCertificateRejected { reason } => reason,
         other => panic!("{other:?}"),
     };
     // Each alert has its own reason.

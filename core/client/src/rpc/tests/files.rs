@@ -14,7 +14,7 @@ struct FileError {
 /// Writes valid files, applies a change to them, and returns the error.
 fn file_error(change: impl FnOnce(&TempDir, &mut TlsSettings)) -> Option<FileError> {
     let directory = TempDir::new().unwrap();
-    let authority = Authority::new("the authority");
+    let authority = TestCa::new("the authority");
     let client = authority.sign(&params("client", &["client"]));
     let mut tls = TlsSettings {
         cacert: Some(write(&directory, "ca.crt", &authority.pem)),
@@ -56,7 +56,7 @@ fn invalid_cacert_is_an_error(#[case] text: &str, #[case] fact: &str) {
 
 #[test]
 fn invalid_certificate_in_a_bundle_is_numbered() {
-    let good = Authority::new("the authority").pem;
+    let good = TestCa::new("the authority").pem;
     let bad = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "bad", format!("{good}{bad}"))));
     check_error(error, "cacert", "tls_bad_file", &["DIR/bad", "number 2"]);
@@ -64,7 +64,7 @@ fn invalid_certificate_in_a_bundle_is_numbered() {
 
 #[test]
 fn cacert_in_der_is_detected() {
-    let der = Authority::new("the authority").der;
+    let der = TestCa::new("the authority").der;
     let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "ca.der", &der)));
     check_error(error, "cacert", "tls_bad_file", &["DIR/ca.der", "DER"]);
 }
@@ -91,8 +91,8 @@ fn oversized_cacert_is_an_error() {
 
 #[test]
 fn expired_ca_is_an_error_only_without_a_valid_one() {
-    let old = Authority::with(expired(params("old", &[]))).pem;
-    let new = Authority::new("new").pem;
+    let old = TestCa::with(expired(params("old", &[]))).pem;
+    let new = TestCa::new("new").pem;
     let both = format!("{old}{new}");
     let error = file_error(|directory, tls| tls.cacert = Some(write(directory, "old", &old)));
     check_error(error, "cacert", "tls_file_expired", &["DIR/old", "2021-01-01T00:00:00Z"]);
@@ -118,7 +118,7 @@ fn encrypted_key_is_an_error(#[case] text: &str) {
 
 #[test]
 fn key_file_without_a_key_is_an_error() {
-    let certificate = Authority::new("the authority").pem;
+    let certificate = TestCa::new("the authority").pem;
     let error = file_error(|directory, tls| tls.key = Some(write(directory, "bad.key", &certificate)));
     check_error(error, "key", "tls_bad_file", &["DIR/bad.key", "no private key"]);
 }
@@ -140,7 +140,7 @@ fn certificate_and_key_require_each_other() {
 fn client_certificate_outside_its_validity_period_shows_the_date() {
     let error = |params: CertificateParams| {
         file_error(|directory, tls| {
-            let client = Authority::new("the authority").sign(&params);
+            let client = TestCa::new("the authority").sign(&params);
             tls.cert = Some(write(directory, "client.crt", &client.pem));
             tls.key = Some(write(directory, "client.key", client.key.serialize_pem()));
         })
@@ -165,7 +165,7 @@ fn invalid_server_name_is_an_error() {
 #[test]
 fn plain_endpoint_ignores_files_but_refuses_a_pin() {
     let directory = TempDir::new().unwrap();
-    let cacert = Some(write(&directory, "ca.crt", Authority::new("the authority").pem));
+    let cacert = Some(write(&directory, "ca.crt", TestCa::new("the authority").pem));
     assert!(Cluster::new(profile("http://0.0.0.0:1", TlsSettings { cacert, ..TlsSettings::default() })).is_ok());
     let tls = TlsSettings { pin: Some("00".repeat(32)), server_name: Some("a".to_owned()), ..TlsSettings::default() };
     let error = Cluster::new(profile("http://127.0.0.1:1", tls)).err().unwrap();
@@ -180,7 +180,7 @@ fn plain_endpoint_ignores_files_but_refuses_a_pin() {
 #[case("https://0.0.0.0:1", None)]
 #[case("unix:///run/etcd.sock", None)]
 #[case("http://0.0.0.0:1", Some("plaintext_credentials"))]
-fn password_requires_tls_to_other_machines(#[case] endpoint: &str, #[case] code: Option<&str>) {
+fn password_requires_tls_to_remote_hosts(#[case] endpoint: &str, #[case] code: Option<&str>) {
     let password = crate::profile::SecretText::new("hunter2".to_owned());
     let user = Some(crate::profile::UserCredentials { name: "root".to_owned(), password });
     let profile = Profile { user, ..profile(endpoint, TlsSettings::default()) };

@@ -28,7 +28,7 @@ const CONNECT: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_millis(600);
 
 /// CA that signs certificates for the tests.
-struct Authority {
+struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
     der: CertificateDer<'static>,
@@ -41,9 +41,9 @@ struct Certificate {
     der: CertificateDer<'static>,
 }
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
-        Authority::with(params(name, &[]))
+        TestCa::with(params(name, &[]))
     }
 
     fn with(mut params: CertificateParams) -> Self {
@@ -51,7 +51,7 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
         let (pem, der) = (certificate.pem(), certificate.der().clone());
-        Authority { issuer: Issuer::new(params, key), pem, der }
+        TestCa { issuer: Issuer::new(params, key), pem, der }
     }
 
     fn sign(&self, params: &CertificateParams) -> Certificate {
@@ -126,7 +126,7 @@ async fn send_settings(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 /// Starts a TLS server that starts HTTP/2. With `clients`, it requires client certificates from that CA.
-async fn serve_tls(certificate: &Certificate, clients: Option<&Authority>) -> u16 {
+async fn serve_tls(certificate: &Certificate, clients: Option<&TestCa>) -> u16 {
     let key = PrivateKeyDer::try_from(certificate.key.serialize_der()).unwrap();
     serve_tls_with(certificate.der.clone(), key, clients).await
 }
@@ -134,7 +134,7 @@ async fn serve_tls(certificate: &Certificate, clients: Option<&Authority>) -> u1
 async fn serve_tls_with(
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
-    clients: Option<&Authority>,
+    clients: Option<&TestCa>,
 ) -> u16 {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
@@ -161,7 +161,7 @@ async fn serve_tls_with(
     .await
 }
 
-/// Replaces the temporary folder, which differs in every run.
+/// Replaces the temporary directory, which differs in every run.
 fn replace_dir(text: &str, directory: &TempDir) -> String {
     text.replace(&directory.path().display().to_string(), "DIR")
 }
