@@ -1,4 +1,4 @@
-//! Users, roles and authentication as a change sees them, and the refusals of changes that would lock somebody out.
+//! Users, roles and authentication as a change sees them, and the refusals of changes that would lock a client out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,13 +41,13 @@ pub struct AccessView {
     pub(crate) certificate: Option<String>,
     /// The storage prefixes of Kubernetes, if the change can take access away.
     pub(crate) kubernetes: BTreeSet<Vec<u8>>,
-    /// True if the caller could log in, if that was checked.
+    /// The result of checking the caller's password, if it was checked.
     #[serde(skip)]
     pub(crate) login: Option<LoginCheck>,
 }
 
 impl ClusterView {
-    /// Returns the users and roles, which a change of them has observed.
+    /// Returns the users and roles that were observed for the plan.
     pub(crate) fn require_access_view(&self) -> Result<&AccessView> {
         self.inputs.access.as_ref().ok_or_else(|| Error::internal("the users and roles were not observed"))
     }
@@ -64,12 +64,12 @@ impl AccessView {
         check_known("user", user, self.users.keys())
     }
 
-    /// Checks that a role exists. The role root always does, even if it is not stored.
+    /// Checks that a role exists. The root role always does, even if it is not stored.
     pub(crate) fn check_role(&self, role: &str) -> Result<()> {
         if role == ROOT { Ok(()) } else { check_known("role", role, self.roles.keys()) }
     }
 
-    /// Returns whether etcd would enable authentication: it is disabled, and the user root has the role root.
+    /// Returns whether etcd would enable authentication: it is disabled, and the root user has the root role.
     pub(crate) fn is_ready_for_auth(&self) -> bool {
         !self.auth_enabled && self.has_role(ROOT, ROOT)
     }
@@ -95,8 +95,8 @@ fn check_known<'n>(kind: &'static str, name: &str, mut known: impl Iterator<Item
     argument = if *kind == "user" { "name" } else { "role" }, sent = SendState::Never
 )]
 #[help(if let Some(near) = suggestion, "did you mean {near}?")]
-#[help(if *kind == "user", "`user list` shows all; `user add {}` adds it", quote_argument(name))]
-#[help("`role list` shows all; `role add {}` adds it", quote_argument(name))]
+#[help(if *kind == "user", "run `user list` to see all users, or `user add {}` to add this user", quote_argument(name))]
+#[help("run `role list` to see all roles, or `role add {}` to add this role", quote_argument(name))]
 struct UnknownName {
     pub(crate) kind: &'static str,
     pub(crate) name: String,
@@ -106,19 +106,19 @@ struct UnknownName {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the user {user:?} already exists")]
 #[info(code = "user_exists", argument = "name", sent = SendState::Never)]
-#[help("to change its password, run `user password {}`", quote_argument(user))]
+#[help("to change the user's password, run `user password {}`", quote_argument(user))]
 pub(crate) struct UserExists {
     pub(crate) user: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the user {user:?} was added without a password, and etcd would ignore a new one")]
+#[error("the user {user:?} was created without a password, so etcd would ignore a new password")]
 #[info(code = "user_without_password", argument = "name", sent = SendState::Never)]
 #[help(self.suggest_new_user())]
 pub(crate) struct UserWithoutPassword {
     pub(crate) user: String,
     pub(crate) roles: Vec<String>,
-    /// It is root or the caller, and cannot be deleted.
+    /// True if the user is root or the caller, and so cannot be deleted.
     pub(crate) is_needed: bool,
 }
 
@@ -129,7 +129,7 @@ impl UserWithoutPassword {
             self.roles.iter().map(|role| format!(", `user grant {user} {}`", quote_argument(role))).collect();
         Some(match self.is_needed {
             true => format!("add another user with a password: `user add {user}`{grants}"),
-            false => format!("delete it and add it again: `user delete {user}`, `user add {user}`{grants}"),
+            false => format!("delete the user and add it again: `user delete {user}`, `user add {user}`{grants}"),
         })
     }
 }
@@ -143,7 +143,7 @@ pub(crate) async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterV
     Ok(())
 }
 
-/// Like [`add_access_inputs`], for a change that can lock API servers of Kubernetes out.
+/// Like [`add_access_inputs`], for a change that can lock out Kubernetes API servers.
 pub(crate) async fn add_lockout_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
     view.inputs.access = Some(observe_lockout(ctx).await?);
     Ok(())
@@ -161,7 +161,7 @@ pub(crate) async fn observe_lockout(ctx: &CallContext<'_>) -> Result<AccessView>
     Ok(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access })
 }
 
-/// Reads all users and roles. With authentication, this needs the role root.
+/// Reads all users and roles. With authentication, this needs the root role.
 pub(crate) async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
     let deadline = cluster.call_deadline();
     let ask = |node: Arc<Node>| async move {
@@ -204,45 +204,46 @@ impl ChangePlan {
     }
 }
 
-/// Refuses to take the caller's own access away. The caller could then not take the change back.
+/// Refuses to take the caller's own access away. The caller could then not revert the change.
 fn refuse_own_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
     // etcd itself protects root.
     let by_certificate = before.certificate.as_deref().filter(|name| before.auth_enabled && *name != ROOT);
     let caller = before.caller.as_deref().or(by_certificate).filter(|caller| before.users.contains_key(*caller))?;
     let lost = match (after.users.contains_key(caller), before.has_role(caller, ROOT), after.has_role(caller, ROOT)) {
-        (false, ..) => format!("this connection uses the user {caller}, which would be deleted"),
-        (true, true, false) => format!("this connection uses the user {caller}, which would lose the role root"),
+        (false, ..) => format!("the change would delete the user {caller}, which this connection uses"),
+        (true, true, false) => format!("the change would revoke the root role from the user {caller}, which this connection uses"),
         _ => return None,
     };
-    Some(refusal(RefusalCode::OwnAccess, lost, "connect as another user with the role root, with `--user`"))
+    Some(refusal(RefusalCode::OwnAccess, lost, "use `--user` to connect as another user that has the root role"))
 }
 
-/// Refuses to take the role root from the user root. etcd needs both to enable authentication, and protects them only while it is enabled.
+/// Refuses to take the root role from the root user. etcd needs both to enable authentication, and protects them only
+/// while it is enabled.
 fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
     if !before.has_role(ROOT, ROOT) || after.has_role(ROOT, ROOT) {
         return None;
     }
     if before.auth_enabled {
-        let message = "etcd would reject it: the user root needs the role root while authentication is enabled";
-        let remedy = "to change them anyway, run `auth disable` first";
+        let message = "etcd would reject the request: the root user must have the root role while authentication is enabled";
+        let remedy = "to make the change anyway, run `auth disable` first";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
-    let message = "authentication could not be enabled any more: it needs the user root with the role root";
-    Some(refusal(RefusalCode::LastRoot, message, "keep them; without authentication, nobody has to log in as root"))
+    let message = "authentication could no longer be enabled, because etcd requires a root user with the root role";
+    Some(refusal(RefusalCode::LastRoot, message, "keep the root user and its role; they are not used while authentication is disabled"))
 }
 
-/// Refuses to enable authentication if nobody could log in as root afterwards.
+/// Refuses to enable authentication if no client could log in as root afterwards.
 pub(crate) fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
     if access.auth_enabled {
         return None;
     }
     if !access.users.contains_key(ROOT) {
-        let message = "etcd would reject it: there is no user root";
+        let message = "etcd would reject the request: the root user does not exist";
         let remedy = "run `user add root`, then `user grant root root`";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
     if !access.has_role(ROOT, ROOT) {
-        let message = "etcd would reject it: the user root does not have the role root";
+        let message = "etcd would reject the request: the root user does not have the root role";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, "run `user grant root root`"));
     }
     let caller = access.caller.as_deref().unwrap_or_default();
@@ -250,26 +251,28 @@ pub(crate) fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
     let (message, remedy) = match &access.login {
         Some(LoginCheck::Accepted) if access.has_role(caller, ROOT) => return None,
         Some(LoginCheck::Accepted) => {
-            (format!("the user {caller} of this connection does not have the role root"), "pass `--user root`".to_owned())
+            (format!("the current user, {caller}, does not have the root role"), "pass `--user root`".to_owned())
         }
         Some(LoginCheck::WrongPassword) => (
-            format!("the password of this connection is not the one of the user {caller}"),
-            format!("pass the right one, or set a new one with `user password {}`", quote_argument(caller)),
+            format!("the password given for the user {caller} is incorrect"),
+            format!("pass the correct password, or set a new one with `user password {}`", quote_argument(caller)),
         ),
         Some(LoginCheck::NoPassword) => (
             format!("the user {caller} has no password, so it can log in only with a certificate"),
-            "pass another user with the role root; a certificate is accepted only if every member runs with --client-cert-auth"
+            "connect as another user that has the root role; a certificate is accepted only if every member runs with \
+             --client-cert-auth"
                 .to_owned(),
         ),
         Some(LoginCheck::Unknown(reason)) => {
             (format!("the password of the user {caller} could not be checked: {reason}"), "try again".to_owned())
         }
         None if access.certificate.as_ref().is_some_and(|name| access.has_role(name, ROOT)) => (
-            format!("the certificate of this connection names the user {named}, who has the role root; whether the members accept it is unknown"),
+            format!("the client certificate identifies the user {named}, who has the root role, but the members are \
+                 not known to accept certificate authentication"),
             "check that every member runs with --client-cert-auth".to_owned(),
         ),
         None => (
-            "this connection has no user, so nobody is known to be able to log in as root".to_owned(),
+            "no user was given for this connection, so logging in as root could not be verified".to_owned(),
             "pass `--user root` with `--password-file`. If root logs in with a certificate, every member must run with \
              --client-cert-auth"
                 .to_owned(),
@@ -283,14 +286,15 @@ pub(crate) fn refuse_certificate(access: &AccessView) -> Option<StepRefusal> {
     let name =
         access.certificate.as_deref().filter(|name| access.is_ready_for_auth() && !access.has_role(name, ROOT))?;
     let message = format!(
-        "this connection would be locked out: its certificate names {}, who lacks the role root",
+        "this connection would be locked out: its client certificate identifies the user {}, who does not have the \
+         root role",
         escape_word(name)
     );
-    let remedy = format!("if it is to keep its access, run {}", list_root_grants(access, name));
+    let remedy = format!("to keep access with this certificate, run {}", list_root_grants(access, name));
     Some(refusal(RefusalCode::OwnAccess, message, remedy))
 }
 
-/// Returns the commands that give the role root to the name in a certificate.
+/// Returns the commands that give the root role to the name in a certificate.
 fn list_root_grants(access: &AccessView, name: &str) -> String {
     let user = quote_argument(name);
     let add =
@@ -325,7 +329,8 @@ impl AccessView {
     }
 }
 
-/// Refuses to enable authentication if API servers of Kubernetes could not log in. They have certificates, and no passwords.
+/// Refuses to enable authentication if Kubernetes API servers could not log in. They have certificates, and no
+/// passwords.
 pub(crate) fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView) -> Option<StepRefusal> {
     let has_tls = view.members.iter().flat_map(|m| &m.member.client_urls).any(|url| !url.starts_with("http://"));
     let has_user = |prefix| {
@@ -337,11 +342,14 @@ pub(crate) fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView)
     let (keys, commands) = (label_key(prefix), list_root_grants(access, user));
     let (message, remedy) = match has_tls {
         true => (
-            format!("API servers of Kubernetes use this etcd, and no user for them has {keys}/ and compact_rev_key: all would stop"),
-            format!("give access to the common name in their --etcd-certfile first; if that is {}, run {commands}", escape_word(user)),
+            format!("Kubernetes API servers use this cluster and would stop working, because they have no etcd user \
+                 with access to {keys}/ and compact_rev_key"),
+            format!("first grant access to the common name in the API servers' --etcd-certfile; if that name is {}, \
+                 run {commands}", escape_word(user)),
         ),
         false => (
-            format!("API servers of Kubernetes use {keys}/ in this etcd, and cannot log in without TLS: all would stop"),
+            format!("Kubernetes API servers use {keys}/ in this cluster and would stop working, because they cannot \
+                 log in without TLS"),
             "start the members with https client URLs and --client-cert-auth, and add a user for the name in the API servers' \
              certificate first".to_owned(),
         ),
@@ -349,7 +357,7 @@ pub(crate) fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView)
     Some(refusal(RefusalCode::KubernetesAccess, message, remedy))
 }
 
-/// Refuses to take access from a user that API servers of Kubernetes may log in as.
+/// Refuses to take access from a user that Kubernetes API servers may log in as.
 fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
     before.kubernetes.iter().filter(|_| before.auth_enabled).find_map(|prefix| {
         let has_objects = |user: &&str| matches!(before.rate_api_server_access(user, prefix), [true, _]);
@@ -359,14 +367,15 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
         }
         users.retain(|user| after.rate_api_server_access(user, prefix) < before.rate_api_server_access(user, prefix));
         let (names, keys) = (escape_word(&users.join(", ")), label_key(prefix));
-        let message = format!("API servers of Kubernetes may log in as {names}, who would lose access to {keys}/ or compact_rev_key");
-        let remedy = "check that no API server has this common name in its --etcd-certfile, or give the user that access by another role first";
+        let message = format!("Kubernetes API servers may log in as {names}, who would lose access to {keys}/ or compact_rev_key");
+        let remedy = "check that no API server has this user as the common name in its --etcd-certfile, or first \
+             grant the same access through another role";
         (!users.is_empty()).then(|| refusal(RefusalCode::KubernetesAccess, message, remedy))
     })
 }
 
 // While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This changes nothing,
-// unlike a trial with authentication enabled, which could end without anybody who may disable it again.
+// unlike a trial with authentication enabled, which could leave no user who may disable it again.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LoginCheck {
@@ -374,7 +383,7 @@ pub(crate) enum LoginCheck {
     WrongPassword,
     /// The user has no password.
     NoPassword,
-    /// It could not be checked.
+    /// The password could not be checked.
     Unknown(String),
 }
 
@@ -402,7 +411,8 @@ pub(crate) async fn lacks_password(ctx: &CallContext<'_>, view: &ClusterView, na
             return Ok(login == LoginCheck::NoPassword);
         }
     }
-    let message = "it was not checked whether the user was added without a password; etcd then ignores a new one";
+    let message = "could not check whether the user was created without a password; in that case, etcd ignores the \
+         new password";
     ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
     Ok(false)
 }

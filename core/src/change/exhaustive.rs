@@ -13,7 +13,8 @@ use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
 use crate::rpc::StatusResponse;
 
-/// The answers that the tests without servers need from each action. It is stated apart from the prediction and the guards, which it checks.
+/// What the tests without servers need from each action. It is independent of the prediction and the guards, which it
+/// checks.
 pub(crate) trait ActionSamples: Sized {
     /// Returns the instances that are worth trying in a cluster.
     fn list_samples(view: &ClusterView) -> Vec<Self>;
@@ -35,7 +36,7 @@ pub(crate) enum VoterEffect {
     TakesDown(MemberId),
 }
 
-/// Passes the questions on to the listed actions.
+/// Delegates [`ActionSamples`] to the listed actions.
 macro_rules! list_samples {
     ($($variant:ident($action:ident),)*) => {
         impl ActionSamples for ChangeAction {
@@ -143,8 +144,8 @@ pub(crate) fn build_view(members: Vec<MemberView>) -> ClusterView {
     }
 }
 
-/// Calls `judge` with every cluster of `voters` voters; the learner, if any, has the ID 9.
-fn every_cluster(voters: u32, mut judge: impl FnMut(&ClusterView, &[TestMemberState])) {
+/// Calls `check` with every cluster of `voters` voters; the learner, if any, has the ID 9.
+fn every_cluster(voters: u32, mut check: impl FnMut(&ClusterView, &[TestMemberState])) {
     for code in 0..4_usize.pow(voters) {
         let states: Vec<TestMemberState> = (0..voters).map(|at| STATES[code / 4_usize.pow(at) % 4]).collect();
         let leaders = states.iter().zip(1..).filter(|(s, _)| **s == TestMemberState::Healthy).map(|(_, id)| Some(id));
@@ -158,7 +159,7 @@ fn every_cluster(voters: u32, mut judge: impl FnMut(&ClusterView, &[TestMemberSt
                 let mut members: Vec<_> =
                     states.iter().zip(1..).map(|(state, id)| build_member(id, *state, false, leader, 0)).collect();
                 members.extend(learner.map(|(state, lag)| build_member(9, state, true, leader, lag)));
-                judge(&ClusterView { confirmed: leader.is_some(), ..build_view(members) }, &states);
+                check(&ClusterView { confirmed: leader.is_some(), ..build_view(members) }, &states);
             }
         }
     }
@@ -193,10 +194,10 @@ fn count_voters_after(states: &[TestMemberState], action: &ChangeAction, knows_l
 
 #[rstest]
 fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
-    let (mut judged, mut approved) = (0, 0);
+    let (mut checked, mut approved) = (0, 0);
     every_cluster(voters, |view, states| {
         for action in ChangeAction::list_samples(view) {
-            judged += 1;
+            checked += 1;
             // A start, and an action with nothing to do, are approved without a quorum too.
             if action.only_starts(view)
                 || !check_action(&action, view).is_empty()
@@ -216,7 +217,7 @@ fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
         }
     });
     // The test must cover approved and refused actions.
-    assert!(approved > 0 && approved < judged, "{approved} of {judged} approved");
+    assert!(approved > 0 && approved < checked, "{approved} of {checked} approved");
 }
 
 #[rstest]
@@ -289,5 +290,5 @@ fn stopped_member_can_be_removed_while_the_others_keep_quorum() {
     assert!(check_action(&ChangeAction::from(RemoveMember { id: MemberId(2) }), &view).is_empty());
     let refusals = check_action(&ChangeAction::from(RemoveMember { id: MemberId(3) }), &view);
     assert_eq!(refusals[0].code.word(), "quorum_at_risk");
-    assert_eq!(refusals[0].message, "removing it would leave 1 of 2 voters healthy; quorum needs 2");
+    assert_eq!(refusals[0].message, "removing the member would leave 1 of 2 voters healthy, but a quorum requires 2");
 }

@@ -36,25 +36,25 @@ crate::choice! {
         CorruptAlarm = "corrupt_alarm",
         /// The learner has not caught up.
         LearnerLagging = "learner_lagging",
-        /// The member is not fit to lead.
+        /// The target member cannot become the leader.
         BadTransferee = "bad_transferee",
         /// Two members would have the same peer URL.
         PeerUrlInUse = "peer_url_in_use",
         /// Two members would have the same name.
         NameInUse = "name_in_use",
-        /// The peer URL has another scheme than those of all other members.
+        /// The peer URL uses a different scheme than all other members.
         PeerSchemeDiffers = "peer_scheme_differs",
-        /// Only the member's own machine can reach the peer URL, but other members run elsewhere.
+        /// The peer URL is reachable only from the member's own host, but other members run on other hosts.
         PeerUrlLocal = "peer_url_local",
-        /// Nobody answers at the peer URL of a member that runs.
+        /// A member is running, but nothing is listening at its peer URL.
         PeerUrlUnreachable = "peer_url_unreachable",
-        /// The certificate of a peer port is not valid now.
+        /// A peer certificate has expired or is not valid yet.
         PeerCertExpired = "peer_cert_expired",
-        /// The certificate of a peer port is for another name.
+        /// A peer certificate was issued for a different name.
         CertNameMismatch = "cert_name_mismatch",
         /// The member runs with --force-new-cluster.
         ForceNewCluster = "force_new_cluster",
-        /// The change needs members that this machine does not reach.
+        /// The change needs members that are not reachable from this host.
         MemberNotReached = "member_not_reached",
         /// A bug in this etcd version turns the learner into a voter.
         UpdatePromotesLearner = "update_promotes_learner",
@@ -68,7 +68,7 @@ crate::choice! {
         NoSnapshot = "no_snapshot",
         /// The member to replace is healthy.
         MemberHealthy = "member_healthy",
-        /// A member would be taken down while another one does not serve.
+        /// A member would be taken down while another one is unhealthy.
         OthersUnhealthy = "others_unhealthy",
         /// A member would be taken down while another one has not caught up.
         OthersLagging = "others_lagging",
@@ -78,13 +78,13 @@ crate::choice! {
         KnownCorruption = "known_corruption",
         /// The data belongs to a member of this cluster, or to another cluster.
         DataInUse = "data_in_use",
-        /// The member has started before, but its data dir has no data.
+        /// The member has started before, but its data directory contains no etcd data.
         DataMissing = "data_missing",
-        /// Nothing says how the member is stopped and started. It cannot be overridden.
+        /// No host driver is configured to stop and start the member. This code cannot be overridden.
         NoHost = "no_host",
-        /// The member must serve for this action.
+        /// The action requires a member that serves requests.
         NotServing = "not_serving",
-        /// The member was to be restarted, but was not seen going down.
+        /// The member does not appear to have restarted.
         NotRestarted = "not_restarted",
         /// The process must be stopped first.
         ProcessRuns = "process_runs",
@@ -92,17 +92,17 @@ crate::choice! {
         ProcessUnknown = "process_unknown",
         /// A member's disk has no room for the new data.
         DiskFull = "disk_full",
-        /// A unit was edited, and systemd has not read it since.
+        /// A unit file was edited, and systemd has not reloaded it.
         UnitChanged = "unit_changed",
-        /// The member's machine does not answer. This code and the other ones of hosts cannot be overridden.
+        /// The member's host is unreachable. This code and the other host codes cannot be overridden.
         HostUnreachable = "host_unreachable",
-        /// A command fails on the member's machine.
+        /// A command fails on the member's host.
         HostFailed = "host_failed",
         /// The unit or manifest is missing or masked.
         HostNotFound = "host_not_found",
         /// etcd would ignore its start settings.
         HostStartConfiguration = "host_start_configuration",
-        /// The data dir is another one than in the profile, or cannot be renamed.
+        /// The data directory differs from the one in the profile, or cannot be renamed.
         HostDataDir = "host_data_dir",
         /// The kubelet would run a copy of the manifest.
         HostCopy = "host_copy",
@@ -110,25 +110,25 @@ crate::choice! {
         HostTriggered = "host_triggered",
         /// The database is too close to its quota.
         SpaceNotFree = "space_not_free",
-        /// The key is an object of Kubernetes.
+        /// The key holds a Kubernetes object.
         KubernetesKey = "kubernetes_key",
-        /// API servers of Kubernetes would lose their access.
+        /// Kubernetes API servers would lose their access.
         KubernetesAccess = "kubernetes_access",
-        /// More keys would be deleted than were announced.
+        /// More keys would be deleted than expected.
         UnexpectedCount = "unexpected_count",
-        /// A running program needs the lease.
+        /// A running client needs the lease.
         LeaseInUse = "lease_in_use",
-        /// The user of this connection would be deleted, or lose the role root.
+        /// The user of this connection would be deleted, or lose the root role.
         OwnAccess = "own_access",
-        /// The user root would be deleted, or lose the role root, and authentication could not be enabled any more.
+        /// The root user would be deleted or lose the root role, so authentication could no longer be enabled.
         LastRoot = "last_root",
-        /// Nobody is known to be able to log in as root after authentication is enabled.
+        /// Logging in as root could not be verified before enabling authentication.
         LoginUnverified = "login_unverified",
         /// A peer URL of a restored cluster is in use.
         MemberAnswers = "member_answers",
         /// The cluster that a restore replaces still serves clients.
         ClusterServes = "cluster_serves",
-        /// The hosts have data of another cluster than the snapshot.
+        /// The hosts have data of a different cluster than the snapshot.
         OtherCluster = "other_cluster",
         /// Members that do not respond have newer data on disk than the snapshot.
         NewerData = "newer_data",
@@ -136,13 +136,13 @@ crate::choice! {
 }
 
 impl RefusalCode {
-    /// Returns whether too few voters answer, so that other refusals would only follow from this one.
+    /// Returns whether too few voters respond, so that other refusals would only follow from this one.
     fn hides_others(self) -> bool {
         matches!(self, RefusalCode::NoQuorum | RefusalCode::MemberNotReached)
     }
 
-    /// Returns whether a refusal with this code can pass within seconds after a step, while connections settle, a leader is elected or a
-    /// member returns.
+    /// Returns whether a refusal with this code can clear within seconds after a step, while connections settle, a
+    /// leader is elected or a member returns.
     pub(crate) fn is_temporary(self) -> bool {
         matches!(
             self,
@@ -180,18 +180,18 @@ impl From<StepRefusal> for RefusalRow {
 crate::record! {
     /// A refusal in a result.
     pub struct RefusalRow {
-        /// The code, for `--allow`.
+        /// The refusal code, which `--allow` accepts.
         code: RefusalCode,
-        /// The reason, with numbers.
+        /// The reason for the refusal.
         #[serde(serialize_with = "crate::value::serialize_message")]
         message: String,
-        /// The advice for the user.
+        /// How to resolve the refusal.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
-        /// True if a change that meets this between two steps first waits for it to pass.
+        /// True if the refusal is temporary: when it occurs between two steps, the change waits for it to clear.
         #[role(Detail)]
         waits: bool,
-        /// True if the later steps were not checked, because this stands in the way of all of them.
+        /// True if the later steps were not checked, because this refusal blocks all of them.
         #[role(Detail)]
         ends_checks: bool,
     }
@@ -289,7 +289,7 @@ fn remove_duplicates<T>(all: impl IntoIterator<Item = T>, same: impl Fn(&T, &T) 
 /// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is allowed.
 fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
     refusals.retain(|refusal| !allow.contains(&refusal.code));
-    // Whoever goes on without a quorum also accepts one that is out of reach.
+    // Allowing a missing quorum also allows one that is unreachable from this host.
     refusals.retain(|refusal| !(refusal.code.hides_others() && allow.contains(&RefusalCode::NoQuorum)));
     if refusals.iter().any(|refusal| refusal.code.hides_others()) {
         refusals
@@ -323,7 +323,7 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
         && let Some(id) = action.target_member().filter(|id| view.get(*id).is_none())
     {
         let message = format!("{id} is no longer a member");
-        refusals.push(refusal(RefusalCode::StalePlan, message, "run it again to plan for the current members"));
+        refusals.push(refusal(RefusalCode::StalePlan, message, "run the command again to create a plan for the current members"));
         return refusals;
     }
     action.refuse(view, &mut refusals);
@@ -351,31 +351,31 @@ fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refusals: &mut V
     let (healthy, voters, quorum) = (next.healthy_voters(), next.voters().count(), next.quorum_size());
     // An action that does not affect the voters cannot cost the quorum.
     if healthy < quorum && next != *view {
-        let message = format!("{doing} would leave {healthy} of {voters} voters healthy; quorum needs {quorum}");
+        let message = format!("{doing} would leave {healthy} of {voters} voters healthy, but a quorum requires {quorum}");
         let remedy = remedy.map_or_else(|| suggest_tolerance(view, action.target_member()), str::to_owned);
         refusals.push(refusal(RefusalCode::QuorumAtRisk, message, remedy));
     }
 }
 
-/// Builds the refusal for members that may be well, but do not answer this machine.
+/// Builds the refusal for members that may be healthy, but are unreachable from this host.
 pub(crate) fn refuse_not_reached(view: &ClusterView) -> StepRefusal {
     let names = view.join_names(|m| m.evidence != PeerEvidence::None);
-    let message = format!("the cluster has a quorum, but this machine does not reach {names}");
+    let message = format!("the cluster has a quorum, but this host cannot reach {names}");
     refusal(RefusalCode::MemberNotReached, message, REACH_ALL)
 }
 
-/// Builds the refusal for the predicted answer of a server.
+/// Builds the refusal for the predicted response of a server.
 pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: &str) -> StepRefusal {
     let remedy = match answer {
         text if text.contains("unhealthy cluster") => suggest_healthy_voters(view, action.target_member()),
-        text if text.contains("not supported for learner") => "promote it first, or omit it".to_owned(),
+        text if text.contains("not supported for learner") => "promote the learner first, or omit it".to_owned(),
         text if text.contains("too many learner") => format!(
             "{}; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`",
             suggest_fewer_learners(view)
         ),
         _ => "check `health` and `member list`".to_owned(),
     };
-    refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject it: {answer}"), remedy)
+    refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject the request: {answer}"), remedy)
 }
 
 /// Builds the refusal for a missing quorum. Healthy members may still have failed to confirm the member list in time.
@@ -384,9 +384,9 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
     if healthy >= quorum {
         let message =
             format!("{healthy} of {voters} voters are healthy, but no quorum confirmed the member list in time");
-        return refusal(RefusalCode::NoQuorum, message, "run it again; if it is refused again, check `quorum`");
+        return refusal(RefusalCode::NoQuorum, message, "run the command again; if it is still refused, check `quorum`");
     }
-    let message = format!("{healthy} of {voters} voters are healthy; a change needs a quorum of {quorum}");
+    let message = format!("{healthy} of {voters} voters are healthy; a change requires a quorum of {quorum}");
     let connected = view.voters().filter(|m| m.known_status().is_some()).count();
     if let Some(new) = view.voters().find(|m| !m.member.has_started()).filter(|_| connected + 1 >= quorum) {
         let (id, urls) = (new.member.id, new.member.peer_urls.join(","));
@@ -399,7 +399,7 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
         view.voters().filter(|m| m.member.has_started()).partition(|m| m.known_status().is_some());
     let newest = up.into_iter().max_by_key(|m| m.known_status().map(|status| status.raft_applied_index));
     let Some(newest) = newest.filter(|_| !down.is_empty()).map(|m| m.member.display_name()) else {
-        return refusal(RefusalCode::NoQuorum, message, "make voters healthy first; `health` shows the cause");
+        return refusal(RefusalCode::NoQuorum, message, "make the voters healthy first; `health` shows the cause");
     };
     // A process that runs would be stopped, which needs the user's consent.
     let runs = |m: &&&MemberView| {
@@ -411,55 +411,57 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
     let (first, consent) = if stopped.is_empty() { (running, " --allow no_quorum") } else { (stopped, "") };
     let members = first.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
     let restart = format!(
-        "`rolling-restart --members {members}{consent}` starts them with their existing data, by the profile's hosts or by your own command"
+        "`rolling-restart --members {members}{consent}` starts the voters with their existing data, using the \
+         profile's hosts or a command that you supply"
     );
-    let restart = if first.is_empty() { "bring back their data dirs".to_owned() } else { restart };
+    let restart = if first.is_empty() { "restore the voters' data directories".to_owned() } else { restart };
     let down = down.into_iter().map(|m| m.member.display_name()).collect::<Vec<_>>();
     let remedy = if healthy > 0 {
         // A linearizable read needs a quorum, so a healthy voter proves that the cluster is not lost.
         format!(
-            "if {} can be reached through other endpoints, pass these with `--endpoints`; otherwise {restart}",
+            "if {} can be reached through other endpoints, pass those with `--endpoints`; otherwise {restart}",
             down.join(", ")
         )
     } else {
         format!(
-            "restart voters first: {restart}; if they are lost, save the remaining data with `snapshot save FILE --member {newest}`, \
-             and recreate the cluster with `snapshot restore plan FILE --hosts`"
+            "restart the voters first: {restart}; if the voters are permanently lost, save the remaining data with \
+             `snapshot save FILE --member {newest}`, and recreate the cluster with \
+             `snapshot restore plan FILE --hosts`"
         )
     };
     refusal(RefusalCode::NoQuorum, message, remedy)
 }
 
-/// Suggests how the cluster comes to bear the loss of a voter.
+/// Suggests how to make the cluster tolerate the loss of a voter.
 fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
     if view.healthy_voters() < view.voters().count() {
         return suggest_healthy_voters(view, except);
     }
-    "the cluster tolerates no failure; add a voter first, with `member add` and `member promote`".to_owned()
+    "the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`".to_owned()
 }
 
 /// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
 /// error has it once.
 fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
-    let sick: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
-    // A restart does not help against a certificate or a network.
-    let stopped = sick.iter().filter(|m| view.assess_member(m) == MemberVerdict::Down);
+    let unhealthy: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
+    // A restart does not fix a certificate or network problem.
+    let stopped = unhealthy.iter().filter(|m| view.assess_member(m) == MemberVerdict::Down);
     let (empty, stopped): (Vec<&MemberView>, Vec<_>) =
         stopped.partition(|m| view.host_data(&m.member.name) == Some(&DataOwner::None));
     let names = stopped.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
     if !names.is_empty() {
         format!(
             "make the other voters healthy first: `health` shows the cause, `rolling-restart --members {names}` restarts them, and \
-             `member remove` removes lost ones"
+             `member remove` removes voters that are permanently lost"
         )
     } else if let Some(empty) = empty.first() {
-        format!("replace the voter without data first, with `member replace {}`", empty.member.command_name())
-    } else if sick.iter().any(|m| view.is_not_reached(m)) {
+        format!("first replace the voter that has lost its data, with `member replace {}`", empty.member.command_name())
+    } else if unhealthy.iter().any(|m| view.is_not_reached(m)) {
         REACH_ALL.to_owned()
-    } else if sick.iter().any(|m| m.member.has_started()) {
+    } else if unhealthy.iter().any(|m| m.member.has_started()) {
         "make the other voters healthy first; `doctor` shows the cause".to_owned()
     } else {
-        "start the other voters first, or remove them with `member remove`; `health` shows them".to_owned()
+        "start the other voters first, or remove them with `member remove`; `health` lists them".to_owned()
     }
 }
 
@@ -468,18 +470,19 @@ fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> Strin
 /// Checks that the other members can serve while this one is down.
 pub(super) fn check_others_available(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
     check_no_corrupt_alarm(view, refusals);
-    // A member that does not serve itself can be restarted while others do not either.
-    let sick = view.join_names(|m| m.member.id != id && !m.member.is_learner && !m.is_serving());
-    if !sick.is_empty() && view.get(id).is_none_or(MemberView::is_serving) {
-        let message = format!("another voter does not serve: {sick}");
+    // An unhealthy member can be restarted even if others are unhealthy too.
+    let unhealthy = view.join_names(|m| m.member.id != id && !m.member.is_learner && !m.is_serving());
+    if !unhealthy.is_empty() && view.get(id).is_none_or(MemberView::is_serving) {
+        let message = format!("another voter is unhealthy: {unhealthy}");
         refusals.push(refusal(RefusalCode::OthersUnhealthy, message, suggest_healthy_voters(view, Some(id))));
     }
     let mut lags = view.members.iter().filter(|m| m.member.id != id).filter_map(|m| Some((m, view.member_lag(m)?)));
     if let Some((behind, lag)) = lags.find(|(_, lag)| *lag > MAX_OTHERS_LAG) {
         let label = behind.member.display_name();
         let message =
-            format!("{label} is {lag} log entries behind; at most {MAX_OTHERS_LAG} are safe while a member is down");
-        let remedy = "wait until it has caught up; `status` shows its lag";
+            format!("{label} is {lag} log entries behind; at most {MAX_OTHERS_LAG} are allowed before another member \
+                 is taken down");
+        let remedy = "wait until the member has caught up; `status` shows its lag";
         refusals.push(refusal(RefusalCode::OthersLagging, message, remedy));
     }
 }
@@ -492,7 +495,7 @@ fn check_no_corrupt_alarm(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let message = format!("{label} has a CORRUPT alarm, so members have different data");
     let remedy = match known {
         Some(member) => format!("check `hash`, then run `member replace {}` first", member.member.command_name()),
-        None => "`hash` shows which member differs; replace it first".to_owned(),
+        None => "`hash` shows which member differs; replace that member first".to_owned(),
     };
     refusals.push(refusal(RefusalCode::CorruptAlarm, message, remedy));
 }
@@ -503,7 +506,7 @@ pub(super) fn check_version_skew(view: &ClusterView, refusals: &mut Vec<StepRefu
         && (oldest.0 != newest.0 || newest.1 - oldest.1 > 1)
     {
         let message = format!("members run etcd {}.{} and {}.{}", oldest.0, oldest.1, newest.0, newest.1);
-        let remedy = "etcd supports two adjacent minor versions in a cluster; upgrade the oldest member first";
+        let remedy = "etcd supports only two adjacent minor versions in a cluster; upgrade the oldest member first";
         refusals.push(refusal(RefusalCode::VersionSkew, message, remedy));
     }
 }
@@ -513,7 +516,7 @@ pub(super) fn check_no_version_change(view: &ClusterView, refusals: &mut Vec<Ste
     check_version_skew(view, refusals);
     if let Some(version) = view.downgrade_target() {
         let message = format!("a downgrade to {} is in progress", escape_word(version));
-        refusals.push(refusal(RefusalCode::VersionSkew, message, "finish it, or cancel it with `downgrade cancel`"));
+        refusals.push(refusal(RefusalCode::VersionSkew, message, "finish the downgrade, or cancel it with `downgrade cancel`"));
     }
 }
 
@@ -522,13 +525,13 @@ pub(super) fn check_quorum_not_corrupt(view: &ClusterView, id: MemberId, refusal
     let corrupt = view.voters().find(|m| m.member.id != id && view.has_alarm(m.member.id, AlarmKind::Corrupt));
     if let Some(corrupt) = corrupt {
         let label = view.member_label(corrupt.member.id);
-        let message = format!("{label} has a CORRUPT alarm, and the quorum would depend on it");
+        let message = format!("{label} has a CORRUPT alarm, and the quorum would depend on that member");
         refusals.push(refusal(RefusalCode::CorruptAlarm, message, format!("replace {label} first")));
     }
 }
 
 #[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
-#[error("{operation} is refused: {}", self.reasons())]
+#[error("{operation} was refused: {}", self.reasons())]
 #[info(
     code = refusals.first().map_or("refused", |refusal| refusal.code.word()),
     report = crate::value::to_value(refusals).ok()
@@ -543,7 +546,7 @@ impl PlanRefused {
     /// Refuses a plan that was made for another membership.
     pub(crate) fn stale_plan(operation: &'static str) -> Self {
         let message = "the membership changed since the plan was made";
-        let remedy = "run it again to plan for the current members";
+        let remedy = "run the command again to create a plan for the current members";
         PlanRefused { operation, refusals: vec![refusal(RefusalCode::StalePlan, message, remedy)] }
     }
 

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use crate::change::guard::refusal;
 use crate::change::observe::{ObserveDepth, observe_cluster};
-use crate::change::view::{ClusterView, DataComparison, MemberAnswer, MemberFailure, MemberView};
+use crate::change::view::{ClusterView, DataComparison, MemberResponse, MemberFailure, MemberView};
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Error, Result};
 use crate::id::{MemberId, Revision};
@@ -36,7 +36,7 @@ choice! {
 record! {
     /// The hash of a member or file.
     pub struct HashRow {
-        /// Member name, which is null until the first start, or file name.
+        /// Member name or file name; null for a member that has never started.
         name: Option<String>,
         /// Hash of the key-value store, as in `etcdctl endpoint hashkv`.
         hash: Option<u32>,
@@ -62,7 +62,7 @@ record! {
         verdict: DataConsistency,
         /// Hashed revision.
         revision: Option<Revision>,
-        /// Members whose data differ from the majority; empty if no majority has the same data.
+        /// Members whose data differs from the majority; empty if no majority has the same data.
         minority: Vec<String>,
         /// Reason for the verdict.
         #[serde(serialize_with = "crate::value::serialize_message")]
@@ -155,15 +155,15 @@ async fn request_hash(
     member: &MemberView,
     revision: Revision,
     deadline: Instant,
-) -> HashAnswer {
+) -> HashResult {
     let id = member.member.id;
     let hash = async {
         let endpoint =
-            member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that answered has no endpoint"))?;
+            member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that responded has no endpoint"))?;
         cluster.node(endpoint)?.hash_store(revision, deadline).await
     };
-    let answer = hash.await.map_err(MemberFailure::from).and_then(|hash| check_answering_member(id, hash));
-    HashAnswer { id, answer }
+    let answer = hash.await.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
+    HashResult { id, answer }
 }
 
 /// Revision to compare, and the voters that lack it.
@@ -234,21 +234,21 @@ async fn read_confirmed_revision(cluster: &Arc<Cluster>, member: &MemberView, de
     if status.member_id == member.member.id { Ok(status.revision) } else { Err(unconfirmed()) }
 }
 
-/// The answer of a member to a hash request.
-struct HashAnswer {
+/// The response of a member to a hash request.
+struct HashResult {
     id: MemberId,
-    answer: MemberAnswer<StoreHash>,
+    answer: MemberResponse<StoreHash>,
 }
 
 /// Checks that the hash comes from the requested member.
-fn check_answering_member(id: MemberId, hash: StoreHash) -> MemberAnswer<StoreHash> {
+fn check_responding_member(id: MemberId, hash: StoreHash) -> MemberResponse<StoreHash> {
     let other =
-        || MemberFailure::without_request("wrong_member", &format!("member {} answered instead", hash.member_id));
+        || MemberFailure::without_request("wrong_member", &format!("member {} responded instead", hash.member_id));
     if hash.member_id == id { Ok(hash) } else { Err(other()) }
 }
 
 /// Returns true if a new request may succeed, because a member is slightly behind or a compaction runs.
-fn should_retry(answers: &[HashAnswer], revision: Revision, revision_is_given: bool) -> bool {
+fn should_retry(answers: &[HashResult], revision: Revision, revision_is_given: bool) -> bool {
     let failed = answers.iter().filter_map(|asked| asked.answer.as_ref().err());
     let unlike = has_unlike_revisions(answers, Some(revision));
     // A revision that all members have compacted stays unavailable.
@@ -258,17 +258,17 @@ fn should_retry(answers: &[HashAnswer], revision: Revision, revision_is_given: b
             || failed.map(|failure| failure.code).any(|code| matches!(code, codes::FUTURE_REVISION | codes::COMPACTED)))
 }
 
-fn has_unlike_revisions(answers: &[HashAnswer], asked: Option<Revision>) -> bool {
+fn has_unlike_revisions(answers: &[HashResult], asked: Option<Revision>) -> bool {
     let hashes = answers.iter().flat_map(|one| &one.answer);
     hashes.map(|hash| comparable_revisions(hash, asked)).collect::<BTreeSet<_>>().len() > 1
 }
 
-fn has_error_code(asked: &HashAnswer, code: &str) -> bool {
+fn has_error_code(asked: &HashResult, code: &str) -> bool {
     asked.answer.as_ref().is_err_and(|failure| failure.code == code)
 }
 
 /// Finds the error that all members returned, if the request caused it and not the state of the members.
-fn find_common_error(answers: &[HashAnswer], revision_is_given: bool) -> Option<&MemberFailure> {
+fn find_common_error(answers: &[HashResult], revision_is_given: bool) -> Option<&MemberFailure> {
     let first = answers.first()?.answer.as_ref().err()?;
     let about_question = match first.code {
         codes::PERMISSION_DENIED | codes::UNAUTHENTICATED | codes::UNSUPPORTED => true,
@@ -290,8 +290,8 @@ struct HashedVoter<'v> {
     hash: StoreHash,
 }
 
-/// Compares the answers of all members.
-fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[HashAnswer]) -> HashReport {
+/// Compares the responses of all members.
+fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[HashResult]) -> HashReport {
     if let Some(point) = point.filter(|point| !point.lacking.is_empty()) {
         return report_lost_writes(view, point, answers);
     }
@@ -328,14 +328,14 @@ fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[Ha
     HashReport { verdict, revision, minority, reason, members: rows.collect() }
 }
 
-fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashAnswer]) -> Vec<HashedVoter<'v>> {
+fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<HashedVoter<'v>> {
     let find_hash = |id| answers.iter().find(|asked| asked.id == id).and_then(|asked| asked.answer.as_ref().ok());
     view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *find_hash(voter.member.id)? })).collect()
 }
 
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
 /// of such voters is found too.
-fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashAnswer]) -> HashReport {
+fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashResult]) -> HashReport {
     let newest = |voter: &MemberView| point.newest_of(voter.member.id);
     let hashed = collect_hashes(view, answers);
     let classify = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
@@ -361,13 +361,13 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashAn
     let names = minority.join(", ");
     let whose = match usual {
         _ if minority.is_empty() => {
-            "no majority of the voters has the same data, so it is unknown which members are wrong".to_owned()
+            "no majority of the voters has the same data, so the incorrect members cannot be identified".to_owned()
         }
         Some((Some(_), ..)) => format!(
-            "these members are a majority, and the data of {names} differ from theirs: save a snapshot of {names} before you replace it, \
-             because only {names} has those writes"
+            "these members are the majority, and the data of {names} differs from theirs: save a snapshot of {names} \
+             before any replacement, because the missing writes exist only there"
         ),
-        _ => format!("the data of {names} differ from the majority"),
+        _ => format!("the data of {names} differs from the majority"),
     };
     let reason = format!(
         "revision {} is missing on {lacking}, although all raft entries were applied there; {whose}",
@@ -377,7 +377,7 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashAn
     let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| match newest(member) {
         Some(newest) => {
-            let error = Some(format!("it lacks revision {}; its newest revision is {newest}", point.revision));
+            let error = Some(format!("the member does not have revision {}; its newest revision is {newest}", point.revision));
             HashRow { hash: None, hash_revision: None, error, ..build_hash_row(member, answers, false) }
         }
         None => build_hash_row(member, answers, compared(member.member.id)),
@@ -407,17 +407,18 @@ fn join_labels(of: &[&HashedVoter<'_>]) -> String {
 
 fn describe_difference(same: &str, others: &str, majority: bool) -> String {
     if majority {
-        format!("the data of {others} differ from the majority: {same}")
+        format!("the data of {others} differs from the majority: {same}")
     } else {
         format!(
-            "the data of {same} and {others} differ, and no majority has the same data, so it is unknown which members are wrong"
+            "the data of {same} differs from that of {others}, and no majority has the same data, so the incorrect \
+             members cannot be identified"
         )
     }
 }
 
 /// Returns true if nothing was written since a compaction to the newest revision. Servers of 3.4 return no hash then. Servers of 3.5 and
 /// later return the hash that they computed during the compaction, or another one if they were restarted since.
-fn is_compacted_to_newest(answers: &[HashAnswer], revision: Option<Revision>) -> bool {
+fn is_compacted_to_newest(answers: &[HashResult], revision: Option<Revision>) -> bool {
     let is_at_edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
     let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
     none || (has_unlike_revisions(answers, revision) && answers.iter().flat_map(|asked| &asked.answer).any(is_at_edge))
@@ -435,16 +436,16 @@ fn describe_agreement(
     unlike: &[&HashedVoter<'_>],
 ) -> (DataConsistency, String) {
     let has_hash = |id| alike.iter().chain(unlike).any(|one| one.voter.member.id == id);
-    let silent = view.join_names(|m| !m.member.is_learner && !has_hash(m.member.id));
+    let without_hash = view.join_names(|m| !m.member.is_learner && !has_hash(m.member.id));
     let learners = view.join_names(|m| m.member.is_learner);
     let learners = if learners.is_empty() { learners } else { format!("; learners return no hash: {learners}") };
     let so_far = match alike {
-        [] => "no voter did".to_owned(),
-        [one] => format!("only {} did", one.voter.member.display_name()),
+        [] => "no voter returned a hash".to_owned(),
+        [one] => format!("only {} returned a hash", one.voter.member.display_name()),
         several => format!("the hashes of {} are equal", join_labels(several)),
     };
-    if !silent.is_empty() {
-        return (DataConsistency::NotComparable, format!("{silent} returned no hash; {so_far}{learners}"));
+    if !without_hash.is_empty() {
+        return (DataConsistency::NotComparable, format!("no hash from {without_hash}; {so_far}{learners}"));
     }
     if !unlike.is_empty() {
         let describe =
@@ -489,18 +490,18 @@ fn find_version_difference(alike: &[&HashedVoter<'_>]) -> Option<String> {
     })
 }
 
-fn build_hash_row(member: &MemberView, answers: &[HashAnswer], comparable: bool) -> HashRow {
+fn build_hash_row(member: &MemberView, answers: &[HashResult], comparable: bool) -> HashRow {
     let answer = answers.iter().find(|asked| asked.id == member.member.id).map(|asked| &asked.answer);
     let hash = answer.and_then(|answer| answer.as_ref().ok());
     let failure = answer.and_then(|answer| answer.as_ref().err()).or_else(|| member.first_failure());
-    let silent = match (hash, failure) {
+    let without_hash = match (hash, failure) {
         (Some(_), _) => None,
         (None, Some(failure)) => Some(failure.message.clone()),
-        (None, None) if member.status.is_none() => Some("it was added but has never started".to_owned()),
+        (None, None) if member.status.is_none() => Some("the member was added but has never started".to_owned()),
         (None, None) if member.member.is_learner => {
             Some("learners return no hash; compare again after the promotion".to_owned())
         }
-        (None, None) => Some("it has no revision yet".to_owned()),
+        (None, None) => Some("the member has no revision yet".to_owned()),
     };
     HashRow {
         member_id: Some(member.member.id),
@@ -509,6 +510,6 @@ fn build_hash_row(member: &MemberView, answers: &[HashAnswer], comparable: bool)
         hash_revision: hash.and_then(|hash| hash.hash_revision),
         compact_revision: hash.and_then(|hash| hash.compact_revision),
         comparable,
-        error: silent.map(|why| super::view::shorten_failure(member, &why)),
+        error: without_hash.map(|why| super::view::shorten_failure(member, &why)),
     }
 }

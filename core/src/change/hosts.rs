@@ -1,5 +1,5 @@
-//! The members' hosts as a change uses them: by their drivers or by the caller's closures, and with the checks that all actions on a host
-//! share.
+//! Access to the members' hosts, through their drivers or the caller's closures, and the checks that all actions on a
+//! host share.
 
 use std::time::Duration;
 
@@ -45,13 +45,13 @@ crate::record! {
         name: String,
         /// The member's ID, in hex.
         member_id: MemberId,
-        /// Its role: leader or follower.
+        /// The member's role: leader or follower.
         role: MemberRole,
-        /// Its client URLs.
+        /// The member's client URLs.
         client_urls: Vec<String>,
-        /// Its peer URLs.
+        /// The member's peer URLs.
         peer_urls: Vec<String>,
-        /// Its etcd version.
+        /// The member's etcd version.
         version: Option<String>,
     }
 }
@@ -115,27 +115,28 @@ pub(crate) async fn observe_member_hosts(
     let mut all: Vec<String> = members.chain(names).cloned().collect();
     all.sort();
     all.dedup();
-    // ssh would wait for a machine without power. It is asked if its member is named, or needed for a quorum.
+    // ssh would hang on a host that is powered off, so such a host is contacted only if its member is named or needed
+    // for a quorum.
     let is_named = |m: &MemberView| {
         names
             .iter()
             .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
     };
-    let silent = view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
-    let silent: Vec<&str> = silent.map(|m| m.member.name.as_str()).collect();
-    ctx.run_cancellable(observe_hosts_except(ctx, &all, &silent)).await
+    let unresponsive = view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
+    let unresponsive: Vec<&str> = unresponsive.map(|m| m.member.name.as_str()).collect();
+    ctx.run_cancellable(observe_hosts_except(ctx, &all, &unresponsive)).await
 }
 
 /// Observes the hosts of these members, if the profile configures them.
 ///
 /// # Errors
-/// The host settings in the profile are invalid. A host that does not respond is no error, but a result.
+/// The host settings in the profile are invalid. A host that does not respond is part of the result, not an error.
 pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<HostAccess> {
     observe_hosts_except(ctx, names, &[]).await
 }
 
-/// Does the same, but leaves the state of the `silent` ones unknown.
-async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], silent: &[&str]) -> Result<HostAccess> {
+/// Like [`observe_hosts`], but leaves the state of the `unresponsive` hosts unknown.
+async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], unresponsive: &[&str]) -> Result<HostAccess> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.observe_hosts(names));
     }
@@ -143,7 +144,7 @@ async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], silent: &
     let mut observations = Vec::new();
     for name in names {
         if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(observe_host(ctx, name.clone(), host, silent.contains(&name.as_str())));
+            observations.push(observe_host(ctx, name.clone(), host, unresponsive.contains(&name.as_str())));
         }
     }
     Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
@@ -156,7 +157,7 @@ async fn observe_host(
     is_unresponsive: bool,
 ) -> HostObservation {
     let view = match is_unresponsive {
-        true => Err("its machine does not answer".to_owned()),
+        true => Err("the member's host does not respond".to_owned()),
         false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
     };
     let view = view.unwrap_or_else(|why| HostView {
@@ -171,7 +172,7 @@ async fn observe_host(
 /// Checks that the profile names the right hosts, and that the steps can be done there. Refusals are added to the plan.
 ///
 /// # Errors
-/// A step would fail on a machine, whatever the user allows.
+/// A step would fail on a host, whatever the user allows.
 pub(crate) async fn check_hosts_ready(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -212,7 +213,8 @@ pub(super) async fn check_still_running(ctx: &CallContext<'_>, host: &MemberDriv
     Err(MemberExited { member: host.member_name().to_owned(), host: host.describe_driver(), log }.into())
 }
 
-/// Checks that the process on a host is the expected member. The data dir identifies it; without data, the name of the process does.
+/// Checks that the process on a host is the expected member. The data directory identifies it; without data, the name
+/// of the process does.
 pub(super) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, refusals: &mut Vec<StepRefusal>) {
     let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };
     if let Some(foreign) = find_foreign_data(view, host) {
@@ -241,22 +243,23 @@ pub(super) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, 
         (data, None) => {
             let why = match data {
                 DataOwner::Unknown(why) => why,
-                _ => "the data dir in the profile has no data",
+                _ => "the data directory in the profile contains no etcd data",
             };
             format!("cannot identify the process on the host of {name}: {why}")
         }
     };
     // The code differs from that of a stale plan: a user who allows a stale plan does not mean to stop another member.
-    let remedy = "correct the host and directories in the profile; if the member was replaced meanwhile, run it again";
+    let remedy = "correct the host and directories in the profile; if the member was replaced in the meantime, run \
+         the command again";
     refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
 }
 
 /// Returns a refusal if the host has data of another cluster.
 pub(super) fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<StepRefusal> {
     let DataOwner::Member { cluster, .. } = &host.data else { return None };
-    let message = format!("the data dir of {} belongs to another cluster, {cluster}", host.name);
-    let remedy = "check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of \
-                  its own: a replacement with `--allow data_in_use` keeps its data under another name";
+    let message = format!("the data directory of {} belongs to another cluster, {cluster}", host.name);
+    let remedy = "check the host, the data directory and the endpoints in the profile. If they are correct, the \
+         member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data";
     (*cluster != view.cluster_id).then(|| refusal(RefusalCode::DataInUse, message, remedy))
 }
 
@@ -271,9 +274,9 @@ pub(super) fn check_data_present(
     let Some(member) = member.filter(|m| m.member.has_started() && !m.is_serving()) else { return };
     if view.host_data(name) == Some(&DataOwner::None) {
         let label = member.member.display_name();
-        let message = format!("{label} has started before, but its data dir has no data, so it cannot rejoin");
+        let message = format!("{label} has started before, but its data directory contains no etcd data, so it cannot rejoin");
         let remedy = format!(
-            "run `member replace {}`; if its data is elsewhere, correct `data_dir` in the profile",
+            "run `member replace {}`; if the member's data is in another directory, correct `data_dir` in the profile",
             member.member.command_name()
         );
         refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
@@ -284,17 +287,18 @@ pub(super) fn check_data_present(
 #[error("no host driver is configured for {member}")]
 #[info(code = "no_host", sent = SendState::Never)]
 #[help(
-    "add it under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts it. \
-     The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`"
+    "add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that \
+     stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other \
+     endpoints, name the profile with `--profile`"
 )]
 pub(crate) struct NoHostDriver {
     pub(crate) member: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{member} exited instead of serving ({host}){}", self.last_log_line())]
+#[error("{member} exited during startup ({host}){}", self.last_log_line())]
 #[info(code = "member_ended", member)]
-#[help("fix the cause shown in its log")]
+#[help("fix the cause shown in the member's log")]
 pub(crate) struct MemberExited {
     pub(crate) member: String,
     pub(crate) host: String,

@@ -168,14 +168,14 @@ pub(crate) fn format_key_count(count: i64) -> String {
     if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
 }
 
-/// Pages between the reader and its user.
+/// Number of pages that are buffered between the reader and its consumer.
 const PAGES_AHEAD: usize = 2;
 /// Number of single keys that are read at the same time.
 pub(crate) const PARALLEL_READS: usize = 64;
 /// Number of keys that are looked up at once.
 const LOOKUP_KEYS: usize = 5_000;
 
-/// The place of older values.
+/// The source of older values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ValueSource {
@@ -401,7 +401,8 @@ pub(crate) async fn is_revision_readable(cluster: &Arc<Cluster>, keys: &KeySelec
     }
 }
 
-/// The time to wait for the next changes, in timeouts of a call. A server first reads up to a thousand revisions.
+/// The time to wait for the next events, as a multiple of the request timeout. A server first reads up to a thousand
+/// revisions.
 const SCAN_TIMEOUTS: u32 = 6;
 
 pub(crate) trait ChangeSink: Send {
@@ -413,28 +414,28 @@ pub(crate) struct KeyScan {
     cluster: Arc<Cluster>,
     keys: KeySelection,
     deletions_only: bool,
-    /// The revision to continue from, and the number of its changes that were passed on.
+    /// The revision to continue from, and the number of its events that were passed on.
     from: Revision,
     passed: usize,
-    /// The number of changes that another member sends again after an interruption.
+    /// The number of events that another member sends again after an interruption.
     repeated: usize,
     /// The last revision to read.
     upto: Revision,
 }
 
 impl KeyScan {
-    /// Creates a scan of the selected keys, from one revision to another, with both.
+    /// Creates a scan of the selected keys, from one revision to another, inclusive.
     pub(crate) fn new(cluster: &Arc<Cluster>, keys: &KeySelection, from: Revision, upto: Revision) -> Self {
         let keys = keys.clone();
         KeyScan { cluster: Arc::clone(cluster), keys, deletions_only: false, from, passed: 0, repeated: 0, upto }
     }
 
-    /// Leaves out everything but deletions.
+    /// Restricts the scan to deletions.
     pub(crate) fn with_deletions_only(self) -> Self {
         KeyScan { deletions_only: true, ..self }
     }
 
-    /// Reads the changes. After an interruption, another member continues.
+    /// Reads the events. After an interruption, another member continues.
     ///
     /// # Errors
     /// No member can continue, or the history was compacted meanwhile.
@@ -487,7 +488,7 @@ impl KeyScan {
         }
     }
 
-    /// Returns the changes to pass on, and advances the scan.
+    /// Returns the events to pass on, and advances the scan.
     fn select_changes(&mut self, changes: Vec<KeyChange>, whole: bool) -> Vec<KeyChange> {
         let mut wanted = Vec::new();
         for change in changes {

@@ -70,18 +70,18 @@ pub use view::{ClusterView, HostAccess};
 crate::args! {
     /// The options of all changes.
     pub struct ChangeOptions() {
-        /// Show the plan and its refusals, without changing anything.
+        /// Show the plan and any refusals without changing anything.
         dry_run: bool,
-        /// Refusals to override, by code.
+        /// Codes of the refusals to override.
         allow: Vec<RefusalCode>,
-        /// Time limit for each step.
+        /// Timeout for each step.
         wait: ElapsedTime = "1min",
     }
 }
 
-/// A change of a cluster: a card, arguments, and a pure plan.
+/// A change of a cluster: a spec, arguments, and a pure plan.
 pub trait ClusterChange: 'static {
-    /// The card: name, help and examples.
+    /// The name, help and examples.
     const SPEC: OperationSpec;
     /// The arguments, without the shared options.
     type Args: Args;
@@ -285,7 +285,7 @@ async fn run_change<C: ClusterChange>(
     if let Some(HostRequirements { closures, extra_members: names }) = &requirements {
         view.hosting = observe_member_hosts(ctx, &view, *closures, names).await?;
     }
-    wait_until_members_serve(ctx, &mut view, requirements.as_ref()).await?;
+    wait_until_members_healthy(ctx, &mut view, requirements.as_ref()).await?;
     add_resume_inputs(&mut view, ctx.resume_state());
     let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, &view).await) }).await;
     // Without a majority, no member is known to be worse than another.
@@ -299,8 +299,8 @@ async fn run_change<C: ClusterChange>(
         }
         plan => plan?,
     };
-    let judged = diagnosis::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
-    ctx.run_cancellable(judged).await.map_err(Error::mark_not_sent)?;
+    let diagnosed = diagnosis::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+    ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
@@ -350,13 +350,13 @@ pub(crate) fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeS
 }
 
 /// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just started them. After
-/// that, the members are judged as they are.
-async fn wait_until_members_serve(
+/// that, the members are assessed as they are.
+async fn wait_until_members_healthy(
     ctx: &CallContext<'_>,
     view: &mut ClusterView,
     requirements: Option<&HostRequirements>,
 ) -> Result<()> {
-    let waited = poll_until(ctx, "the running members serve", STARTUP_TIMEOUT, async || {
+    let waited = poll_until(ctx, "the running members are healthy", STARTUP_TIMEOUT, async || {
         let starting = view.list_starting();
         if starting.is_empty() || ctx.replay().is_some() {
             return Ok(WaitStatus::Ready(()));
@@ -405,10 +405,10 @@ pub(crate) fn plan_change<C: ClusterChange>(
     Ok(plan)
 }
 
-/// Takes out the steps that the user waives, and stores the arguments for a resumed run.
+/// Removes the steps that the user waives, and stores the arguments for a resumed run.
 fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
     plan.steps.retain(|step| !step.action.is_waived(view, &options.allow));
-    // A plain number would be read as seconds.
+    // A number without a unit would be read as seconds.
     plan.resume_args.insert("wait", format!("{}ns", options.wait.0));
     for (name, value) in given {
         // A closure cannot be stored, and a default needs no storing.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join, join_all};
 
 use crate::change::diagnosis::evidence::add_peer_evidence;
-use crate::change::view::{ClusterView, DataComparison, MemberAnswer, MemberFailure, MemberView, PeerEvidence};
+use crate::change::view::{ClusterView, DataComparison, MemberResponse, MemberFailure, MemberView, PeerEvidence};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -39,7 +39,7 @@ pub enum ObserveDepth {
 pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<ClusterView> {
     let (view, answers) = observe_current(cluster, depth).await?;
     let is_elsewhere =
-        |answer: &EndpointAnswer| answer.status.as_ref().is_err_and(|error| error.code == codes::CLUSTER_MISMATCH);
+        |answer: &EndpointResponse| answer.status.as_ref().is_err_and(|error| error.code == codes::CLUSTER_MISMATCH);
     if !answers.iter().any(is_elsewhere) {
         return Ok(view);
     }
@@ -103,14 +103,14 @@ pub async fn observe_servers(ctx: &CallContext<'_>, depth: ObserveDepth) -> Resu
     Ok(ClusterView::unconfirmed(cluster_id, members))
 }
 
-/// Marks a member in whose place another cluster runs, with advice.
+/// Marks a member whose endpoint belongs to another cluster, and adds a remedy.
 fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: StrayServer) {
     let label = view.member.command_name();
     let message = format!(
-        "{endpoint} runs as another cluster, {cluster_id}, as after a restore of this member alone; \
-         `member replace {label} --allow data_in_use` makes it a member again"
+        "{endpoint} belongs to another cluster, {cluster_id}, for example because only this member was restored; \
+         `member replace {label} --allow data_in_use` rejoins it to this cluster"
     );
-    let help = format!("run `member replace {label} --allow data_in_use`; its old data dir is renamed and kept");
+    let help = format!("run `member replace {label} --allow data_in_use`; the member's old data directory is archived");
     view.status = Some(Err(MemberFailure {
         code: codes::CLUSTER_MISMATCH,
         message,
@@ -123,7 +123,7 @@ fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: S
 }
 
 /// Observes the cluster of the last request, and also returns all responses.
-async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<(ClusterView, Vec<EndpointAnswer>)> {
+async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<(ClusterView, Vec<EndpointResponse>)> {
     let deadline = cluster.call_deadline();
     let remembered = cluster.known_members();
     let quick = async {
@@ -141,7 +141,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;
     let (mut list, mut answers) = quick?;
     // If all endpoints lead to isolated members, the other members may have a quorum. They are known only now.
-    let is_other_member = |answer: &EndpointAnswer| {
+    let is_other_member = |answer: &EndpointResponse| {
         !cluster.seed_endpoints().contains(&answer.endpoint)
             && answer.status.as_ref().is_ok_and(|status| status.leader.is_some())
     };
@@ -156,7 +156,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         ask_changed_members(cluster, &list.members, &newer, &mut answers, depth, cluster.call_deadline()).await;
         list = newer;
     }
-    let members = select_answers(cluster, &list.members, &answers);
+    let members = select_responses(cluster, &list.members, &answers);
     let mut view = ClusterView { confirmed: is_confirmed, ..ClusterView::unconfirmed(list.cluster_id, members) };
     add_peer_evidence(cluster, &mut view).await;
     Ok((view, answers))
@@ -167,7 +167,7 @@ async fn ask_changed_members(
     cluster: &Arc<Cluster>,
     asked: &[Member],
     newer: &ClusterMembership,
-    answers: &mut Vec<EndpointAnswer>,
+    answers: &mut Vec<EndpointResponse>,
     depth: ObserveDepth,
     deadline: Instant,
 ) {
@@ -186,7 +186,7 @@ async fn ask_all(
     members: &[Member],
     depth: ObserveDepth,
     deadline: Instant,
-) -> Vec<EndpointAnswer> {
+) -> Vec<EndpointResponse> {
     let advertised: Vec<Vec<Endpoint>> = members.iter().map(|member| client_endpoints(cluster, member)).collect();
     let mut everywhere: Vec<Endpoint> = advertised.iter().flatten().chain(cluster.seed_endpoints()).cloned().collect();
     everywhere.sort();
@@ -207,21 +207,21 @@ fn client_endpoints(cluster: &Cluster, member: &Member) -> Vec<Endpoint> {
     endpoints
 }
 
-fn select_answers(cluster: &Cluster, members: &[Member], answers: &[EndpointAnswer]) -> Vec<MemberView> {
+fn select_responses(cluster: &Cluster, members: &[Member], answers: &[EndpointResponse]) -> Vec<MemberView> {
     let advertised: Vec<Vec<Endpoint>> = members.iter().map(|member| client_endpoints(cluster, member)).collect();
-    members.iter().zip(&advertised).map(|(member, own)| select_answer(member, own, &advertised, answers)).collect()
+    members.iter().zip(&advertised).map(|(member, own)| select_response(member, own, &advertised, answers)).collect()
 }
 
 /// Selects the response of a member: the one with its ID, or else the error of one of its own endpoints.
-fn select_answer(
+fn select_response(
     member: &Member,
     own: &[Endpoint],
     advertised: &[Vec<Endpoint>],
-    answers: &[EndpointAnswer],
+    answers: &[EndpointResponse],
 ) -> MemberView {
     let is_from_member =
-        |answer: &&EndpointAnswer| answer.status.as_ref().is_ok_and(|status| status.member_id == member.id);
-    let is_own_endpoint = |answer: &&EndpointAnswer| own.contains(&answer.endpoint);
+        |answer: &&EndpointResponse| answer.status.as_ref().is_ok_and(|status| status.member_id == member.id);
+    let is_own_endpoint = |answer: &&EndpointResponse| own.contains(&answer.endpoint);
     // Several members may advertise the same address, such as 127.0.0.1, which can lead to any of them.
     let is_shared = |endpoint: &Endpoint| advertised.iter().filter(|all| all.contains(endpoint)).count() > 1;
     let at_own = || own.iter().filter_map(|endpoint| answers.iter().find(|answer| answer.endpoint == *endpoint));
@@ -233,9 +233,9 @@ fn select_answer(
         .or_else(|| at_own().min_by_key(|answer| (answer.status.is_ok(), is_shared(&answer.endpoint))));
     let Some(answer) = selected else {
         let message = if member.client_urls.is_empty() {
-            "it is still starting, or was never started: it has published no client URL yet"
+            "the member has not published a client URL: it is still starting, or was never started"
         } else {
-            "it advertises no usable client URL"
+            "the member advertises no usable client URL"
         };
         let unasked = || Err(MemberFailure::without_request("no_client_url", message));
         return MemberView { status: member.has_started().then(unasked), ..MemberView::unasked(member.clone()) };
@@ -250,15 +250,15 @@ fn select_answer(
 }
 
 /// The responses of one endpoint.
-struct EndpointAnswer {
+struct EndpointResponse {
     endpoint: Endpoint,
-    status: MemberAnswer<StatusResponse>,
-    serializable: Option<MemberAnswer<()>>,
-    linearizable: Option<MemberAnswer<()>>,
+    status: MemberResponse<StatusResponse>,
+    serializable: Option<MemberResponse<()>>,
+    linearizable: Option<MemberResponse<()>>,
     latency: Option<Duration>,
 }
 
-impl EndpointAnswer {
+impl EndpointResponse {
     /// Builds the view of a member from these responses.
     fn to_member_view(&self, member: Member) -> MemberView {
         MemberView {
@@ -280,12 +280,12 @@ async fn ask_endpoint(
     depth: ObserveDepth,
     learner: bool,
     deadline: Instant,
-) -> EndpointAnswer {
+) -> EndpointResponse {
     let node = match cluster.node(&endpoint) {
         Ok(node) => node,
         Err(error) => {
             let status = Err(error.into());
-            return EndpointAnswer { endpoint, status, serializable: None, linearizable: None, latency: None };
+            return EndpointResponse { endpoint, status, serializable: None, linearizable: None, latency: None };
         }
     };
     let start = Instant::now();
@@ -297,7 +297,7 @@ async fn ask_endpoint(
     };
     let (status, (serializable, linearizable)) = join(cluster.ask_status(&node, deadline), reads).await;
     let latency = status.is_ok().then(|| start.elapsed());
-    EndpointAnswer { endpoint, status: status.map_err(MemberFailure::from), serializable, linearizable, latency }
+    EndpointResponse { endpoint, status: status.map_err(MemberFailure::from), serializable, linearizable, latency }
 }
 
 /// Checks whether a member serves serializable and linearizable reads.
@@ -305,7 +305,7 @@ async fn probe_reads(
     node: &Node,
     learner: bool,
     deadline: Instant,
-) -> (Option<MemberAnswer<()>>, Option<MemberAnswer<()>>) {
+) -> (Option<MemberResponse<()>>, Option<MemberResponse<()>>) {
     let ask =
         |consistency| async move { Some(probe_read(node, consistency, deadline).await.map_err(MemberFailure::from)) };
     if learner {
@@ -313,8 +313,8 @@ async fn probe_reads(
     }
     let mut confirmed = pin!(ask(ReadConsistency::Linearizable));
     match tokio::time::timeout(USUAL_READ_TIME, &mut confirmed).await {
-        // A member that serves linearizable reads also serves serializable ones. So three members answer 8 requests, not 13, and their
-        // work is most of what a check costs.
+        // A member that serves linearizable reads also serves serializable ones. So three members handle 8 requests,
+        // not 13, and their work is most of what a check costs.
         Ok(Some(Ok(()))) => (Some(Ok(())), Some(Ok(()))),
         Ok(failed) => (ask(ReadConsistency::Serializable).await, failed),
         Err(_) => join(ask(ReadConsistency::Serializable), confirmed).await,
@@ -324,8 +324,8 @@ async fn probe_reads(
 /// The usual limit of a linearizable read. After that, a serializable read is tried too.
 const USUAL_READ_TIME: Duration = Duration::from_millis(100);
 
-/// Sends a read to a member. During an election members refuse reads for about a second. This is no failure, so the read is repeated within
-/// the time limit.
+/// Sends a read to a member. During an election members refuse reads for about a second. This is not a failure, so the
+/// read is repeated within the time limit.
 async fn probe_read(node: &Node, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
     loop {
         match node.probe_read(consistency, deadline).await {
@@ -365,25 +365,27 @@ pub(crate) fn parse_alarm(text: &str) -> Option<Alarm> {
     Some(Alarm { member_id: MemberId(member_id), kind })
 }
 
-/// Time between two looks at the members' revisions.
-const SECOND_LOOK_DELAY: Duration = Duration::from_millis(200);
+/// Time between two samples of the members' revisions.
+const SECOND_SAMPLE_DELAY: Duration = Duration::from_millis(200);
 
-/// Compares the members' data, as far as their status shows it. A second look follows only if the first one shows a difference.
+/// Compares the members' data, as far as their status shows it. A second sample is taken only if the first one shows a
+/// difference.
 pub(crate) async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Option<DataComparison> {
     find_different_data(view)?;
     let later = if let Some(replay) = ctx.replay() {
         replay.lock().facts.newest_view().clone()
     } else {
-        sleep(SECOND_LOOK_DELAY).await;
+        sleep(SECOND_SAMPLE_DELAY).await;
         observe_members(ctx, ObserveDepth::Status).await.ok()?
     };
     let differing = find_lasting_difference(view, &later);
-    let reason = "its data differs from the other members'; `hash` compares them, and `doctor` tells more".to_owned();
+    let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
+         `doctor` for details".to_owned();
     (!differing.is_empty()).then_some(DataComparison { differing, reason })
 }
 
-/// Returns the members that have applied the same entry but differ in their revision. A single look may catch a member between two steps, so
-/// only what a second look confirms is certain.
+/// Returns the members that have applied the same entry but differ in their revision. A single sample may catch a
+/// member between two steps, so a second sample has to confirm the difference.
 pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, Revision)>> {
     let known: Vec<_> = view.statuses().filter(|s| !s.is_bare()).collect();
     let group = known.iter().find_map(|status| {
@@ -404,8 +406,8 @@ fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
     group.iter().flat_map(compare).collect()
 }
 
-/// Returns the members that differ from the majority, or all if there is none. Both looks must agree on the member, and on the number of
-/// revisions: it stays the same, unless the members were only read between two steps.
+/// Returns the members that differ from the majority, or all if there is none. Both samples must agree on the member,
+/// and on the number of revisions: it stays the same, unless the members were only read between two steps.
 pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) -> Vec<MemberId> {
     let list_minority = |view: &ClusterView| -> Vec<MemberId> {
         let group = find_different_data(view).unwrap_or_default();
@@ -430,7 +432,7 @@ mod tests {
     fn member_without_a_client_url_is_starting() {
         let member =
             Member { id: MemberId(1), name: "a".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
-        assert!(select_answer(&member, &[], &[], &[]).first_failure().unwrap().message.contains("still starting"));
+        assert!(select_response(&member, &[], &[], &[]).first_failure().unwrap().message.contains("still starting"));
     }
 
     #[rstest]
@@ -462,7 +464,7 @@ mod tests {
         assert_eq!(find_lasting_difference(&differing, &view([(12, 3), (12, 4), (12, 4)])), [MemberId(1)]);
         assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 4), (12, 4)])), []);
         assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 5), (11, 4)])).len(), 1);
-        // Under load, both looks may catch the same member between two steps.
+        // Under load, both samples may catch the same member between two steps.
         assert_eq!(find_lasting_difference(&differing, &view([(12, 6), (12, 5), (12, 5)])), []);
         assert_eq!(find_lasting_difference(&differing, &view([(12, 2), (12, 5), (12, 5)])), []);
     }

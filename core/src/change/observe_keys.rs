@@ -1,4 +1,4 @@
-//! Observation of the keys that a change is about to write or delete, and the refusals for those of Kubernetes.
+//! Observation of the keys that a change is about to write or delete, and the refusals for Kubernetes keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::units::{KeyBytes, quote_argument};
 const KUBERNETES_VALUES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
 /// The most parts that a storage prefix of Kubernetes is expected to have.
 const MAX_PREFIX_PARTS: usize = 4;
-/// The number of keys in a read of the search for Kubernetes. One read is enough for keys without folders.
+/// The page size of the search for Kubernetes keys. One read is enough for a flat keyspace.
 const SEARCH_PAGE: i64 = 20;
-/// The number of folders below a prefix that are searched for Kubernetes.
-const MAX_FOLDERS: usize = 20;
+/// The number of directories below a prefix that are searched for Kubernetes.
+const MAX_DIRECTORIES: usize = 20;
 
 /// Returns the selection for the arguments `key` and `prefix`, of which exactly one is needed.
 ///
@@ -41,11 +41,11 @@ const MAX_FOLDERS: usize = 20;
 pub(crate) fn select_keys(key: Option<KeyBytes>, prefix: Option<KeyBytes>) -> Result<KeySelection> {
     let reject = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
     match (key, prefix) {
-        (Some(_), Some(_)) => reject("prefix", "cannot be combined with a key", "pass only one of them"),
+        (Some(_), Some(_)) => reject("prefix", "cannot be combined with a key", "pass either a key or a prefix"),
         (None, None) => reject("key", "is missing", "pass a key, or `--prefix`"),
         (Some(key), None) if key.0.is_empty() => reject("key", "is empty", "pass a key, or `--prefix`"),
         (None, Some(prefix)) if prefix.0.is_empty() => {
-            reject("prefix", "is empty, which would select every key", "pass the beginning of the keys")
+            reject("prefix", "is empty, which would select every key", "pass a prefix that is not empty")
         }
         (Some(key), None) => Ok(KeySelection::Key(key)),
         (None, Some(prefix)) => Ok(KeySelection::Prefix(prefix)),
@@ -68,7 +68,7 @@ pub(crate) async fn observe_keys(
         Err(error) => {
             let (key, end) = keys.to_range();
             let error = node.explain_denial(error, KeyAccess::ReadWrite, &key, &end).await;
-            let reason = "a change also reads its keys, so that it overwrites nothing unseen";
+            let reason = "read permission is also required, because a change reads the keys before it overwrites them";
             return Err(if error.code() == codes::PERMISSION_DENIED { error.with_help(reason) } else { error });
         }
     };
@@ -134,7 +134,7 @@ fn find_use_by_value(value: &[u8]) -> Option<KubernetesUse> {
     })
 }
 
-/// Completes the use of one key by Kubernetes with what its older value shows.
+/// Refines how Kubernetes uses a key, based on its older value.
 ///
 /// # Errors
 /// The source cannot be read.
@@ -158,7 +158,7 @@ pub(crate) async fn find_storage_prefixes(cluster: &Arc<Cluster>) -> Result<BTre
     let Some(page) = search.read_first_keys(b"/").await? else { return Ok(BTreeSet::new()) };
     let mut found = search.find_prefixes_below(b"/", &page).await?;
     for prefix in KNOWN_PREFIXES {
-        // An etcd for single resources has no namespaces, and other programs have a registry too.
+        // An etcd for single resources has no namespaces, and other applications have a registry too.
         let directory = format!("{prefix}/").into_bytes();
         let is_object = |item: &KeyValue| {
             ObjectKey::parse_below(prefix, &item.key).is_some_and(|key| is_built_in_resource(key.resource))
@@ -171,15 +171,15 @@ pub(crate) async fn find_storage_prefixes(cluster: &Arc<Cluster>) -> Result<BTre
     Ok(found)
 }
 
-/// Finds keys of Kubernetes by their names. An API server can have any storage prefix, and several can share a cluster. Keys that the
-/// user may not read count as missing.
+/// Finds Kubernetes keys by their names. An API server can have any storage prefix, and several can share a cluster.
+/// Keys that the user may not read count as missing.
 struct KubernetesSearch<'s> {
     cluster: &'s Cluster,
     node: &'s Node,
 }
 
 impl KubernetesSearch<'_> {
-    /// Below a short prefix such as `/`, keys of Kubernetes may follow many others.
+    /// Below a short prefix such as `/`, Kubernetes keys may follow many others.
     async fn find_use(&self, keys: &KeySelection, first: &RangePage) -> Result<Option<KubernetesUse>> {
         let start = keys.first_key();
         let known =
@@ -206,19 +206,19 @@ impl KubernetesSearch<'_> {
         self.node.read_if_permitted(&query, self.cluster.call_deadline()).await
     }
 
-    /// Finds the storage prefixes in the first folders below a prefix, whose first keys are known.
+    /// Finds the storage prefixes in the first directories below a prefix, whose first keys are known.
     async fn find_prefixes_below(&self, prefix: &[u8], first: &RangePage) -> Result<BTreeSet<Vec<u8>>> {
         let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
         let (mut items, mut directories) = (first.items.clone(), BTreeSet::new());
         while let Some(last) = items.last().map(|item| item.key.clone()).filter(|_| first.more) {
             directories.extend(items.iter().map(|item| find_directory(prefix, &item.key).to_vec()));
-            if directories.len() >= MAX_FOLDERS {
+            if directories.len() >= MAX_DIRECTORIES {
                 break;
             }
             let (directory, known) = (find_directory(prefix, &last), items.len());
             query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
-            // Before 3.7 a server counts the whole range of each read. So the next folder is looked for nearby first: where the last
-            // byte of its name is one higher, then the first one.
+            // Before 3.7 a server counts the whole range of each read. So the next directory is looked for nearby
+            // first: where the last byte of its name is one higher, then the first one.
             let near = [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
             let near = near.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
             for end in near.chain([prefix_end(prefix)]) {
@@ -272,13 +272,14 @@ async fn check_not_locked(cluster: &Arc<Cluster>, node: &Node, keys: &KeySelecti
     let lock = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), true);
     if matches!(keys, KeySelection::Key(_)) || node.read_range(&lock, cluster.call_deadline()).await?.count > 0 {
         let argument = if matches!(keys, KeySelection::Prefix(_)) { "prefix" } else { "key" };
-        let help = "it disappears when that change ends; `change list` shows the changes of this machine";
+        let help = "the lock key is deleted when the running change ends; `change list` shows the changes started \
+             from this host";
         return Err(BadArgument::invalid(argument, "includes the lock of a change in progress", help).into());
     }
     Ok(())
 }
 
-/// The use of a key by Kubernetes. Of two that apply, the later one counts.
+/// The use of a key by Kubernetes. If two apply, the later variant takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KubernetesUse {
     /// An object of the API server.
@@ -307,11 +308,12 @@ fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
     Some(if is_internal { KubernetesUse::Internal } else { KubernetesUse::Object })
 }
 
-/// The number of keys that are deleted without being announced by their number.
-const MAX_UNANNOUNCED: i64 = 10;
-/// The way to change objects of Kubernetes.
-const API_SERVER_HELP: &str = "change it through the Kubernetes API server, with kubectl apply or kubectl delete. The API server validates \
-                               objects and answers from a cache, which a write in etcd can make wrong";
+/// The maximum number of keys that can be deleted without `--expect`.
+const MAX_WITHOUT_EXPECT: i64 = 10;
+/// The remedy for a write to a Kubernetes object.
+const API_SERVER_HELP: &str = "change Kubernetes objects through the API server, with kubectl apply or kubectl \
+     delete. The API server validates objects and serves them from a cache, which a direct write to etcd can make \
+     stale";
 
 /// Returns how to change an object through the API server or, with the arguments that select an older state, how to create it again.
 fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
@@ -328,8 +330,8 @@ fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
         _ => "KIND NAME --namespace NAMESPACE".to_owned(),
     };
     format!(
-        "create it again through the Kubernetes API server: `kube get {object} --manifest {old_state}` shows it as JSON for \
-         `kubectl create -f -`"
+        "recreate the object through the Kubernetes API server: `kube get {object} --manifest {old_state}` prints it \
+         as JSON for `kubectl create -f -`"
     )
 }
 
@@ -338,17 +340,18 @@ pub(crate) fn suggest_for_encrypted(keys: &KeySelection, old_state: Option<&str>
     let key = keys.to_arguments();
     match old_state.map(|state| state.replacen("--db", "--snapshot", 1)) {
         Some(state) => format!(
-            "if it was deleted and the API servers still have its encryption key, put it back as it was: \
+            "if the object was deleted and the API servers still have its encryption key, restore it unchanged with \
              `undelete {key} {state} --allow kubernetes_key`"
         ),
         None => format!(
-            "use kubectl. If its encryption key is lost, kubectl cannot delete it either: `delete {key} --allow kubernetes_key`"
+            "use kubectl. If the object's encryption key is lost, kubectl cannot delete it; in that case, run \
+             `delete {key} --allow kubernetes_key`"
         ),
     }
 }
 
-/// Refuses to change an object of Kubernetes, or to restore it from an older state, which `kube get` finds with these arguments. The refusal
-/// can be overridden for one key at a time.
+/// Refuses to change a Kubernetes object, or to restore it from an older state, which `kube get` finds with these
+/// arguments. The refusal can be overridden for one key at a time.
 ///
 /// # Errors
 /// There are several keys, or only Kubernetes itself may change the key. Nothing overrides that.
@@ -360,12 +363,12 @@ pub(crate) fn refuse_kubernetes_key(
     match (keys, observed.kubernetes) {
         (_, None) => Ok(None),
         (KeySelection::Key(_), Some(KubernetesUse::Object)) => {
-            let message = format!("{} is an object of Kubernetes", keys.label());
+            let message = format!("{} is a Kubernetes object", keys.label());
             let remedy = suggest_api_server(keys, old_state.as_deref());
             Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
         }
         (KeySelection::Key(_), Some(KubernetesUse::Encrypted)) => {
-            let message = format!("{} is an encrypted object of Kubernetes", keys.label());
+            let message = format!("{} is an encrypted Kubernetes object", keys.label());
             let remedy = suggest_for_encrypted(keys, old_state.as_deref());
             Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
         }
@@ -373,7 +376,7 @@ pub(crate) fn refuse_kubernetes_key(
     }
 }
 
-/// Refuses to restore an object of Kubernetes, which its value shows: the keys of an API server can have any prefix.
+/// Refuses to restore a Kubernetes object, which its value shows: the keys of an API server can have any prefix.
 ///
 /// # Errors
 /// There are several keys, or the refusal is not overridden.
@@ -387,19 +390,19 @@ pub(crate) fn refuse_kubernetes_value(keys: &KeySelection, old_state: String, al
     }
 }
 
-/// Refuses to delete more than a few keys, unless their number was announced.
+/// Refuses to delete more than a few keys, unless the user passed their number.
 pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<i64>) -> Option<StepRefusal> {
     let count = observed.count;
     let (message, remedy) = match expected {
         Some(expected) if expected == count => return None,
-        None if count <= MAX_UNANNOUNCED => return None,
+        None if count <= MAX_WITHOUT_EXPECT => return None,
         Some(expected) => (
-            format!("it would delete {}; {expected} were expected", observed.describe()),
-            format!("check the keys; if all of them may go, pass `--expect {count}`"),
+            format!("the command would delete {}; the expected count is {expected}", observed.describe()),
+            format!("check the keys; to delete all of them, pass `--expect {count}`"),
         ),
         None => (
-            format!("it would delete {}", observed.describe()),
-            format!("if all of them may go, pass `--expect {count}`"),
+            format!("the command would delete {}", observed.describe()),
+            format!("to confirm that all these keys should be deleted, pass `--expect {count}`"),
         ),
     };
     Some(refusal(RefusalCode::UnexpectedCount, message, remedy))
@@ -408,9 +411,9 @@ pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} {}", keys.label(), self.problem())]
 #[info(code = RefusalCode::KubernetesKey.word(), sent = SendState::Never)]
-#[help(if let KeySelection::List(_) = keys, "take them off the list, and {}", suggest_api_server(keys, old_state.as_deref()))]
-#[help(if let KeySelection::Prefix(_) = keys, "use a longer prefix without them, or {}", suggest_api_server(keys, old_state.as_deref()))]
-#[help(if let KubernetesUse::Internal = kind, "Kubernetes writes this key itself; restart its API server if the key seems wrong")]
+#[help(if let KeySelection::List(_) = keys, "remove the Kubernetes keys from the list, and {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KeySelection::Prefix(_) = keys, "use a longer prefix that excludes the Kubernetes keys, or {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if let KubernetesUse::Internal = kind, "Kubernetes writes this key itself; restart the API server if the key seems wrong")]
 #[help(suggest_api_server(keys, old_state.as_deref()))]
 struct KubernetesKeysRefused {
     keys: KeySelection,
@@ -421,9 +424,9 @@ struct KubernetesKeysRefused {
 impl KubernetesKeysRefused {
     fn problem(&self) -> &'static str {
         match (&self.keys, self.kind) {
-            (KeySelection::Key(_), KubernetesUse::Internal) => "belongs to Kubernetes, and nothing else may change it",
-            (KeySelection::Key(_), _) => "is an object of Kubernetes",
-            _ => "has keys of Kubernetes",
+            (KeySelection::Key(_), KubernetesUse::Internal) => "is an internal Kubernetes key that only Kubernetes may change",
+            (KeySelection::Key(_), _) => "is a Kubernetes object",
+            _ => "includes Kubernetes keys",
         }
     }
 }
@@ -471,7 +474,7 @@ mod tests {
     #[case("/tenant-1/namespaces/kube-system", Some(KubernetesUse::Object))]
     #[case("/registry-mirror/a", None)]
     #[case("/app/registry/a", None)]
-    fn keys_of_kubernetes_are_recognized(#[case] key: &str, #[case] expected: Option<KubernetesUse>) {
+    fn kubernetes_keys_are_recognized(#[case] key: &str, #[case] expected: Option<KubernetesUse>) {
         assert_eq!(find_kubernetes_use(key.as_bytes()), expected);
     }
 
@@ -481,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_have_to_be_announced() {
+    fn large_deletion_needs_an_expected_count() {
         let refused = |count, expected| refuse_unexpected_count(&observe(count, None), expected).map(|r| r.remedy);
         assert_eq!([refused(10, None), refused(11, Some(11)), refused(0, None)], [None, None, None]);
         assert!(refused(11, None).unwrap().contains("`--expect 11`"));

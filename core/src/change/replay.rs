@@ -16,7 +16,7 @@ use crate::change::actions::{Action, ChangeAction, RestartMember, StopMember};
 use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort};
 use crate::change::guard::RefusalCode;
 use crate::change::report::{ChangeReport, QuorumReport, StepReport};
-use crate::change::view::{ClusterView, HostAccess, MemberAnswer, MemberFailure, MemberView, PeerEvidence, PlanInputs};
+use crate::change::view::{ClusterView, HostAccess, MemberResponse, MemberFailure, MemberView, PeerEvidence, PlanInputs};
 use crate::context::{CoreLayers, NotRecorded, UpperLayers};
 use crate::error::{Error, ErrorInfo, Result};
 use crate::event::StepOutcome;
@@ -37,11 +37,11 @@ pub(crate) struct Recording {
     pub(crate) form: u32,
     /// The name of the profile, by which scripts connect.
     pub(crate) profile: Option<String>,
-    /// Their time is the clock of the replay.
+    /// The recorded facts. Their timestamp is the clock of the replay.
     pub(crate) facts: ClusterFacts,
     pub(crate) hosts: HostAccess,
     /// The results of further reads, by name.
-    pub(crate) answers: BTreeMap<String, MemberAnswer<serde_json::Value>>,
+    pub(crate) answers: BTreeMap<String, MemberResponse<serde_json::Value>>,
     /// Members as they were before they stopped or left, the newest last.
     #[serde(skip)]
     pub(crate) former: Vec<(MemberView, MemberFacts)>,
@@ -51,13 +51,13 @@ pub(crate) struct Recording {
 #[info(code = "recording_invalid", argument = "replay")]
 enum RecordingError {
     #[error("cannot read the recording {}", path.display())]
-    #[help("pass a file that `record FILE` has written")]
+    #[help("pass a file that was written by `record FILE`")]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{} is no recording, or a damaged one: {reason}", path.display())]
-    #[help("make a new one with `record FILE`")]
-    Damaged { path: PathBuf, reason: String },
-    #[error("the recording {} has form {form}, and this etcdsh reads only form {RECORDING_FORMAT}", path.display())]
-    #[help("use a newer etcdsh, or make a new recording with `record FILE`")]
+    #[error("{} is not a recording, or is corrupt: {reason}", path.display())]
+    #[help("create a new recording with `record FILE`")]
+    Corrupt { path: PathBuf, reason: String },
+    #[error("the recording {} has format version {form}, but this etcdsh supports only version {RECORDING_FORMAT}", path.display())]
+    #[help("use a newer etcdsh, or create a new recording with `record FILE`")]
     Newer { path: PathBuf, form: u32 },
 }
 
@@ -68,7 +68,7 @@ impl Recording {
             form: u32,
         }
         let refuse =
-            |reason: &dyn ToString| RecordingError::Damaged { path: path.to_owned(), reason: reason.to_string() };
+            |reason: &dyn ToString| RecordingError::Corrupt { path: path.to_owned(), reason: reason.to_string() };
         let text = read_limited(path).map_err(|source| RecordingError::Unreadable { path: path.to_owned(), source })?;
         let RecordingHead { form } = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
         if form > RECORDING_FORMAT {
@@ -77,7 +77,7 @@ impl Recording {
         let recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
         let listed = recording.facts.view.members.iter().map(|m| m.member.id);
         if recording.facts.members.is_empty() || !listed.eq(recording.facts.members.iter().map(|known| known.id)) {
-            return Err(refuse(&"its members and their facts do not match").into());
+            return Err(refuse(&"the member list does not match the recorded member details").into());
         }
         Ok(recording)
     }
@@ -93,7 +93,7 @@ impl Recording {
         ClusterView { hosting: self.hosts.clone(), ..self.facts.view.clone() }
     }
 
-    /// Applies a step as the planner predicts it. Predictions leave out elections.
+    /// Applies a step as the planner predicts it. Predictions omit elections.
     fn apply_step(&mut self, action: &ChangeAction) {
         let mut view = self.to_view();
         view.simulate_step(action);
@@ -106,7 +106,7 @@ impl Recording {
         self.replace_view(view);
     }
 
-    /// Lets a member answer while there is no leader, and elects one if enough voters run.
+    /// Lets a member respond while there is no leader, and elects one if enough voters run.
     fn start_without_leader(&self, view: &mut ClusterView, id: MemberId) {
         let former = self.former.iter().rev().filter_map(|(member, _)| member.known_status());
         let Some(status) = view.statuses().chain(former).next().cloned().filter(|_| !view.confirmed) else { return };
@@ -142,9 +142,10 @@ impl Recording {
         (self.facts.later, self.facts.view) = (Some(view.clone()), view);
     }
 
-    /// Returns the facts of a member after a change. One that starts has the machine and the addresses of the last one with its name.
+    /// Returns the facts of a member after a change. One that starts has the host and the addresses of the last one
+    /// with its name.
     fn derive_facts(&self, member: &mut MemberView) -> MemberFacts {
-        let unknown = MemberFacts::unknown(member.member.id, "it does not answer");
+        let unknown = MemberFacts::unknown(member.member.id, "the member does not respond");
         let before = self.facts.each_member().find(|(m, _)| m.member.id == member.member.id);
         let Some((before, known)) = before else { return unknown };
         match (before.known_status(), member.known_status()) {
@@ -181,7 +182,7 @@ fn read_limited(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(MAX_RECORDING_SIZE + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_RECORDING_SIZE {
-        return Err(io::Error::other("it is larger than 32 MiB"));
+        return Err(io::Error::other("the file is larger than 32 MiB"));
     }
     decode_text(&bytes)
 }
@@ -190,12 +191,12 @@ fn read_limited(path: &Path) -> io::Result<String> {
 fn set_leader(view: &mut ClusterView, leader: Option<MemberId>) {
     view.confirmed = leader.is_some();
     view.statuses_mut().for_each(|status| status.leader = leader);
-    let read = leader.map(drop).ok_or_else(|| MemberFailure::without_request("no_leader", "it has no leader"));
+    let read = leader.map(drop).ok_or_else(|| MemberFailure::without_request("no_leader", "the member has no leader"));
     let voters = view.members.iter_mut().filter(|m| m.known_status().is_some() && !m.member.is_learner);
     voters.for_each(|voter| voter.linearizable = Some(read.clone()));
 }
 
-/// Returns the name of the answer to the check of a step on its host, if it has a member.
+/// Returns the name under which the host check of a step is recorded, if the step has a member.
 pub(crate) fn name_host_check(view: &ClusterView, action: &ChangeAction) -> Option<String> {
     let member = action.host_name().or_else(|| Some(&view.get(action.target_member()?)?.member.name))?;
     let defragments = matches!(action, ChangeAction::RestartMember(RestartMember { defragment: true, .. }));
@@ -214,7 +215,7 @@ impl Replay {
     /// Reads a recording.
     ///
     /// # Errors
-    /// The file cannot be read, is damaged, or has a newer form.
+    /// The file cannot be read, is corrupt, or has a newer format version.
     pub fn load(path: &Path) -> Result<Self> {
         Recording::read(path).map(Replay::new)
     }
@@ -246,11 +247,11 @@ impl Replay {
         *now = now.saturating_add(ElapsedTime::from(span).0);
     }
 
-    /// Returns the members as an observation does, which fails if none answers.
+    /// Returns the members as an observation does, which fails if none responds.
     pub(crate) fn observe_members(&self) -> Result<ClusterView> {
         let view = self.lock().facts.view.clone();
         if view.statuses().next().is_none() {
-            return Err(MemberFailure::without_request("unreachable", "no member of the recording answers").into());
+            return Err(MemberFailure::without_request("unreachable", "no member in the recording responds").into());
         }
         Ok(ClusterView { hosting: HostAccess::None, inputs: PlanInputs::default(), ..view })
     }
@@ -266,7 +267,7 @@ impl Replay {
         Some(self.lock().to_view()).filter(|view| view.hosting != HostAccess::None)
     }
 
-    /// Returns the facts of one look at a view of this replay.
+    /// Returns the facts for a view of this replay, with a single metrics sample.
     pub(crate) fn gather_facts(&self, view: &ClusterView) -> ClusterFacts {
         let ClusterFacts { members, now, has_hosts, is_auth_enabled, .. } = self.lock().facts.clone();
         let members = members.into_iter().map(|known| {
@@ -279,9 +280,9 @@ impl Replay {
     /// Returns the result of a further read.
     pub(crate) fn recall<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
         let answer = self.lock().answers.get(name).cloned();
-        let answer = answer.ok_or_else(|| NotRecorded(format!("the recording has no {name}")))??;
+        let answer = answer.ok_or_else(|| NotRecorded(format!("the recording does not include the {name}")))??;
         serde_json::from_value(answer)
-            .map_err(|error| NotRecorded(format!("the recording has a damaged part, {name}: {error}")).into())
+            .map_err(|error| NotRecorded(format!("the recording is corrupt: cannot read the {name}: {error}")).into())
     }
 
     /// Returns what the check of a step on its host has found, unless the user allows it.
@@ -321,7 +322,7 @@ impl Replay {
 }
 
 /// Faults that a test assumes. Each fails if no member of the recording has that name, ID or URL.
-#[expect(clippy::missing_errors_doc, reason = "it is said once for all")]
+#[expect(clippy::missing_errors_doc, reason = "the errors are documented on the impl")]
 impl Replay {
     fn select_member(&self, member: &str) -> Result<Member> {
         Ok(self.lock().facts.view.select_member(&MemberRef(member.to_owned()))?.member.clone())
@@ -338,7 +339,7 @@ impl Replay {
     pub fn start_member(&self, member: &str) -> Result<()> {
         let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
         if name.is_empty() || (recording.facts.view.statuses().next().is_none() && recording.former.is_empty()) {
-            return Err(NotRecorded(format!("the recording has never seen {} run", escape_word(member))).into());
+            return Err(NotRecorded(format!("{} is never running in the recording, so its start cannot be simulated", escape_word(member))).into());
         }
         if !recording.facts.view.get(id).is_some_and(MemberView::is_serving) {
             recording.apply_step(&RestartMember { id, name, defragment: false }.into());
@@ -346,7 +347,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Stops the last voters, so that one too few is left.
+    /// Stops the last voters, so that the cluster is one short of a quorum.
     pub fn break_quorum(&self) -> Result<()> {
         let view = self.lock().facts.view.clone();
         let working = view.voters().filter(|m| m.known_status().is_some() || view.is_not_reached(m));
@@ -367,13 +368,13 @@ impl Replay {
         let machine =
             recording.facts.members.iter_mut().find(|known| known.id == id).and_then(|known| known.machine.as_mut());
         let Some(Ok(machine)) = machine else {
-            let problem = "only a profile with `hosts` shows the disks";
-            return Err(NotRecorded(format!("the recording has no disk of {}: {problem}", escape_word(&name))).into());
+            let problem = "disks are recorded only if the profile has `hosts`";
+            return Err(NotRecorded(format!("the recording has no disk information for {}: {problem}", escape_word(&name))).into());
         };
         machine.disks.iter_mut().for_each(|disk| disk.available = 0);
         let message = format!("not enough space for the new data of {}: {} free", escape_word(&name), ByteSize(0));
         let failure = MemberFailure::without_request(RefusalCode::DiskFull.word(), &message);
-        let failure = MemberFailure { help: Some("free some space there".to_owned()), ..failure };
+        let failure = MemberFailure { help: Some("free disk space on the member's host".to_owned()), ..failure };
         for step in ["start_member", "defragment", "restart_member defragment"] {
             recording.answers.insert(format!("{step} {name}"), Err(failure.clone()));
         }

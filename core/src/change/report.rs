@@ -31,16 +31,18 @@ record! {
     pub struct QuorumReport {
         /// State of the cluster: healthy, degraded or no_quorum.
         verdict: QuorumVerdict,
-        /// Severity, which decides the exit code: warning if only learners are not healthy, or error; null if all is well.
+        /// Severity, which decides the exit code: warning if only learners are unhealthy, otherwise error; null if the
+        /// cluster is healthy.
         #[role(Verdict)]
         severity: Option<ReleaseSeverity>,
         /// Number of voters.
         voters: i64,
-        /// Number of voters that serve linearizable reads, or work in the quorum without being reached from here.
+        /// Number of voters that serve linearizable reads, or that take part in the quorum but are not reachable from
+        /// this host.
         healthy_voters: i64,
         /// Number of voters needed for a quorum.
         quorum: i64,
-        /// Number of further voters that may fail. Negative if too many have failed already.
+        /// Number of additional voter failures that the cluster tolerates. Negative if too many have already failed.
         tolerance: i64,
         /// Number of learners.
         learners: i64,
@@ -50,16 +52,16 @@ record! {
         revision: Option<Revision>,
         /// The members that have failed, by name, or by ID if they have no name yet.
         down: Vec<String>,
-        /// The members that run with their data, and wait for the others to form a quorum.
+        /// The members that are running with their data and waiting for the others to form a quorum.
         waiting: Vec<String>,
-        /// The members that this machine does not reach, although nothing shows that they have failed.
+        /// The members that are not reachable from this host, although nothing shows that they have failed.
         not_reached: Vec<String>,
         /// The cluster's ID, in hex.
         cluster_id: ClusterId,
         /// True if every member is healthy and no alarm is active.
         #[role(Detail)]
         healthy: bool,
-        /// The members that are down, waiting or not reached, in one text; null if there are none.
+        /// The members that are down, waiting or not reached, as one string; null if there are none.
         #[role(Detail)]
         #[serde(serialize_with = "crate::value::serialize_message")]
         reason: Option<String>,
@@ -134,11 +136,11 @@ record! {
     pub struct PlannedStep {
         /// Position in the plan, counted from one.
         number: i64,
-        /// The action.
+        /// Name of the action.
         step: String,
         /// The affected member.
         target: String,
-        /// The reason.
+        /// Why the step is needed.
         #[serde(serialize_with = "crate::value::serialize_message")]
         reason: String,
     }
@@ -147,7 +149,7 @@ record! {
 record! {
     /// A step of a run.
     pub struct StepReport {
-        /// The action.
+        /// Name of the action.
         step: String,
         /// The affected member.
         target: String,
@@ -155,11 +157,11 @@ record! {
         outcome: StepOutcome,
         /// Duration of the step.
         took: ElapsedTime,
-        /// Details.
+        /// Details of the outcome.
         #[role(Detail)]
         #[serde(serialize_with = "crate::value::serialize_message")]
         detail: String,
-        /// Further values, such as the space that a defragmentation freed; null if there are none.
+        /// Additional values, such as the space that a defragmentation freed; null if there are none.
         #[role(Detail)]
         result: Option<Value>,
     }
@@ -173,19 +175,19 @@ impl StepReport {
 }
 
 record! {
-    /// The report of a change, or with dry_run its plan.
+    /// The report of a change, or its plan for a dry run.
     pub struct ChangeReport {
-        /// The result in a sentence. For an added member that was not started, it has the start settings.
+        /// Summary of the result. For a member that was added but not started, it includes the start settings.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// Reasons to refuse the plan now. A change waits for members that only have to catch up.
+        /// Reasons why the plan would currently be refused. A real run waits for members that only have to catch up.
         refusals: Vec<StepRefusal>,
         /// The executed steps.
         steps: Vec<StepReport>,
         /// The planned steps.
         #[role(Fallback)]
         plan: Vec<PlannedStep>,
-        /// True if every step was done or, for a dry run, if the plan is approved.
+        /// True if every step was done or, for a dry run, if all checks passed.
         #[role(Verdict)]
         ok: bool,
         /// False for a dry run.
@@ -245,16 +247,16 @@ impl ChangeReport {
     pub(crate) fn with_summary(self) -> Self {
         let (operation, planned) = (&self.operation, self.plan.len());
         let checks =
-            if self.refusals.len() == 1 { "a check".to_owned() } else { format!("{} checks", self.refusals.len()) };
+            if self.refusals.len() == 1 { "1 check".to_owned() } else { format!("{} checks", self.refusals.len()) };
         let summary = match (self.executed, self.ok) {
             _ if planned == 0 => format!("{operation}: there is nothing to do"),
             (false, true) => {
                 let quorum = self.describe_new_quorum();
-                format!("dry run of {operation}: no check refuses it, and nothing was changed{quorum}")
+                format!("dry run of {operation}: all checks passed, and nothing was changed{quorum}")
             }
             (false, false) => {
                 let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();
-                format!("dry run of {operation}: nothing was changed, and {checks} would refuse it{first}")
+                format!("dry run of {operation}: nothing was changed, and {checks} failed{first}")
             }
             (true, false) => format!("{operation} stopped after {} of {planned} steps", self.count_done()),
             (true, true) => return self,
@@ -280,9 +282,9 @@ impl ChangeReport {
             if self.after.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", self.after.voters) };
         match self.after.tolerance {
             _ if self.after.voters == self.before.voters => String::new(),
-            ..0 => format!("; afterwards: {voters}, and no quorum"),
-            0 => format!("; afterwards: {voters}, none may fail"),
-            tolerance => format!("; afterwards: {voters}, {tolerance} may fail"),
+            ..0 => format!("; the cluster would have {voters} and no quorum"),
+            0 => format!("; the cluster would have {voters} and tolerate no failures"),
+            tolerance => format!("; the cluster would have {voters} and tolerate the failure of {tolerance}"),
         }
     }
 }
@@ -297,7 +299,7 @@ pub(crate) fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<Pla
     plan.steps.iter().enumerate().map(build_row).collect()
 }
 
-/// Follows the command that resumes a run. A plain command writes its command line in place of it.
+/// Follows the command that resumes a run. The CLI replaces it with the command line of the call.
 pub const SAME_CLOSURE: &str = " with the same closure";
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -329,7 +331,7 @@ impl ChangeStopped {
 
     fn suggest_resume(&self) -> Option<String> {
         let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
-            (_, true) => Some("run it again to plan from the current state of the cluster".to_owned()),
+            (_, true) => Some("run the command again to create a plan from the current state of the cluster".to_owned()),
             (help, _) => help,
         };
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
@@ -340,8 +342,8 @@ impl ChangeStopped {
         let profile = profile.unwrap_or_default();
         let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));
         match (help, resume) {
-            (Some(help), Some(resume)) => Some(format!("{help}. To continue where it stopped, run {resume}")),
-            (None, Some(resume)) => Some(format!("to continue where it stopped, run {resume}")),
+            (Some(help), Some(resume)) => Some(format!("{help}. To resume the change, run {resume}")),
+            (None, Some(resume)) => Some(format!("to resume the change, run {resume}")),
             (help, None) => help,
         }
     }
@@ -358,12 +360,12 @@ struct InterruptedTooLate {
 
 /// Builds the error for Ctrl-C after an operation has finished. A dry run has changed nothing.
 pub(crate) fn interrupted_after_end(operation: &'static str, report: Value) -> Error {
-    let rehearsed = matches!(&report, Value::Record(report) if report.get("executed") == Some(&Value::Bool(false)));
-    if rehearsed { CallInterrupted.into() } else { InterruptedTooLate { operation, report }.into() }
+    let is_dry_run = matches!(&report, Value::Record(report) if report.get("executed") == Some(&Value::Bool(false)));
+    if is_dry_run { CallInterrupted.into() } else { InterruptedTooLate { operation, report }.into() }
 }
 
-/// Describes the result of a change: a line for each step, and the path of the journal. A report without these is shown by its plain
-/// values.
+/// Describes the result of a change: a line for each step, and the path of the journal. A report without these is shown
+/// as its scalar fields.
 fn describe_report(report: &Value) -> Option<String> {
     let Value::Record(report) = report else { return None };
     let read_text =

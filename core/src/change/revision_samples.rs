@@ -199,8 +199,8 @@ pub(crate) fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revi
     samples.iter().rev().take_while(|sample| sample.revision >= revision.0).last().map(|s| UtcTimestamp(s.time))
 }
 
-/// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this machine. A source
-/// is named as in [`record_restore`].
+/// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this
+/// host. A source is named as in [`record_restore`].
 pub(crate) fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option<(UtcTimestamp, Revision)> {
     let find_newest = |of: String| {
         let own = of.parse().map(|cluster| read_samples(dirs, cluster)).unwrap_or_default();
@@ -211,7 +211,8 @@ pub(crate) fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option
     newest.map(|(revision, time)| (UtcTimestamp(time), Revision(revision)))
 }
 
-/// Returns the first revision of a cluster that was restored on this machine from one of these sources or their descendants.
+/// Returns the first revision of a cluster that was restored on this host from one of these sources or their
+/// descendants.
 pub(crate) fn find_first_revision(dirs: &CallerDirs, of: Vec<String>, cluster: ClusterId) -> Option<Revision> {
     let restored = descendants(dirs, of).into_iter().flat_map(|of| restored_clusters(dirs, &of));
     restored.filter(|(id, ..)| *id == cluster.to_string()).map(|(_, revision, _)| Revision(revision)).max()
@@ -268,7 +269,7 @@ fn restored_clusters(dirs: &CallerDirs, of: &str) -> Vec<(String, i64, i64)> {
     restored_clusters_file(dirs, of).read_lines(parse_line)
 }
 
-/// The age of a recorded revision, before the requested time, from which on the user is told.
+/// The gap between a sample and the requested time at which the user is warned.
 const NOTABLE_AGE_NS: i64 = 60_000_000_000;
 
 /// Returns the revision that the arguments `revision` and `at` select, if any.
@@ -282,10 +283,10 @@ pub(crate) async fn resolve_revision(
 ) -> Result<Option<i64>> {
     let Some(at) = at else { return Ok(revision) };
     if revision.is_some() {
-        return Err(BadArgument::invalid("at", "cannot be combined with revision", "pass only one of them").into());
+        return Err(BadArgument::invalid("at", "cannot be combined with revision", "pass either a time or a revision").into());
     }
     let ReadSource::Cluster(cluster) = ctx.read_source()? else {
-        let help = "pass `--revision`; `snapshot status` shows the newest one";
+        let help = "pass `--revision`; `snapshot status` shows the newest revision";
         return Err(BadArgument::invalid("at", "needs a running cluster", help).into());
     };
     let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
@@ -317,7 +318,8 @@ pub(crate) fn resolve_time(
     let age = at.0.saturating_sub(found.time.0);
     if !found.is_exact && age >= NOTABLE_AGE_NS {
         let message = format!(
-            "revision {} is used, from {}: it is the last one that this machine recorded, {} before the requested time",
+            "using revision {}, recorded at {}: this is the closest revision that this host has recorded, {} before \
+             the requested time",
             found.revision,
             format_minutes(found.time.0),
             ElapsedTime(age).to_words()
@@ -328,9 +330,10 @@ pub(crate) fn resolve_time(
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the revision of cluster {cluster} at {} is unknown on this machine{}", format_minutes(at.0), self.describe_oldest())]
+#[error("the revision of cluster {cluster} at {} was not recorded on this host{}", format_minutes(at.0), self.describe_oldest())]
 #[info(code = "time_unknown", argument = *argument)]
-#[help("every change records the revision; use a later time, or a revision: `history KEY` shows those of a key")]
+#[help("etcdsh records the revision whenever it runs a change; use a later time, or pass a revision: `history KEY` \
+     lists the revisions of a key")]
 struct RevisionTimeUnknown {
     argument: &'static str,
     at: UtcTimestamp,
@@ -340,7 +343,7 @@ struct RevisionTimeUnknown {
 
 impl RevisionTimeUnknown {
     fn describe_oldest(&self) -> String {
-        self.oldest.map(|time| format!("; the oldest known time is {}", format_minutes(time.0))).unwrap_or_default()
+        self.oldest.map(|time| format!("; the earliest recorded time is {}", format_minutes(time.0))).unwrap_or_default()
     }
 }
 

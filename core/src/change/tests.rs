@@ -92,10 +92,10 @@ fn action_without_effect_needs_no_quorum() {
 #[rstest]
 #[case::a_new_member_that_is_local(&[], add("infra9", &["http://localhost:2380"], true), &["peer_url_local"])]
 #[case::one_that_was_local_before(&[1], add("infra9", &[NINTH], true), &["peer_url_local"])]
-#[case::all_on_one_machine(&[1, 2, 3], add("infra9", &["http://127.0.0.1:9"], true), &[])]
+#[case::all_on_one_host(&[1, 2, 3], add("infra9", &["http://127.0.0.1:9"], true), &[])]
 #[case::an_update_to_a_local_one(&[], update(2, "http://[::1]:2380"), &["peer_url_local"])]
 #[case::an_update_away_from_one(&[1, 2, 3], update(2, "http://10.0.0.2:2380"), &[])]
-fn local_peer_urls_are_refused_across_machines(
+fn local_peer_urls_are_refused_across_hosts(
     #[case] local: &[u64],
     #[case] action: ChangeAction,
     #[case] expected: &[&str],
@@ -130,9 +130,9 @@ fn cluster_can_move_to_tls_member_by_member() {
 #[case::in_time(TestMemberState::Healthy, MAX_LAG, [true, true])]
 #[case::a_little_behind(TestMemberState::Healthy, MAX_LAG + 1, [false, true])]
 #[case::further_than_the_server_allows(TestMemberState::Healthy, 900, [false, true])]
-#[case::it_does_not_answer(TestMemberState::Down, 0, [false, false])]
-#[case::it_never_started(TestMemberState::Unstarted, 0, [false, false])]
-fn lag_passes_with_time(#[case] state: TestMemberState, #[case] lag: i64, #[case] good: [bool; 2]) {
+#[case::not_responding(TestMemberState::Down, 0, [false, false])]
+#[case::never_started(TestMemberState::Unstarted, 0, [false, false])]
+fn lag_is_temporary(#[case] state: TestMemberState, #[case] lag: i64, #[case] good: [bool; 2]) {
     let view = three_and([build_member(9, state, true, Some(1), lag)]);
     let plan = || ChangePlan::new("member promote", &view).with_step(PromoteMember { who: MemberId(9).into() }, "");
     let code =
@@ -169,7 +169,7 @@ fn view_without_permission_does_not_prove_a_lost_quorum(
     use crate::change::view::MemberFailure;
     let mut view = three_and([]);
     for (member, asks) in view.members.iter_mut().zip(asks) {
-        let (code, message) = if *asks { (refusal, "another user is needed") } else { ("timeout", "no answer") };
+        let (code, message) = if *asks { (refusal, "another user is needed") } else { ("timeout", "no response") };
         member.linearizable = Some(Err(MemberFailure::without_request(code, message)));
     }
     let one_serves = ClusterView { members: [view.clone().members, three_and([]).members].concat(), ..view.clone() };

@@ -41,28 +41,29 @@ pub(crate) fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     }
 }
 
-/// Finds the other members before a call, if the endpoints in the profile are silent: those of the last visit, or else those that the
-/// members' disks list. If none answers, the call itself reports the failure of its endpoints.
+/// Finds the other members before a call, if the endpoints in the profile are unreachable: the members cached by an
+/// earlier run, or else those listed on the members' disks. If none responds, the call itself reports the failure of
+/// its endpoints.
 pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
     let Some(cluster) = &ctx.cluster else { return Ok(()) };
     cluster.remember_in(&ctx.caller_dirs().state);
     if !cluster.known_members().is_empty() {
         return Ok(());
     }
-    let noted = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
+    let cached = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
     let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
     let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
-    if noted.is_none() && !has_more_hosts {
+    if cached.is_none() && !has_more_hosts {
         return Ok(());
     }
-    // A refused certificate or password is an answer, and may come from another cluster.
-    let silence = match cluster.probe_seeds().await {
+    // A rejected certificate or password is a response, and may come from another cluster.
+    let seed_error = match cluster.probe_seeds().await {
         Err(error) if is_no_answer(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
             error
         }
         _ => return Ok(()),
     };
-    let mut reached = match noted {
+    let mut reached = match cached {
         Some(list) => cluster.reach_through(list.cluster_id, &list.members).await,
         None => None,
     };
@@ -74,7 +75,7 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
         reached = cluster.reach_through(view.cluster_id, &members).await;
     }
     if let Some(endpoint) = reached {
-        let message = format!("{}; the cluster is reached through its member at {endpoint}", silence.to_single_line());
+        let message = format!("{}; connected through another member at {endpoint} instead", seed_error.to_single_line());
         ctx.send_event(&OperationEvent::Warning { message });
     }
     Ok(())
@@ -91,7 +92,7 @@ pub(crate) async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDept
     }
 }
 
-/// Adds a row for each member of the last visit to the error that nobody answers.
+/// If no member responds, adds a row to the error for each member that an earlier run cached.
 pub(crate) fn add_known_rows<R: serde::Serialize>(
     ctx: &CallContext<'_>,
     error: Error,
@@ -100,12 +101,12 @@ pub(crate) fn add_known_rows<R: serde::Serialize>(
     let Some(cluster) = &ctx.cluster else { return error };
     let Some(list) = cluster.remembered_members().filter(|_| is_no_answer(&error)) else { return error };
     let failure =
-        MemberFailure::without_request(error.code(), "no member answers; this one is known from the last visit");
-    let silent = |member: Member| MemberView {
+        MemberFailure::without_request(error.code(), "no member responds; this member is known from an earlier run");
+    let to_failed_view = |member: Member| MemberView {
         status: member.has_started().then(|| Err(failure.clone())),
         ..build_member_view(member, &[], cluster.profile().tls.is_set())
     };
-    let view = ClusterView::unconfirmed(list.cluster_id, list.members.into_iter().map(silent).collect());
+    let view = ClusterView::unconfirmed(list.cluster_id, list.members.into_iter().map(to_failed_view).collect());
     error.with_rows(to_value(&view.members.iter().map(|member| build_row(&view, member)).collect::<Vec<_>>()).ok())
 }
 
@@ -135,18 +136,19 @@ pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<Cluste
     Ok(Some(ClusterView { hosting: HostAccess::Drivers(hosts), ..ClusterView::unconfirmed(cluster_id, members) }))
 }
 
-/// A placed manifest, or a unit between two starts, counts as running. Without a process, its member is down and not unresponsive.
+/// An installed manifest, or a unit between two starts, counts as running. Without a process, its member is down and
+/// not unresponsive.
 async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member: &mut MemberView) {
     if member.has_failed_with(&[codes::TIMEOUT])
         && let Some(host) = drivers.iter().find(|host| host.member_name() == member.member.name)
         && let Ok(None) = host.process_id(ctx).await
     {
-        let message = format!("{} is meant to run, but has no process", host.describe_driver());
+        let message = format!("{} should be running, but has no process", host.describe_driver());
         member.status = Some(Err(MemberFailure::without_request("unreachable", &message)));
     }
 }
 
-/// Returns whether enough voters run for a quorum. They may serve others, although none responds here.
+/// Returns whether enough voters run for a quorum. They may serve other clients, although none responds to this host.
 pub(crate) fn has_running_quorum(view: &ClusterView) -> bool {
     view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&[codes::UNREACHABLE])).count()
         >= view.quorum_size()
@@ -157,7 +159,7 @@ pub(super) fn is_process_running(view: &ClusterView, member: &MemberView) -> boo
     view.hosting.find_host(&member.member.name).is_some_and(|host| host.view.process == HostProcessState::Running)
 }
 
-/// Returns the cluster of most data dirs; none if two clusters are equally common.
+/// Returns the cluster of most data directories; none if two clusters are equally common.
 fn most_common_cluster(hosts: &[HostObservation]) -> Option<ClusterId> {
     let clusters = || {
         hosts.iter().filter_map(|host| match host.view.data {
@@ -185,19 +187,19 @@ fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) ->
     let host = hosts.iter().find(|host| host.view.name == member.name);
     let (code, message) = match host.map(|host| (host.view.process, &host.view.data, &host.about)) {
         Some((HostProcessState::Stopped, DataOwner::None, about)) => {
-            ("unreachable", format!("it is stopped, and has no data ({about})"))
+            ("unreachable", format!("the member is stopped and has no data ({about})"))
         }
         Some((HostProcessState::Stopped, _, about)) => {
-            ("unreachable", format!("it is stopped ({about}); `rolling-restart` starts it"))
+            ("unreachable", format!("the member is stopped ({about}); `rolling-restart` starts it"))
         }
         Some((HostProcessState::Running, _, about)) => {
-            ("timeout", format!("its process runs ({about}) but does not respond"))
+            ("timeout", format!("the member's process is running ({about}) but does not respond"))
         }
         Some((HostProcessState::Unknown, data, about)) => {
             let why = if let DataOwner::Unknown(why) = data { format!(": {why}") } else { String::new() };
-            ("unreachable", format!("it does not respond, and its host shows no cause ({about}){why}"))
+            ("unreachable", format!("the member does not respond, and the cause could not be determined on its host ({about}){why}"))
         }
-        None => ("unreachable", "it does not respond, and the profile has no host for it".to_owned()),
+        None => ("unreachable", "the member does not respond, and the profile has no host for it".to_owned()),
     };
     let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
     let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));

@@ -1,5 +1,5 @@
-//! The state of a cluster at one moment, as plain data. All methods are pure, and so is the prediction of a step's effect. Unknown values
-//! count as bad.
+//! The state of a cluster at one point in time, without connections. All methods are pure, and so is the prediction of
+//! a step's effect. Unknown values count as bad.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ pub struct MemberView {
     /// The endpoint that was asked; none if the member has never started.
     pub endpoint: Option<Endpoint>,
     /// Its status; `None` if it could not be asked.
-    pub status: Option<MemberAnswer<StatusResponse>>,
+    pub status: Option<MemberResponse<StatusResponse>>,
     /// The result of a serializable read; `None` if it was not tried.
-    pub serializable: Option<MemberAnswer<()>>,
+    pub serializable: Option<MemberResponse<()>>,
     /// The result of a linearizable read; `None` if it was not tried. Learners serve none.
-    pub linearizable: Option<MemberAnswer<()>>,
+    pub linearizable: Option<MemberResponse<()>>,
     /// The duration of the slowest response.
     pub latency: Option<Duration>,
-    /// The evidence of the other members, if it does not answer.
+    /// The evidence of the other members, if it does not respond.
     pub evidence: PeerEvidence,
 }
 
@@ -75,7 +75,7 @@ impl MemberView {
 
     /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
     pub fn is_serving(&self) -> bool {
-        let is_ok = |answer: &Option<MemberAnswer<()>>| matches!(answer, Some(Ok(())));
+        let is_ok = |answer: &Option<MemberResponse<()>>| matches!(answer, Some(Ok(())));
         let reads = if self.member.is_learner { is_ok(&self.serializable) } else { is_ok(&self.linearizable) };
         self.known_status().is_some_and(|status| status.leader.is_some()) && reads
     }
@@ -96,7 +96,7 @@ impl MemberView {
     }
 }
 
-/// The evidence that a silent member runs.
+/// The evidence that an unreachable member is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerEvidence {
@@ -133,7 +133,7 @@ fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ErrorC
 }
 
 /// The response of a member to one request.
-pub type MemberAnswer<T> = Result<T, MemberFailure>;
+pub type MemberResponse<T> = Result<T, MemberFailure>;
 
 impl MemberFailure {
     /// Builds a failure that is known without a request.
@@ -160,15 +160,15 @@ impl From<Error> for MemberFailure {
 crate::choice! {
     /// The role of a member.
     pub enum MemberRole {
-        /// It is the leader.
+        /// The member is the leader.
         Leader = "leader",
-        /// It is a voter.
+        /// The member is a voter other than the leader.
         Follower = "follower",
-        /// It is a learner.
+        /// The member is a learner.
         Learner = "learner",
-        /// It has never started.
+        /// The member has never started.
         Unstarted = "unstarted",
-        /// Its role is unknown.
+        /// The member's role is unknown.
         Unknown = "unknown",
     }
 }
@@ -176,17 +176,17 @@ crate::choice! {
 crate::choice! {
     /// The health of a member.
     pub enum MemberVerdict {
-        /// It serves all requests of its role, knows its leader, and has no alarm.
+        /// The member serves all requests of its role, knows its leader, and has no alarm.
         Healthy = "healthy",
-        /// It responds, but something is wrong.
+        /// The member responds, but fails requests, has no leader, or has an alarm.
         Degraded = "degraded",
-        /// It runs, but does not respond in time.
+        /// The member is running, but does not respond in time.
         Unresponsive = "unresponsive",
-        /// No process listens on its endpoint.
+        /// Nothing is listening at the member's endpoint.
         Down = "down",
-        /// It is in the member list, but has never started.
+        /// The member is in the member list, but has never started.
         Unstarted = "unstarted",
-        /// This machine does not reach it, and nothing shows that it has failed.
+        /// The member is not reachable from this host, but nothing shows that it has failed.
         NotReached = "not_reached",
     }
 }
@@ -210,7 +210,7 @@ pub struct ClusterView {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlanInputs {
-    /// The speed of the last defragmentation measured on this machine, in bytes a second.
+    /// The speed of the last defragmentation measured on this host, in bytes a second.
     pub copy_speed: Option<i64>,
     /// The largest consumer of space, for messages.
     pub largest_consumer: Option<String>,
@@ -354,7 +354,7 @@ impl ClusterView {
         match given.filter(|id| self.alarms.iter().any(|alarm| alarm.member_id == *id)) {
             Some(id) => Ok(id),
             None if error.code() == NoSuchMember::UNKNOWN && self.orphaned_alarms().next().is_some() => {
-                let help = "if it was removed and its alarm is left, pass the ID that `alarm list` shows";
+                let help = "if the member was removed and its alarm is still active, pass the ID that `alarm list` shows";
                 Err(error.with_help(help))
             }
             None => Err(error),
@@ -552,7 +552,7 @@ impl ClusterView {
     pub(crate) fn predict_without(&self, id: MemberId) -> ClusterView {
         let mut next = self.clone();
         if let Some(m) = next.get_mut(id) {
-            let gone = MemberFailure::without_request("unreachable", "it is stopped");
+            let gone = MemberFailure::without_request("unreachable", "the member is stopped");
             (m.serializable, m.linearizable) = (Some(Err(gone.clone())), Some(Err(gone.clone())));
             (m.status, m.evidence) = (Some(Err(gone)), PeerEvidence::None);
         }

@@ -94,37 +94,37 @@ fn guards_refuse_dangerous_actions() {
     }
     insta::assert_snapshot!(text, @r#"
     remove_member infra2 (2)
-      no_quorum: 1 of 3 voters are healthy; a change needs a quorum of 2
-        remedy: if infra2, infra3 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2,infra3` starts them with their existing data, by the profile's hosts or by your own command
-      server_would_refuse: etcd would reject it: etcdserver: request timed out
+      no_quorum: 1 of 3 voters are healthy; a change requires a quorum of 2
+        remedy: if infra2, infra3 can be reached through other endpoints, pass those with `--endpoints`; otherwise `rolling-restart --members infra2,infra3` starts the voters with their existing data, using the profile's hosts or a command that you supply
+      server_would_refuse: etcd would reject the request: etcdserver: request timed out
         remedy: check `health` and `member list`
     remove_member infra1 (1)
-      last_voter: it is the only voter, and a cluster cannot run without voters
-        remedy: to end a cluster, stop its process and keep its data dir
-      server_would_refuse: etcd would reject it: etcdserver: re-configuration failed due to not enough started members
+      last_voter: the member is the only voter, and a cluster cannot run without voters
+        remedy: to shut down the cluster, stop the etcd process and keep its data directory
+      server_would_refuse: etcd would reject the request: etcdserver: re-configuration failed due to not enough started members
         remedy: check `health` and `member list`
     add_member infra7
-      quorum_at_risk: adding a voter would leave 2 of 4 voters healthy; quorum needs 3
-        remedy: add it as a learner, start it, and promote it when it has caught up
-      server_would_refuse: etcd would reject it: etcdserver: unhealthy cluster
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+      quorum_at_risk: adding a voter would leave 2 of 4 voters healthy, but a quorum requires 3
+        remedy: add the member as a learner, start it, and promote it when it has caught up
+      server_would_refuse: etcd would reject the request: etcdserver: unhealthy cluster
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
     remove_member infra2 (2)
-      quorum_at_risk: removing it would leave 1 of 2 voters healthy; quorum needs 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
-      server_would_refuse: etcd would reject it: etcdserver: unhealthy cluster
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+      quorum_at_risk: removing the member would leave 1 of 2 voters healthy, but a quorum requires 2
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+      server_would_refuse: etcd would reject the request: etcdserver: unhealthy cluster
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
     stop_member infra2 (2)
-      quorum_at_risk: stopping it would leave 1 of 3 voters healthy; quorum needs 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+      quorum_at_risk: stopping the member would leave 1 of 3 voters healthy, but a quorum requires 2
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
     update_peer_urls infra2 (2)
-      quorum_at_risk: a mistake in its new peer URLs would leave 1 of 3 voters healthy; quorum needs 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
+      quorum_at_risk: a mistake in the new peer URLs would leave 1 of 3 voters healthy, but a quorum requires 2
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
     promote_member infra9 (9)
-      learner_lagging: it does not respond, so its lag is unknown
-        remedy: start it, and wait until it has caught up
-      quorum_at_risk: promoting it would leave 2 of 4 voters healthy; quorum needs 3
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes lost ones
-      server_would_refuse: etcd would reject it: etcdserver: can only promote a learner member which is in sync with leader
+      learner_lagging: the learner does not respond, so its lag is unknown
+        remedy: start the learner, and wait until it has caught up
+      quorum_at_risk: promoting the learner would leave 2 of 4 voters healthy, but a quorum requires 3
+        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+      server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
         remedy: check `health` and `member list`
     add_member infra2
       name_in_use: the name "infra2" is already used by infra2 (2)
@@ -132,44 +132,44 @@ fn guards_refuse_dangerous_actions() {
     add_member infra7
       peer_url_in_use: peer URL http://10.0.0.2:2380 is already used by infra2
         remedy: use another URL, or remove infra2 first
-      server_would_refuse: etcd would reject it: etcdserver: Peer URLs already exists
+      server_would_refuse: etcd would reject the request: etcdserver: Peer URLs already exists
         remedy: check `health` and `member list`
     add_member infra7
       peer_scheme_differs: all other peer URLs use http, but https://10.0.0.7:2380 does not
-        remedy: use an http URL; to change the scheme of all members, see From http to https in docs/changes.md
+        remedy: use an http URL; to change the scheme of all members, see 'From http to https' in docs/changes.md
     remove_member infra3 (3)
-      corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the quorum would depend on it
+      corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the quorum would depend on that member
         remedy: replace infra2 (2) first
     promote_member infra9 (9)
-      learner_lagging: it is 500 log entries behind; at most 100 are allowed for a promotion
-        remedy: wait until it has caught up; `status` shows its lag
-      server_would_refuse: etcd would reject it: etcdserver: can only promote a learner member which is in sync with leader
+      learner_lagging: the learner is 500 log entries behind; at most 100 are allowed for a promotion
+        remedy: wait until the learner has caught up; `status` shows its lag
+      server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
         remedy: check `health` and `member list`
     promote_member infra9 (9)
-      learner_lagging: it does not respond, so its lag is unknown
-        remedy: start it, and wait until it has caught up
-      server_would_refuse: etcd would reject it: etcdserver: can only promote a learner member which is in sync with leader
+      learner_lagging: the learner does not respond, so its lag is unknown
+        remedy: start the learner, and wait until it has caught up
+      server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
         remedy: check `health` and `member list`
     update_peer_urls infra9 (9)
       update_promotes_learner: etcd 3.5.12 turns a learner into a voter when its peer URLs are updated
         remedy: remove the learner and add it with its new URLs, or upgrade etcd first
     move_leader infra9 (9)
-      bad_transferee: it is a learner and cannot lead
-        remedy: choose a healthy follower that has caught up, or omit the member to use the best one
-      server_would_refuse: etcd would reject it: etcdserver: bad leader transferee
+      bad_transferee: the target member is a learner and cannot become the leader
+        remedy: choose a healthy follower that has caught up, or omit the member to have one chosen automatically
+      server_would_refuse: etcd would reject the request: etcdserver: bad leader transferee
         remedy: check `health` and `member list`
     move_leader infra2 (2)
-      bad_transferee: it does not serve linearizable reads
-        remedy: choose a healthy follower that has caught up, or omit the member to use the best one
+      bad_transferee: the target member does not serve linearizable reads
+        remedy: choose a healthy follower that has caught up, or omit the member to have one chosen automatically
     move_leader infra2 (2)
-      bad_transferee: it is 500 log entries behind
-        remedy: choose a healthy follower that has caught up, or omit the member to use the best one
+      bad_transferee: the target member is 500 log entries behind
+        remedy: choose a healthy follower that has caught up, or omit the member to have one chosen automatically
     move_leader infra2 (2)
-      bad_transferee: it has an alarm
-        remedy: `alarm list` shows it
+      bad_transferee: the target member has an active alarm
+        remedy: run `alarm list` to see the alarm
     move_leader infra2 (2)
-      bad_transferee: its data differs from the majority
-        remedy: choose a healthy follower that has caught up, or omit the member to use the best one
+      bad_transferee: the target member's data differs from the majority
+        remedy: choose a healthy follower that has caught up, or omit the member to have one chosen automatically
     "#);
 }
 
@@ -226,7 +226,7 @@ fn stopped_changes_name_cause_and_next_command() {
     };
     let lost = crate::change::view::MemberFailure {
         code: "connection_lost",
-        message: "http://10.0.0.1:2379: the connection was lost before the answer".to_owned(),
+        message: "http://10.0.0.1:2379: the connection was lost before the response".to_owned(),
         help: None,
         sent: SendState::Maybe,
     };
@@ -252,19 +252,19 @@ fn stopped_changes_name_cause_and_next_command() {
     insta::assert_snapshot!(format!("{}{}", format_errors(errors), outcomes.join("\n")), @"
     interrupted: member remove stopped after 1 of 2 steps
       because: interrupted
-      help: run it again to plan from the current state of the cluster
+      help: run the command again to create a plan from the current state of the cluster
     outcome_unknown: member remove stopped after 1 of 2 steps
       because: the response to remove_member was lost, and the cluster does not show its effect
-      because: http://10.0.0.1:2379: the connection was lost before the answer
-      help: it may still be applied; check `status` and `member list` before you run it again
+      because: http://10.0.0.1:2379: the connection was lost before the response
+      help: the request may still be applied; check `status` and `member list` before you run the command again
     cluster_mismatch: member remove stopped after 1 of 2 steps
-      because: the plan is for cluster a, but the endpoints now lead to cluster b
+      because: the plan is for cluster a, but the endpoints now belong to cluster b
       help: check the endpoints; the other cluster was not changed
     already_resumed: run 20261126T031500Z-defrag-1111 was already resumed by run 20261126T031700Z-defrag-2222
-      help: `change show 20261126T031700Z-defrag-2222` shows its steps; if it did not finish, run `change resume 20261126T031700Z-defrag-2222`
+      help: `change show 20261126T031700Z-defrag-2222` shows the steps of the later run; if that run did not finish, run `change resume 20261126T031700Z-defrag-2222`
     no_quorum: member remove stopped after 1 of 2 steps
       because: no healthy voter is available
-      help: restart voters first; `health` shows which are down
+      help: restart the voters first; `health` shows which ones are down
     it was not sent, so it was not applied
     it was sent and no answer came, so it may have been applied
     ");

@@ -42,7 +42,7 @@ enum JournalState {
     Lost,
 }
 
-/// The state that a crashed program leaves.
+/// The state that a crashed process leaves.
 #[derive(Clone)]
 struct CrashPoint {
     cluster: ModelCluster,
@@ -129,7 +129,7 @@ impl ModelRun {
     }
 }
 
-/// Resumes a crashed change with its journal, or repeats it on a machine without one.
+/// Resumes a crashed change with its journal, or repeats it on a host without one.
 fn run_again(case: &CrashCase, point: &CrashPoint, journal: JournalState, dirs: &CallerDirs) -> Result<ModelRun> {
     if dirs.state.exists() {
         std::fs::remove_dir_all(&dirs.state).unwrap();

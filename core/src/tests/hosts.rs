@@ -63,7 +63,7 @@ fn hosts_apply_only_to_the_endpoints_of_the_same_profile() {
     assert!(has(default, &[("profile", "prod")], &env) && has(default, &[("profile", "prod"), flag], &[]));
 }
 
-/// A separate WAL dir would be inside the data dir that is archived.
+/// A separate WAL directory would be inside the data directory that is archived.
 #[test]
 fn wal_dir_inside_the_data_dir_is_ignored() {
     let wal_dir = |wal_dir: &str| {
@@ -297,7 +297,7 @@ fn errors_of_hosts_have_codes() {
         HostError::DirNotMovable {
             path: "/var/lib/etcd/member".to_owned(),
             place: place.clone(),
-            why: "lies in a folder that cannot be written to",
+            why: "is in a directory that is not writable",
         },
         ended(&[]),
         ended(&["panic: tocommit(9) is out of range [lastIndex(0)]"]),

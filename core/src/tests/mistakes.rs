@@ -55,9 +55,9 @@ fn replace_refuses_wrong_names_and_peer_urls() {
       help: use peer URLs that no other member has
     invalid_argument (peer_urls): the argument peer_urls has the peer URLs of infra1 (1)
       help: use peer URLs that no other member has
-    not_a_member: member replace is refused: infra4 is not a member, and 4 voters tolerate no more failures than 3
+    not_a_member: member replace was refused: infra4 is not a member, and 4 voters tolerate no more failures than 3
       help: check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a member, use `member add`. To override, pass `--allow not_a_member`
-    not_a_member: member replace is refused: infr2 is not a member, and 4 voters tolerate no more failures than 3
+    not_a_member: member replace was refused: infr2 is not a member, and 4 voters tolerate no more failures than 3
       help: check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a member, use `member add`. To override, pass `--allow not_a_member`
     invalid_argument (name): the argument name cannot be ""
       help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
@@ -83,7 +83,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
     insta::assert_snapshot!(format_errors([ambiguous, grows]), @r#"
     member_ambiguous (member): several members are named "infra2": infra2 (3), infra2 (2)
       help: use the ID of the member
-    not_a_voter: member replace is refused: 4 is a learner, its replacement would be a voter, and 4 voters tolerate no more failures than 3
+    not_a_voter: member replace was refused: 4 is a learner, its replacement would be a voter, and 4 voters tolerate no more failures than 3
       help: to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`. To override, pass `--allow not_a_voter`
     "#);
     // If a member is missing, it may be the named one.
@@ -100,8 +100,8 @@ fn another_members_process_is_not_stopped() {
         Error::from(crate::change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
     });
     insta::assert_snapshot!(format_errors(refusals), @"
-    data_in_use: member replace is refused: the host of infra2 runs infra2 (2), not 9
-      help: correct the host and directories in the profile; if the member was replaced meanwhile, run it again. To override, pass `--allow data_in_use`
+    data_in_use: member replace was refused: the host of infra2 runs infra2 (2), not 9
+      help: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again. To override, pass `--allow data_in_use`
     ");
     // Old data of another member belongs to no current member.
     let old = with_second_member(
@@ -133,12 +133,12 @@ fn missing_quorum_is_explained() {
     let mut cut = three_members();
     cut.members = (1..=3).map(|id| build_member(id, TestMemberState::Cut, false, None, 0)).collect();
     insta::assert_snapshot!(format_errors([refused(&unconfirmed), refused(&down), refused(&cut)]), @"
-    no_quorum: member remove is refused: 3 of 3 voters are healthy, but no quorum confirmed the member list in time
-      help: run it again; if it is refused again, check `quorum`. To override, pass `--allow no_quorum`
-    no_quorum: member remove is refused: 1 of 2 voters are healthy; a change needs a quorum of 2
-      help: if infra2 can be reached through other endpoints, pass these with `--endpoints`; otherwise `rolling-restart --members infra2` starts them with their existing data, by the profile's hosts or by your own command. To override, pass `--allow no_quorum`
-    no_quorum: member remove is refused: 0 of 3 voters are healthy; a change needs a quorum of 2
-      help: make voters healthy first; `health` shows the cause. To override, pass `--allow no_quorum`
+    no_quorum: member remove was refused: 3 of 3 voters are healthy, but no quorum confirmed the member list in time
+      help: run the command again; if it is still refused, check `quorum`. To override, pass `--allow no_quorum`
+    no_quorum: member remove was refused: 1 of 2 voters are healthy; a change requires a quorum of 2
+      help: if infra2 can be reached through other endpoints, pass those with `--endpoints`; otherwise `rolling-restart --members infra2` starts the voters with their existing data, using the profile's hosts or a command that you supply. To override, pass `--allow no_quorum`
+    no_quorum: member remove was refused: 0 of 3 voters are healthy; a change requires a quorum of 2
+      help: make the voters healthy first; `health` shows the cause. To override, pass `--allow no_quorum`
     ");
 }
 
@@ -155,8 +155,8 @@ fn replace_without_quorum_suggests_restore() {
     }
     let refused = replace_error(&lost, args("infra2")).unwrap_err();
     insta::assert_snapshot!(format_errors([refused]), @"
-    no_quorum: member replace is refused: 0 of 3 voters are healthy; a change needs a quorum of 2
-      help: restart voters first: `rolling-restart --members infra3 --allow no_quorum` starts them with their existing data, by the profile's hosts or by your own command; if they are lost, save the remaining data with `snapshot save FILE --member infra1`, and recreate the cluster with `snapshot restore plan FILE --hosts`. To override, pass `--allow no_quorum`
+    no_quorum: member replace was refused: 0 of 3 voters are healthy; a change requires a quorum of 2
+      help: restart the voters first: `rolling-restart --members infra3 --allow no_quorum` starts the voters with their existing data, using the profile's hosts or a command that you supply; if the voters are permanently lost, save the remaining data with `snapshot save FILE --member infra1`, and recreate the cluster with `snapshot restore plan FILE --hosts`. To override, pass `--allow no_quorum`
     ");
 }
 
@@ -217,8 +217,8 @@ fn interrupted_restart_is_finished_first() {
     // Without the journal the cause is unknown, so no other member is taken down.
     let refused = restart(&down()).unwrap_err();
     insta::assert_snapshot!(format_errors([refused.into()]), @"
-    others_unhealthy: rolling-restart is refused: another voter does not serve: infra2; restarting it would leave 1 of 3 voters healthy; quorum needs 2
-      help: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra2` restarts them, and `member remove` removes lost ones. To override, pass `--allow others_unhealthy,quorum_at_risk`
+    others_unhealthy: rolling-restart was refused: another voter is unhealthy: infra2; the restart would leave 1 of 3 voters healthy, but a quorum requires 2
+      help: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra2` restarts them, and `member remove` removes voters that are permanently lost. To override, pass `--allow others_unhealthy,quorum_at_risk`
     ");
     let mut view = down();
     view.inputs.taken_down = Some(MemberId(2));

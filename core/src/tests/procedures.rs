@@ -43,7 +43,8 @@ fn stopped_member_is_removed_before_its_replacement_is_added() {
     assert_eq!(again("name").unwrap().as_text(), Some("infra2"));
 }
 
-/// All states in which a replacement can be interrupted. It is resumed by name from another machine, and with the arguments in the journal.
+/// All states in which a replacement can be interrupted. It is resumed by name from another host, and with the
+/// arguments in the journal.
 #[test]
 fn remaining_steps_follow_from_member_list_and_data() {
     let journalled = || Args {
@@ -118,7 +119,7 @@ fn remaining_steps_follow_from_member_list_and_data() {
     assert_eq!(refused.code(), "member_healthy");
     assert!(approve_plan(plan, &voted, &[RefusalCode::MemberHealthy]).is_ok());
     insta::assert_snapshot!(format_errors([Error::from(refused)]), @"
-    member_healthy: member replace is refused: infra2 (7) is healthy: its data was not compared; run `hash` to compare them
+    member_healthy: member replace was refused: infra2 (7) is healthy: its data was not compared; run `hash` to compare them
       help: run `health` and `hash` to find the member to replace. To override, pass `--allow member_healthy`
     ");
 }
@@ -160,13 +161,13 @@ fn moving_member_is_removed_after_the_new_one_is_promoted() {
     assert_eq!(plan_words(&moving, same_name()), format!("save_snapshot stop_member {rest}"));
     let by_closure = ClusterView { hosting: HostAccess::Closure, ..moving.clone() };
     assert_eq!(plan_words(&by_closure, same_name()), format!("save_snapshot stop_member {rest}"));
-    // The driver leads to another machine, so the old process cannot be stopped.
+    // The driver leads to another host, so the old process cannot be stopped.
     let there = with_second_member(
         Some(build_member(2, TestMemberState::Healthy, false, Some(1), 0)),
         host(2, HostProcessState::Stopped, data_of(0xdead)),
     );
     assert_eq!(plan_words(&there, same_name()), format!("save_snapshot {rest}"));
-    // A new name on the same machine: both names lead to one process.
+    // A new name on the same host: both names lead to one process.
     let renamed = Args { peer_urls: vec![], ..moves() };
     let HostAccess::Drivers(hosts) = &mut moving.hosting else { unreachable!() };
     hosts.retain(|host| host.view.name != "infra4");
@@ -228,13 +229,13 @@ fn change_without_host_access_is_refused() {
     ];
     insta::assert_snapshot!(format_errors(errors), @r#"
     no_host: no host driver is configured for infra2
-      help: add it under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts it. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (member): no member is named "infra5"; the members are infra1 (1), infra2 (2)
       help: use the name, ID in hex, or URL of a member; if an interrupted replacement has removed it, pass `--name` and `--peer-urls`
     invalid_argument (name): the argument name is required, because 7 has never started and has no name
       help: pass the name of the new member with `--name`
     no_host: no host driver is configured for infra2
-      help: add it under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts it. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (members): no member is named "infra9"; the members are infra1 (1), infra2 (2)
       help: use the name, ID in hex, or URL of a member
     invalid_argument (members): the argument members names no member that has started
@@ -284,13 +285,13 @@ fn guards_refuse_to_take_members_down() {
         }
         members
     };
-    let mut sick = healthy();
-    sick[2] = build_member(3, TestMemberState::Cut, false, Some(1), 0);
+    let mut unhealthy = healthy();
+    unhealthy[2] = build_member(3, TestMemberState::Cut, false, Some(1), 0);
     let mut learner = healthy();
     learner[1] = build_member(2, TestMemberState::Healthy, true, Some(1), 0);
     let foreign = DataOwner::Member { member: MemberId(9), cluster: ClusterId(7) };
     let cases = [
-        (view(sick, vec![]), restart.clone()),
+        (view(unhealthy, vec![]), restart.clone()),
         (view(stale(1001), vec![]), restart.clone()),
         (view(version(0, "3.4.23", healthy()), vec![]), restart),
         (view(version(1, "3.5.4", healthy()), vec![]), defragment.clone()),
@@ -325,48 +326,48 @@ fn guards_refuse_to_take_members_down() {
     }
     insta::assert_snapshot!(text, @"
     restart_member infra2 (2)
-      others_unhealthy: another voter does not serve: infra3
+      others_unhealthy: another voter is unhealthy: infra3
         remedy: make the other voters healthy first; `doctor` shows the cause
-      quorum_at_risk: restarting it would leave 1 of 3 voters healthy; quorum needs 2
+      quorum_at_risk: the restart would leave 1 of 3 voters healthy, but a quorum requires 2
         remedy: make the other voters healthy first; `doctor` shows the cause
     restart_member infra2 (2)
-      others_lagging: infra3 is 1001 log entries behind; at most 1000 are safe while a member is down
-        remedy: wait until it has caught up; `status` shows its lag
+      others_lagging: infra3 is 1001 log entries behind; at most 1000 are allowed before another member is taken down
+        remedy: wait until the member has caught up; `status` shows its lag
     restart_member infra2 (2)
       version_skew: members run etcd 3.4 and 3.6
-        remedy: etcd supports two adjacent minor versions in a cluster; upgrade the oldest member first
+        remedy: etcd supports only two adjacent minor versions in a cluster; upgrade the oldest member first
     defragment infra2 (2)
       known_corruption: etcd 3.5.4 can lose entries if it exits during a defragmentation
-        remedy: upgrade it to 3.5.6 or newer first
+        remedy: upgrade etcd to 3.5.6 or later first
     defragment infra2 (2)
-      others_lagging: infra3 is 1001 log entries behind; at most 1000 are safe while a member is down
-        remedy: wait until it has caught up; `status` shows its lag
+      others_lagging: infra3 is 1001 log entries behind; at most 1000 are allowed before another member is taken down
+        remedy: wait until the member has caught up; `status` shows its lag
       known_corruption: infra3 (3) is catching up, and etcd 3.6.4 can corrupt data received during a defragmentation
-        remedy: wait until it has caught up, or upgrade to 3.5.23 or 3.6.5
+        remedy: wait until the member has caught up, or upgrade etcd to 3.5.23 or 3.6.5
     defragment infra2 (2)
-      server_would_refuse: etcd would reject it: etcdserver: rpc not supported for learner
-        remedy: promote it first, or omit it
+      server_would_refuse: etcd would reject the request: etcdserver: rpc not supported for learner
+        remedy: promote the learner first, or omit it
     set_data_aside infra2
-      process_runs: infra2 is still running and uses its data
-        remedy: stop it first
+      process_runs: infra2 is still running and using its data directory
+        remedy: stop the member first
     set_data_aside infra2
-      data_in_use: the data dir of infra2 belongs to another cluster, 7
-        remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
+      data_in_use: the data directory of infra2 belongs to another cluster, 7
+        remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     set_data_aside infra2
-      data_in_use: the data dir of infra2 belongs to infra2 (2), which is a member
-        remedy: remove that member first; a started member cannot rejoin without its data
+      data_in_use: the data directory of infra2 belongs to infra2 (2), which is still a member of the cluster
+        remedy: remove the member that owns the data first; a member that has started cannot rejoin without its data
     set_data_aside infra2
-      data_in_use: cannot identify the data of infra2: no WAL file can be read
-        remedy: check its data dir
+      data_in_use: cannot determine which member owns the data directory of infra2: no WAL file can be read
+        remedy: check the member's data directory
     start_member infra2
-      data_in_use: the data dir of infra2 belongs to member 2 of cluster 1
-        remedy: move that data away first
+      data_in_use: the data directory of infra2 belongs to member 2 of cluster 1
+        remedy: move the existing data out of the data directory first
     enable_downgrade 3.4
       server_would_refuse: etcd 3.6.16 can only be downgraded to 3.5
         remedy: downgrade by one minor version at a time
     enable_downgrade 3.4
-      server_would_refuse: etcd supports downgrades from 3.6 on, and a member runs 3.5.30
-        remedy: restore a snapshot that was saved by the older version; or, if no users are defined, replace the members one at a time by members of 3.4.32 or later, started with --next-cluster-version-compatible, as https://etcd.io/docs/v3.5/downgrades/downgrade_3_5/ describes
+      server_would_refuse: downgrades require etcd 3.6 or later, but a member runs 3.5.30
+        remedy: restore a snapshot that was saved by the older version; or, if no users are defined, replace the members one at a time with members that run 3.4.32 or later with --next-cluster-version-compatible, as described in https://etcd.io/docs/v3.5/downgrades/downgrade_3_5/
     ");
 }
 

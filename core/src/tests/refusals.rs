@@ -60,7 +60,7 @@ fn process_and_data_must_belong_to_the_member() {
         (with_second_member(None, host(2, HostProcessState::Stopped, foreign())), &start),
         // The profile names the host of another member.
         (swapped, &restart),
-        // The data dir does not identify the member, and the process has another name or none.
+        // The data directory does not identify the member, and the process has another name or none.
         (calling(Some("infra3"), unknown()), &restart),
         (calling(None, unknown()), &stop),
         (calling(None, DataOwner::None), &stop),
@@ -71,7 +71,7 @@ fn process_and_data_must_belong_to_the_member() {
         (calling(None, data_of(3)), &stray),
         // The data of a current member is not archived.
         (with_second_member(None, host(2, HostProcessState::Stopped, data_of(3))), &archive),
-        // The member has started before, but its data dir is empty.
+        // The member has started before, but its data directory contains no etcd data.
         (stopped(DataOwner::None), &restart),
         (stopped(DataOwner::None), &start),
         // The member serves, or has its data, or the state of its data is unknown.
@@ -81,43 +81,43 @@ fn process_and_data_must_belong_to_the_member() {
     ];
     let all = cases.map(|(view, action)| format_refusals(&check_action(action, &view))).join("--\n");
     insta::assert_snapshot!(all, @"
-    data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
+    data_in_use: the data directory of infra2 belongs to another cluster, 7
+      remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     --
-    data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
+    data_in_use: the data directory of infra2 belongs to another cluster, 7
+      remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     --
-    data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
+    data_in_use: the data directory of infra2 belongs to another cluster, 7
+      remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     --
-    data_in_use: the data dir of infra2 belongs to another cluster, 7
-      remedy: check the host, the data dir and the endpoints in the profile. If they are right, this machine has founded a cluster of its own: a replacement with `--allow data_in_use` keeps its data under another name
+    data_in_use: the data directory of infra2 belongs to another cluster, 7
+      remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     --
     data_in_use: the host of infra2 runs infra3 (3), not 2
-      remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again
+      remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     data_in_use: the process on the host of infra2 is named infra3
-      remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again
+      remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     data_in_use: cannot identify the process on the host of infra2: there are files, and none of them is a WAL file
-      remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again
+      remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
-    data_in_use: cannot identify the process on the host of infra2: the data dir in the profile has no data
-      remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again
+    data_in_use: cannot identify the process on the host of infra2: the data directory in the profile contains no etcd data
+      remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     --
     --
     data_in_use: the host of infra2 runs infra3 (3), not infra2
-      remedy: correct the host and directories in the profile; if the member was replaced meanwhile, run it again
+      remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
-    data_in_use: the data dir of infra2 belongs to infra3 (3), which is a member
-      remedy: correct the host and data dir in the profile; that member needs its data
+    data_in_use: the data directory of infra2 belongs to infra3 (3), which is still a member of the cluster
+      remedy: correct the host and data directory in the profile; the other member still needs this data
     --
-    data_missing: infra2 has started before, but its data dir has no data, so it cannot rejoin
-      remedy: run `member replace infra2`; if its data is elsewhere, correct `data_dir` in the profile
+    data_missing: infra2 has started before, but its data directory contains no etcd data, so it cannot rejoin
+      remedy: run `member replace infra2`; if the member's data is in another directory, correct `data_dir` in the profile
     --
-    data_missing: infra2 has started before, but its data dir has no data, so it cannot rejoin
-      remedy: run `member replace infra2`; if its data is elsewhere, correct `data_dir` in the profile
+    data_missing: infra2 has started before, but its data directory contains no etcd data, so it cannot rejoin
+      remedy: run `member replace infra2`; if the member's data is in another directory, correct `data_dir` in the profile
     --
     --
     --
@@ -159,22 +159,22 @@ fn corrupt_alarm_and_downgrade_block_changes() {
       remedy: check `hash`, then run `member replace infra2` first
     --
     corrupt_alarm: an unknown member has a CORRUPT alarm, so members have different data
-      remedy: `hash` shows which member differs; replace it first
+      remedy: `hash` shows which member differs; replace that member first
     --
-    not_serving: infra2 does not serve, so it cannot be defragmented
-      remedy: make it healthy first; `health` shows the cause
+    not_serving: infra2 is not serving requests, so it cannot be defragmented
+      remedy: make the member healthy first; `health` shows the cause
     --
     others_unhealthy: the version of infra2 is unknown, and all members must be downgraded together
-      remedy: make it healthy first; `health` shows the cause
+      remedy: make all members healthy first; `health` shows the cause
     --
     version_skew: a downgrade to 3.5 is in progress
-      remedy: finish it, or cancel it with `downgrade cancel`
+      remedy: finish the downgrade, or cancel it with `downgrade cancel`
     --
     version_skew: a downgrade to 3.5 is in progress
-      remedy: finish it, or cancel it with `downgrade cancel`
+      remedy: finish the downgrade, or cancel it with `downgrade cancel`
     --
-    version_skew: the data of infra1, infra2, infra3 are not known to be ready for 3.5; wait before you restart members with it
-      remedy: wait until `downgrade status` shows that it is ready
+    version_skew: the data of infra1, infra2, infra3 may not be ready for etcd 3.5 yet; do not restart members with that version until it is
+      remedy: wait until `downgrade status` shows that the downgrade is ready
     --
     ");
 }
@@ -296,11 +296,11 @@ fn unknown_size_or_quota_is_refused() {
         .join("--\n");
     insta::assert_snapshot!(all, @"
     --
-    space_not_free: the free space of these members is unknown, because they do not respond: infra2
-      remedy: make them healthy first; `health` shows the cause
+    space_not_free: cannot determine the free database space: no response from infra2
+      remedy: bring the members back online first; `health` shows the cause
     --
-    space_not_free: the free space of these members is unknown, because they do not report a quota: infra2
-      remedy: pass `--quota` with the value of their --quota-backend-bytes, which is 2 GiB by default
+    space_not_free: cannot determine the free database space: no quota is reported by infra2
+      remedy: pass `--quota` with the value of the members' --quota-backend-bytes, which is 2 GiB by default
     ");
     assert!(refuse_full_database(&sized([room, Some((99, None)), room]), Some(1000)).is_none());
 }
@@ -325,8 +325,8 @@ fn space_that_cannot_be_freed_is_refused() {
     --
     space_not_free: the learner infra3 is full, and etcd does not defragment learners
       remedy: promote it first; or remove it, and add it again after the recovery
-    quorum_at_risk: defragmenting it would leave 1 of 2 voters healthy; quorum needs 2
-      remedy: the cluster tolerates no failure; add a voter first, with `member add` and `member promote`
+    quorum_at_risk: defragmenting the member would leave 1 of 2 voters healthy, but a quorum requires 2
+      remedy: the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`
     ");
     values.inputs.live = Some(80);
     assert_eq!(planned(&values), "");
@@ -338,7 +338,7 @@ fn second_learner_is_refused() {
     members.push(build_member(4, TestMemberState::Healthy, true, Some(1), 0));
     let add = ChangeAction::from(AddMember { name: "infra5".to_owned(), peer_urls: vec![url(5)], learner: true });
     insta::assert_snapshot!(format_refusals(&check_action(&add, &view(members, vec![]))), @"
-    server_would_refuse: etcd would reject it: etcdserver: too many learner members in cluster
+    server_would_refuse: etcd would reject the request: etcdserver: too many learner members in cluster
       remedy: promote the existing learner with `member promote infra4`, or remove it with `member remove infra4`; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`
     ");
 }

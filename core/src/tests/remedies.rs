@@ -24,7 +24,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 6] = [
         "member_answers cluster_serves other_cluster newer_data",
     ),
     (
-        "they need machines, which tests/it/hosts has",
+        "they need real hosts, which tests/it/hosts has",
         "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered",
     ),
     (

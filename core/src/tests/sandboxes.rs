@@ -48,7 +48,7 @@ fn errors_of_sandboxes_have_codes() {
         SandboxError::DataDirExists { member: member.clone(), path: path.clone() },
         SandboxError::NoQuorum { member, healthy: 1, voters: 3, quorum: 2 },
         SandboxError::Busy { name },
-        SandboxError::Io { what: "make the folder /s".to_owned(), source: permission_denied() },
+        SandboxError::Io { what: "create the directory /s".to_owned(), source: permission_denied() },
         SandboxError::Certificate { source: rcgen::Error::CouldNotParseKeyPair },
         SandboxError::Unreadable { path, source: not_json },
     ];

@@ -1,4 +1,4 @@
-//! Changes users, roles or authentication. `change/access.rs` has the refusals, which judge a plan as a whole.
+//! Changes users, roles or authentication. `change/access.rs` has the refusals, which check a plan as a whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl Action for AccessChange {
     fn traits(&self) -> ActionTraits {
         // After a new password, this connection may not be able to log in any more.
         let is_password = matches!(self, AccessChange::SetUserPassword { .. });
-        ActionTraits { leaves_no_trace: is_password, is_confirmed_by_answer: is_password, ..ActionTraits::AGREED }
+        ActionTraits { leaves_no_trace: is_password, is_confirmed_by_response: is_password, ..ActionTraits::AGREED }
     }
 
     fn target_label(&self, _view: &ClusterView) -> String {
@@ -54,7 +54,7 @@ impl Action for AccessChange {
         Ok(StepEffect::default())
     }
 
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         step.wait_for_lost_effect(lost, async |view| is_password_set(self, step, view).await).await?;
         Ok(StepEffect::default())
     }
@@ -63,8 +63,8 @@ impl Action for AccessChange {
         // Only a cluster with authentication refuses a user.
         let may_lock_out = *self == AccessChange::EnableAuth && step.allows(RefusalCode::LoginUnverified);
         let lockout: &[&str] = if may_lock_out { &[codes::UNAUTHENTICATED, codes::PERMISSION_DENIED] } else { &[] };
-        let judge = |view: &ClusterView| Ok(assess_shown(view, self.find_done_reason(view).is_some()));
-        match step.wait_until_confirmed(step.timeout, lockout, judge).await {
+        let assess = |view: &ClusterView| Ok(assess_shown(view, self.find_done_reason(view).is_some()));
+        match step.wait_until_confirmed(step.timeout, lockout, assess).await {
             Err(source) if lockout.contains(&source.code()) => Err(CallerLockedOut { source }.into()),
             confirmed => confirmed,
         }
@@ -90,22 +90,22 @@ impl AccessView {
         };
         let reason = match change {
             AccessChange::AddUser { user, .. } if self.users.contains_key(user) => {
-                "it already exists; its password was not changed"
+                "the user already exists; the password was not changed"
             }
-            AccessChange::DeleteUser { user } if !self.users.contains_key(user) => "it does not exist",
-            AccessChange::GrantUserRole { user, role } if self.has_role(user, role) => "it already has the role",
-            AccessChange::RevokeUserRole { user, role } if !self.has_role(user, role) => "it does not have the role",
-            AccessChange::AddRole { role } if self.roles.contains_key(role) => "it already exists",
-            AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "it does not exist",
+            AccessChange::DeleteUser { user } if !self.users.contains_key(user) => "the user does not exist",
+            AccessChange::GrantUserRole { user, role } if self.has_role(user, role) => "the user already has the role",
+            AccessChange::RevokeUserRole { user, role } if !self.has_role(user, role) => "the user does not have the role",
+            AccessChange::AddRole { role } if self.roles.contains_key(role) => "the role already exists",
+            AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "the role does not exist",
             AccessChange::GrantPermission { role, access, key, range_end }
                 if find_permission(role, &key.0, &range_end.0).is_some_and(|known| known.access == *access) =>
             {
-                "it already has the permission"
+                "the role already has the permission"
             }
             AccessChange::RevokePermission { role, key, range_end }
                 if find_permission(role, &key.0, &range_end.0).is_none() =>
             {
-                "it does not have the permission"
+                "the role does not have the permission"
             }
             AccessChange::EnableAuth if self.auth_enabled => "authentication is already enabled",
             AccessChange::DisableAuth if !self.auth_enabled => "authentication is already disabled",
@@ -154,17 +154,18 @@ impl AccessView {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("authentication is enabled, and this connection has no access any more")]
+#[error("authentication is now enabled, and this connection no longer has access")]
 #[info(code = "locked_out")]
 #[help(
-    "log in as root. If nobody can, stop the members and restore from a data dir with --scrub-auth, which keeps all keys"
+    "log in as root. If that is not possible, stop the members and restore from a data directory with --scrub-auth, \
+     which keeps all keys"
 )]
 struct CallerLockedOut {
     pub(crate) source: Error,
 }
 
-/// bcrypt, with which etcd stores passwords, uses no more. Old versions accept a longer password, and then also every other one that begins
-/// with the same bytes.
+/// etcd hashes passwords with bcrypt, which uses at most 72 bytes. Old versions accept a longer password, and then also
+/// every other one that begins with the same bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
 
 /// A file with a new password. Without it, the front end reads the password itself: from its input, or from the terminal without an echo.
@@ -178,7 +179,7 @@ impl Typed for SecretFile {
 /// Source of a new password.
 #[derive(Debug, Clone)]
 pub struct PasswordRequest {
-    /// The user who gets it.
+    /// The user whose password is set.
     pub(crate) user: String,
     /// The file; if there is none, the front end reads the password.
     pub(crate) file: Option<PathBuf>,
@@ -192,13 +193,13 @@ impl PasswordRequest {
     pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
         let secret = match &self.file {
             Some(file) => read_password_file(file)?,
-            None => ctx.read_secret(&format!("New password of the user {}", escape_word(&self.user)))?,
+            None => ctx.read_secret(&format!("New password for user {}", escape_word(&self.user)))?,
         };
         match check_password(secret.expose_secret()) {
             Some(problem) => Err(InvalidPassword { problem, file: self.file.clone() }.into()),
             None => {
                 if secret.expose_secret().trim() != secret.expose_secret() {
-                    let message = "the new password begins or ends with white space, which is part of it".to_owned();
+                    let message = "the new password begins or ends with whitespace, which is kept as part of the password".to_owned();
                     ctx.send_event(&OperationEvent::Warning { message });
                 }
                 Ok(secret)
@@ -217,7 +218,7 @@ fn check_password(password: &str) -> Option<&'static str> {
     match password {
         "" => Some("is empty"),
         _ if password.contains(['\n', '\0']) => Some("has more than one line"),
-        _ if password.len() > MAX_PASSWORD_BYTES => Some("is longer than 72 bytes, the most that etcd can check"),
+        _ if password.len() > MAX_PASSWORD_BYTES => Some("is longer than etcd's limit of 72 bytes"),
         _ => None,
     }
 }
@@ -226,8 +227,8 @@ fn check_password(password: &str) -> Option<&'static str> {
 #[error("the new password {problem}")]
 #[info(code = "invalid_password", argument = file.as_ref().map(|_| "new_password_file"), sent = SendState::Never)]
 #[help(
-    "enter it, send one line to the standard input, or pass a file with one line as `--new-password-file`; for a user who logs \
-     in with a certificate, pass `--no-password`"
+    "enter the password at the prompt, send one line to standard input, or pass a one-line file with \
+     `--new-password-file`; for a user who logs in with a certificate, pass `--no-password`"
 )]
 struct InvalidPassword {
     problem: &'static str,

@@ -38,7 +38,7 @@ pub struct AddMember {
 #[async_trait(?Send)]
 impl Action for AddMember {
     fn traits(&self) -> ActionTraits {
-        let remedy = "add it as a learner, start it, and promote it when it has caught up";
+        let remedy = "add the member as a learner, start it, and promote it when it has caught up";
         // etcd derives a new member's ID from its peer URLs and the current second. So a member that is added, removed and added again
         // within one second gets the removed ID, which is rejected.
         let temporary_codes = &[codes::MEMBER_NOT_FOUND];
@@ -52,7 +52,7 @@ impl Action for AddMember {
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         let member = &view.find_unstarted(&self.peer_urls, self.learner)?.member;
         let kind = if member.is_learner { "learner" } else { "voter" };
-        Some(format!("{kind} {} with these peer URLs is already added, but has not started", member.id))
+        Some(format!("{kind} {} was already added with these peer URLs, but has not started", member.id))
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -185,14 +185,15 @@ pub(super) fn check_peer_url_scheme<'a>(
             RefusalCode::PeerSchemeDiffers,
             message,
             format!(
-                "use an {only} URL; to change the scheme of all members, see From http to https in docs/changes.md"
+                "use an {only} URL; to change the scheme of all members, see 'From http to https' in docs/changes.md"
             ),
         ));
     }
 }
 
-/// Checks that members on different machines can reach each other in the `next` cluster. A new member gets every peer URL in the list, so
-/// existing wrong URLs count too, unless one member is `changed`: members change their addresses one at a time.
+/// Checks that members on different hosts can reach each other in the `next` cluster. A new member gets every peer URL
+/// in the list, so existing wrong URLs count too, unless one member is `changed`: members change their addresses one at
+/// a time.
 pub(super) fn check_local_urls(
     view: &ClusterView,
     next: &ClusterView,
@@ -207,11 +208,11 @@ pub(super) fn check_local_urls(
     let (message, remedy) = match view.get(local.id).filter(|_| changed.is_none()) {
         Some(existing) => {
             let label = existing.member.display_name();
-            let message = format!("{label} has the peer URL {urls}, which members on other machines cannot reach");
-            (message, format!("correct it: `member update {} --peer-urls URL`", existing.member.command_name()))
+            let message = format!("{label} has the peer URL {urls}, which members on other hosts cannot reach");
+            (message, format!("correct the peer URL with `member update {} --peer-urls URL`", existing.member.command_name()))
         }
         None => {
-            let message = format!("only the member's own machine can reach {urls}, but other members run elsewhere");
+            let message = format!("{urls} is reachable only from the member's own host, but other members run on other hosts");
             (message, "pass `--peer-urls` that the other members can reach".to_owned())
         }
     };
@@ -240,14 +241,14 @@ pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
     if learner.is_some_and(MemberView::is_serving) {
         format!("promote the existing learner with `member promote {name}`, or remove it with `member remove {name}`")
     } else {
-        format!("remove the learner that does not serve with `member remove {name}`")
+        format!("remove the unhealthy learner with `member remove {name}`")
     }
 }
 
 /// The server accepts no more learners. Only the server knows its limit, so this error follows the request. It has the code of a refusal
 /// before the request.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the server accepts no more learners")]
+#[error("the cluster already has the maximum number of learners")]
 #[info(code = RefusalCode::ServerWouldRefuse.word(), endpoint = source.endpoint(), sent = source.send_state())]
 #[help("{remedy}")]
 struct TooManyLearners {

@@ -1,4 +1,4 @@
-//! Archives the data dir of a removed member: renames it, and deletes nothing.
+//! Archives the data directory of a removed member: renames it, and deletes nothing.
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ impl Action for ArchiveData {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (*view.host_data(&self.name)? == DataOwner::None).then(|| "it has no data".to_owned())
+        (*view.host_data(&self.name)? == DataOwner::None).then(|| "the member has no data to archive".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -44,13 +44,13 @@ impl Action for ArchiveData {
     }
 
     /// The data must belong to no current member. A started member that loses its data cannot rejoin (etcd issues 10254, 20269 and
-    /// 21178). So the ID in the data dir decides, not the earlier steps.
+    /// 21178). So the ID in the data directory decides, not the earlier steps.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let name = self.name.as_str();
         let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };
         if host.process == HostProcessState::Running {
-            let message = format!("{name} is still running and uses its data");
-            refusals.push(refusal(RefusalCode::ProcessRuns, message, "stop it first"));
+            let message = format!("{name} is still running and using its data directory");
+            refusals.push(refusal(RefusalCode::ProcessRuns, message, "stop the member first"));
         }
         if let Some(foreign) = find_foreign_data(view, host) {
             refusals.push(foreign);
@@ -59,18 +59,19 @@ impl Action for ArchiveData {
         let (message, remedy) = match &host.data {
             DataOwner::Member { member, .. } if view.get(*member).is_some() => {
                 let message =
-                    format!("the data dir of {name} belongs to {}, which is a member", view.member_label(*member));
+                    format!("the data directory of {name} belongs to {}, which is still a member of the cluster", view.member_label(*member));
                 let own = view.get(*member).is_some_and(|m| m.member.name == name || !m.member.has_started());
                 let remedy = if own {
-                    "remove that member first; a started member cannot rejoin without its data"
+                    "remove the member that owns the data first; a member that has started cannot rejoin without its \
+                     data"
                 } else {
-                    "correct the host and data dir in the profile; that member needs its data"
+                    "correct the host and data directory in the profile; the other member still needs this data"
                 };
                 (message, remedy)
             }
             // The data of a removed member can always be archived.
             DataOwner::Unknown(why) if host.process == HostProcessState::Unknown || is_still_listed(view, name) => {
-                (format!("cannot identify the data of {name}: {why}"), "check its data dir")
+                (format!("cannot determine which member owns the data directory of {name}: {why}"), "check the member's data directory")
             }
             _ => return,
         };
@@ -85,7 +86,7 @@ impl Action for ArchiveData {
         let archived = archived.map(|paths| paths.to_string());
         let path = archived.clone().map_or(Value::Null, Value::from);
         let detail =
-            archived.map_or_else(|| "there was no data".to_owned(), |path| format!("the old data is in {path}"));
+            archived.map_or_else(|| "there was no data to archive".to_owned(), |path| format!("the old data was archived in {path}"));
         Ok(StepEffect::with_fields(detail, [("data_dir_aside", path)]))
     }
 

@@ -38,7 +38,7 @@ impl Action for CheckSpace {
             Ok(match (refuse_full_database(&view, quota), view.find_fullest(quota)) {
                 (None, Some((member, size, quota))) => {
                     let (name, size, quota) = (member.member.display_name(), ByteSize(size), ByteSize(quota));
-                    WaitStatus::Ready(format!("the fullest member, {name}, uses {size} of {quota}"))
+                    WaitStatus::Ready(format!("{name} is closest to its quota and uses {size} of {quota}"))
                 }
                 (refusal, _) => WaitStatus::NotYet(refusal.map(|refusal| refusal.message).unwrap_or_default()),
             })
@@ -81,19 +81,19 @@ pub(crate) fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Op
 
 /// Refuses to continue while members do not report their database size or quota.
 pub(crate) fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
-    let silent = view.join_names(|m| m.member.has_started() && m.known_status().is_none());
+    let unresponsive = view.join_names(|m| m.member.has_started() && m.known_status().is_none());
     let unlimited = view.join_names(|m| m.member.has_started() && m.size_and_quota(quota).is_none());
-    let (cause, remedy) = if !silent.is_empty() {
-        let is_not_reached = silent == view.list_not_reached().join(", ");
-        let remedy = if is_not_reached { REACH_ALL } else { "make them healthy first; `health` shows the cause" };
-        (format!("they do not respond: {silent}"), remedy)
+    let (cause, remedy) = if !unresponsive.is_empty() {
+        let is_not_reached = unresponsive == view.list_not_reached().join(", ");
+        let remedy = if is_not_reached { REACH_ALL } else { "bring the members back online first; `health` shows the cause" };
+        (format!("no response from {unresponsive}"), remedy)
     } else if !unlimited.is_empty() {
-        let remedy = "pass `--quota` with the value of their --quota-backend-bytes, which is 2 GiB by default";
-        (format!("they do not report a quota: {unlimited}"), remedy)
+        let remedy = "pass `--quota` with the value of the members' --quota-backend-bytes, which is 2 GiB by default";
+        (format!("no quota is reported by {unlimited}"), remedy)
     } else {
         return None;
     };
-    let message = format!("the free space of these members is unknown, because {cause}");
+    let message = format!("cannot determine the free database space: {cause}");
     Some(refusal(RefusalCode::SpaceNotFree, message, remedy))
 }
 
@@ -103,7 +103,8 @@ pub(crate) fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
     let raise = "raise --quota-backend-bytes on all members; then run the command again";
     match largest {
         Some((prefix, size)) if find_kubernetes_use(prefix.as_bytes()).is_some() => format!(
-            "delete objects with kubectl, never in etcd itself (the largest prefix is {prefix:?} with {size}); or {raise}"
+            "delete objects with kubectl, never directly in etcd (the largest prefix is {prefix:?} with {size}); or \
+             {raise}"
         ),
         Some((prefix, size)) => {
             format!("delete keys (the largest prefix is {prefix:?} with {size}), or {raise}")
@@ -115,7 +116,7 @@ pub(crate) fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the database is still too full after compaction and defragmentation")]
 #[info(code = "space_not_free")]
-#[help("current keys fill it: {remedy}")]
+#[help("the space is used by current keys: {remedy}")]
 pub(crate) struct SpaceNotFreed {
     /// The advice for freeing space.
     pub(crate) remedy: String,

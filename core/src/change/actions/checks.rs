@@ -1,4 +1,5 @@
-//! Checks with which a plan ends: the cluster accepts writes, its members hold the same data, a member is healthy, an object is readable.
+//! The checks at the end of a plan: the cluster accepts writes, its members hold the same data, a member is healthy, an
+//! object is readable.
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ pub struct ProveWrite;
 #[async_trait(?Send)]
 impl Action for ProveWrite {
     fn traits(&self) -> ActionTraits {
-        ActionTraits { leaves_no_trace: true, ..ActionTraits::ANSWERED }
+        ActionTraits { leaves_no_trace: true, ..ActionTraits::CONFIRMED_BY_RESPONSE }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
@@ -91,7 +92,7 @@ impl Action for AwaitHealthy {
         let healthy = poll_until(step.ctx, "the member is healthy", step.timeout, async || {
             let view = step.observe_members().await?;
             let Some(member) = self.who.find_member(&view) else {
-                return Ok(WaitStatus::NotYet("it is not a member".to_owned()));
+                return Ok(WaitStatus::NotYet("the member is not in the member list".to_owned()));
             };
             if let Some(alarm) = view.list_member_alarms(member).first() {
                 // The alarm does not clear by itself.
@@ -99,21 +100,23 @@ impl Action for AwaitHealthy {
             }
             Ok(match view.assess_member(member) {
                 MemberVerdict::Healthy if view.confirmed => WaitStatus::Ready(view),
-                verdict => WaitStatus::NotYet(format!("it is {verdict}; {}", describe_health(&view))),
+                verdict => WaitStatus::NotYet(format!("the member is {verdict}; {}", describe_health(&view))),
             })
         });
         step.last_view.replace(healthy.await?);
         Ok(StepEffect::with_detail(describe_health(&step.last_view.borrow())))
     }
 
-    /// Removes the guard that the start of a new member has set, also in an interrupted run. One that stays does no harm.
+    /// Removes the guard that the start of a new member has set, also in an interrupted run. A leftover guard is
+    /// harmless.
     async fn clean_up(&self, run: &Executor<'_>) -> Result<()> {
         if let MemberSelector::At { name, .. } = &self.who
             && !run.closures.has_closure()
             && let Err(error) = require_driver(run.ctx, name)?.remove_join_guard(run.ctx).await
         {
             let message =
-                format!("the drop-in ~etcdsh-until-joined.conf is no longer needed, and may have stayed: {error}");
+                format!("could not remove the systemd drop-in ~etcdsh-until-joined.conf, which is no longer needed: \
+                     {error}");
             run.ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -145,10 +148,10 @@ impl Action for CheckObject {
         if page.items.iter().any(|item| is_corrupt(&item.value)) {
             return Err(StoredObjectError::NotAnObject.into());
         }
-        Ok(StepEffect::with_detail(format!("`kubectl get {} --all-namespaces` has to work now", self.kind)))
+        Ok(StepEffect::with_detail(format!("`kubectl get {} --all-namespaces` should work again", self.kind)))
     }
 
-    /// It does not offer `change undo`, because nobody wants a damaged object back.
+    /// Does not offer `change undo`, because that would bring back the corrupt object.
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
         let write = report.find_step(run.plan().actions().find(|action| action.traits().writes_keys)?.word())?;
         Some(format!("{}. {}", write.detail, report.find_step(Self::WORD)?.detail))
@@ -166,7 +169,7 @@ pub(crate) struct DataMayDiffer {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{member} has a {} alarm", alarm.word().to_uppercase())]
 #[info(code = "member_alarmed")]
-#[help(if let AlarmKind::NoSpace = alarm, "its database exceeds the quota; free space with `space recover`")]
+#[help(if let AlarmKind::NoSpace = alarm, "the member's database exceeds its quota; free space with `space recover`")]
 #[help("`hash` shows which members differ; replace them with `member replace MEMBER`")]
 pub(crate) struct MemberHasAlarm {
     pub(crate) member: String,

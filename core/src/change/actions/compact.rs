@@ -28,7 +28,7 @@ pub struct CompactHistory {
 #[async_trait(?Send)]
 impl Action for CompactHistory {
     fn traits(&self) -> ActionTraits {
-        ActionTraits { frees_space: true, ..ActionTraits::ANSWERED }
+        ActionTraits { frees_space: true, ..ActionTraits::CONFIRMED_BY_RESPONSE }
     }
 
     fn target_label(&self, _view: &ClusterView) -> String {
@@ -42,13 +42,13 @@ impl Action for CompactHistory {
             await_response(step.ctx, &what, "members are freeing the space", compacted).await
         });
         let effect = match compacted.await {
-            Err(error) if error.code() == codes::COMPACTED => StepEffect::already("it was already compacted"),
+            Err(error) if error.code() == codes::COMPACTED => StepEffect::already("the history was already compacted"),
             done => done.map(|()| StepEffect::default())?,
         };
         Ok(self.wait_for_all_members(step, step.view, effect).await)
     }
 
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         let view = step.wait_for_lost_effect(lost, async |view| self.is_applied(step, view).await).await?;
         Ok(self.wait_for_all_members(step, &view, StepEffect::default()).await)
     }
@@ -89,7 +89,7 @@ impl CompactHistory {
             (!is_done).then(|| m.member.display_name())
         });
         let answers =
-            await_response(step.ctx, "every member has freed the space", "members are freeing it", join_all(asked));
+            await_response(step.ctx, "every member has freed the space", "members are freeing the space", join_all(asked));
         let late = match step.ctx.run_cancellable(async { Ok(answers.await) }).await {
             Ok(answers) => answers.into_iter().flatten().collect::<Vec<_>>().join(", "),
             Err(_) => "every member".to_owned(),

@@ -49,7 +49,7 @@ impl DefragmentMember {
 #[async_trait(?Send)]
 impl Action for DefragmentMember {
     fn traits(&self) -> ActionTraits {
-        let (downtime, quorum_risk) = (MemberDowntime::Temporary, ("defragmenting it", None));
+        let (downtime, quorum_risk) = (MemberDowntime::Temporary, ("defragmenting the member", None));
         ActionTraits { leaves_no_trace: true, downtime, quorum_risk, ..ActionTraits::LOCKED }
     }
 
@@ -75,16 +75,16 @@ impl Action for DefragmentMember {
         check_others_available(view, self.id, refusals);
         let Some(target) = view.get(self.id) else { return };
         if view.is_not_reached(target) {
-            let message = format!("{} cannot be defragmented from here", target.member.display_name());
+            let message = format!("{} cannot be defragmented, because it is not reachable from this host", target.member.display_name());
             refusals.push(refusal(RefusalCode::NotServing, message, REACH_ALL));
         } else if !target.is_serving() {
-            let message = format!("{} does not serve, so it cannot be defragmented", target.member.display_name());
-            refusals.push(refusal(RefusalCode::NotServing, message, "make it healthy first; `health` shows the cause"));
+            let message = format!("{} is not serving requests, so it cannot be defragmented", target.member.display_name());
+            refusals.push(refusal(RefusalCode::NotServing, message, "make the member healthy first; `health` shows the cause"));
         }
         let Some(version) = target.etcd_version().filter(|version| *version >= Version::new(3, 5, 0)) else { return };
         if !version.has_backport(DEFRAG_KEEPS_INDEX) {
             let message = format!("etcd {version} can lose entries if it exits during a defragmentation");
-            refusals.push(refusal(RefusalCode::KnownCorruption, message, "upgrade it to 3.5.6 or newer first"));
+            refusals.push(refusal(RefusalCode::KnownCorruption, message, "upgrade etcd to 3.5.6 or later first"));
         }
         let behind = view.members.iter().find(|m| view.member_lag(m).is_none_or(|lag| lag > MAX_OTHERS_LAG));
         if let Some(behind) = behind.filter(|_| !version.has_backport(DEFRAG_WHILE_CATCHING_UP)) {
@@ -92,7 +92,7 @@ impl Action for DefragmentMember {
             let message = format!(
                 "{label} is catching up, and etcd {version} can corrupt data received during a defragmentation"
             );
-            let remedy = "wait until it has caught up, or upgrade to 3.5.23 or 3.6.5";
+            let remedy = "wait until the member has caught up, or upgrade etcd to 3.5.23 or 3.6.5";
             refusals.push(refusal(RefusalCode::KnownCorruption, message, remedy));
         }
     }
@@ -115,7 +115,7 @@ impl Action for DefragmentMember {
         let what = format!("{} is defragmented", step.view.member_label(self.id));
         let size = member.and_then(MemberView::known_status);
         let size = size.map(|it| format!("{} of {} are in use; ", ByteSize(it.db_in_use), ByteSize(it.db_size)));
-        let status = format!("{}it serves no requests until then", size.unwrap_or_default());
+        let status = format!("{}the member serves no requests until it has finished", size.unwrap_or_default());
         let took = step.send_to(member.as_slice(), async |writer, _| {
             let start = Instant::now();
             // The duration depends on the disk, so only a lost connection ends it.
@@ -126,12 +126,12 @@ impl Action for DefragmentMember {
     }
 
     /// The member continues the defragmentation, and serves no requests until it is finished.
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
-        let (start, what) = (Instant::now(), "the member serves again after its defragmentation");
-        let status = "the response was lost, and the member does not serve yet";
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+        let (start, what) = (Instant::now(), "the member is healthy again after its defragmentation");
+        let status = "the response was lost, and the member is not serving requests yet";
         wait_until_defragmented(step, self.id, what, status).await.map_err(|_| step.give_up(lost))?;
         let effect = measure_freed_space(step, self.id, start.elapsed()).await;
-        let detail = format!("the response was lost, but the member serves again; {}", effect.detail);
+        let detail = format!("the response was lost, but the member is healthy again; {}", effect.detail);
         Ok(StepEffect { detail, ..effect })
     }
 
@@ -147,11 +147,11 @@ pub(crate) fn find_skip_reason(member: &MemberView) -> Option<String> {
     let free = (status.db_size - status.db_in_use).max(0);
     let (free_size, size) = (ByteSize(free), ByteSize(status.db_size));
     (free < status.db_size / 100)
-        .then(|| format!("only {free_size} of {size} are free; to defragment it anyway, name it with `--members`"))
+        .then(|| format!("only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`"))
 }
 
-/// Checks that a member's disk has room for the copy of its database. A defragmentation needs no host, so one that cannot be asked is only
-/// a warning.
+/// Checks that a member's disk has room for the copy of its database. A defragmentation needs no host access, so an
+/// unreachable host only causes a warning.
 pub(super) async fn check_room_to_defragment(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -165,7 +165,7 @@ pub(super) async fn check_room_to_defragment(
     match host.check_free_space(ctx, status.db_in_use.unsigned_abs(), 0).await {
         Err(error) if error.code() != RefusalCode::DiskFull.word() => {
             ctx.check_cancelled()?;
-            let message = format!("the free space of {} is unknown: {error}", member.member.display_name());
+            let message = format!("cannot determine the free disk space of {}: {error}", member.member.display_name());
             ctx.send_event(&OperationEvent::Warning { message });
             Ok(())
         }
@@ -193,7 +193,7 @@ pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, to
         ("freed", Value::Size(before - after)),
         ("stalled", Value::Elapsed(ElapsedTime::from(took).0)),
     ];
-    StepEffect::with_fields(format!("{} freed, {} left", ByteSize(before - after), ByteSize(after)), fields)
+    StepEffect::with_fields(format!("{} freed; the database size is now {}", ByteSize(before - after), ByteSize(after)), fields)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Enables and cancels a downgrade, and tells its stage.
+//! Enables and cancels a downgrade, and reports its stage.
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -46,10 +46,10 @@ impl Action for EnableDowngrade {
     /// A downgrade is by one minor version, from 3.6 or later. An older server would apply the request and respond with a timeout.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let (Some(oldest), Some(wanted)) = (view.oldest_version(), Version::parse(&self.version)) else { return };
-        let silent = view.join_names(|m| m.member.has_started() && m.etcd_version().is_none());
-        if !silent.is_empty() {
-            let message = format!("the version of {silent} is unknown, and all members must be downgraded together");
-            let remedy = "make it healthy first; `health` shows the cause";
+        let unreachable = view.join_names(|m| m.member.has_started() && m.etcd_version().is_none());
+        if !unreachable.is_empty() {
+            let message = format!("the version of {unreachable} is unknown, and all members must be downgraded together");
+            let remedy = "make all members healthy first; `health` shows the cause";
             refusals.push(refusal(RefusalCode::OthersUnhealthy, message, remedy));
         }
         if let Some(unsupported) = refuse_unsupported_downgrade(view) {
@@ -99,9 +99,9 @@ choice! {
     pub enum DowngradeStage {
         /// No member reports a downgrade.
         Inactive = "inactive",
-        /// The downgrade is enabled, and the data of some members are not ready for the older version yet.
+        /// The downgrade is enabled, and the data of some members is not ready for the older version yet.
         Preparing = "preparing",
-        /// The data of all members are ready, so the members can be restarted with the older version.
+        /// The data of all members is ready, so the members can be restarted with the older version.
         Ready = "ready",
         /// No member can report a downgrade, because none runs 3.6 or later.
         Unknown = "unknown",
@@ -121,7 +121,7 @@ record! {
         storage_version: Option<String>,
         /// Target version of the downgrade, as the member reports it.
         target: Option<String>,
-        /// Reason for a missing answer.
+        /// Error if the member did not respond.
         #[serde(serialize_with = "crate::value::serialize_message")]
         error: Option<String>,
     }
@@ -148,7 +148,7 @@ pub(crate) fn derive_progress(view: &ClusterView) -> DowngradeProgress {
     let (stage, reason) = match target.and_then(Version::parse) {
         Some(target) => describe_active_downgrade(view, target),
         None if view.members.iter().filter_map(MemberView::etcd_version).all(|v| v < FIRST_WITH_DOWNGRADE) => {
-            (DowngradeStage::Unknown, "only members of 3.6 or later can be downgraded and report it".to_owned())
+            (DowngradeStage::Unknown, "only etcd 3.6 and later support downgrades and report their status".to_owned())
         }
         None => (DowngradeStage::Inactive, "no member reports a downgrade".to_owned()),
     };
@@ -168,24 +168,27 @@ fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeS
     let far = view.join_names(|m| m.etcd_version().is_some_and(|version| to_minor(version) > (major, minor + 1)));
     if !far.is_empty() {
         let reason = format!(
-            "{far} is more than one minor version above {target} and could not join members of {target}; run `downgrade cancel`"
+            "{far} is more than one minor version above {target} and could not join members that run {target}; run \
+             `downgrade cancel`"
         );
         return (DowngradeStage::Preparing, reason);
     }
     let waiting = view.join_names(|m| !is_ready(m));
     if !waiting.is_empty() {
         let reason = format!(
-            "the data of {waiting} are not known to be ready for {target}; wait before you restart members with it"
+            "the data of {waiting} may not be ready for etcd {target} yet; do not restart members with that version \
+             until it is"
         );
         return (DowngradeStage::Preparing, reason);
     }
     let (left, all) = (view.join_names(|m| !is_older(m)), view.members.len());
     let reason = match view.members.iter().filter(|m| is_older(m)).count() {
-        0 => format!("the data of all members are ready for {target}; restart the members with it, one at a time"),
+        0 => format!("the data of all members is ready for etcd {target}; restart the members with that version, one \
+             at a time"),
         _ if left.is_empty() => {
-            format!("all members run {target}; the cluster ends the downgrade by itself within seconds")
+            format!("all members run {target}; the cluster will complete the downgrade automatically within seconds")
         }
-        done => format!("{done} of {all} members run {target}; restart the others with it: {left}"),
+        done => format!("{done} of {all} members run {target}; restart the remaining members with that version: {left}"),
     };
     (DowngradeStage::Ready, reason)
 }
@@ -209,7 +212,7 @@ pub(crate) fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRef
     let oldest = view.oldest_version()?;
     let newest = view.members.iter().filter_map(MemberView::etcd_version).max()?;
     if oldest < FIRST_WITH_DOWNGRADE {
-        let message = format!("etcd supports downgrades from 3.6 on, and a member runs {oldest}");
+        let message = format!("downgrades require etcd 3.6 or later, but a member runs {oldest}");
         let remedy = match oldest.minor {
             5 => DOWNGRADE_3_5_HELP,
             _ => "restore a snapshot that was saved by the older version",
@@ -218,7 +221,7 @@ pub(crate) fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRef
     }
     if (newest.major, newest.minor) > (oldest.major, oldest.minor) {
         let message = format!(
-            "members run etcd {oldest} and {newest}, and a downgrade needs the same minor version on all members"
+            "members run etcd {oldest} and {newest}, but a downgrade requires the same minor version on all members"
         );
         let remedy = "finish the upgrade first, or restart the newer members with the older version";
         return Some(refusal(RefusalCode::VersionSkew, message, remedy));
@@ -227,10 +230,9 @@ pub(crate) fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRef
 }
 
 /// Help for a downgrade from 3.5. Source: etcd's `downgrade_3_5.md`.
-const DOWNGRADE_3_5_HELP: &str = "restore a snapshot that was saved by the older version; or, \
-                       if no users are defined, replace the members one at a time by members of 3.4.32 or later, started with \
-                       --next-cluster-version-compatible, as \
-                       https://etcd.io/docs/v3.5/downgrades/downgrade_3_5/ describes";
+const DOWNGRADE_3_5_HELP: &str = "restore a snapshot that was saved by the older version; or, if no users are \
+     defined, replace the members one at a time with members that run 3.4.32 or later with \
+     --next-cluster-version-compatible, as described in https://etcd.io/docs/v3.5/downgrades/downgrade_3_5/";
 
 #[cfg(test)]
 mod tests {
@@ -268,14 +270,14 @@ mod tests {
     #[test]
     fn stages() {
         let (new, old, down) = (Some("3.6.0"), Some("3.5.0"), Some("3.5.0"));
-        let mut silent = cluster([("3.6.16", old, down); 3]);
-        silent.members[2] = build_member(3, TestMemberState::Down, false, None, 0);
+        let mut unreachable = cluster([("3.6.16", old, down); 3]);
+        unreachable.members[2] = build_member(3, TestMemberState::Down, false, None, 0);
         let views = [
             cluster([("3.6.16", new, None); 3]),
             cluster([("3.5.35", None, None); 3]),
             cluster([("3.6.16", new, down); 3]),
             cluster([("3.6.16", old, down), ("3.6.16", new, down), ("3.6.16", old, down)]),
-            silent,
+            unreachable,
             // An upgrade was in progress.
             cluster([("3.6.16", old, down), ("3.7.3", old, down), ("3.6.16", old, down)]),
             cluster([("3.6.16", old, down); 3]),

@@ -1,4 +1,4 @@
-//! The actions of which plans consist. Each has one file, which answers the questions of [`Action`], and one line in the list below.
+//! The actions that make up plans. Each has one file, which implements [`Action`], and one line in the list below.
 
 pub(crate) mod access;
 pub(crate) mod add_member;
@@ -53,7 +53,7 @@ macro_rules! list_actions {
             pub const WORD: &'static str = $word;
         })*
 
-        /// An action as a plan and a journal have it. It dereferences to its [`Action`].
+        /// An action as it is stored in a plan or a journal. It dereferences to its [`Action`].
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(tag = "action")]
         pub enum ChangeAction {
@@ -124,13 +124,13 @@ list_actions! {
     WithoutQuorum(StartWithoutQuorum),
 }
 
-/// The questions that the planner, the guards and the executor ask about an action. What is not `async` does no I/O.
+/// The interface of an action to the planner, the guards and the executor. Only `async` methods do I/O.
 ///
 /// The defaults are safe: an action takes the lock, needs a quorum, is never repeated after a lost response, and counts as done only
 /// when the cluster shows it.
 #[async_trait(?Send)]
 pub trait Action {
-    // What it is.
+    // Description.
 
     fn traits(&self) -> ActionTraits {
         ActionTraits::LOCKED
@@ -149,7 +149,7 @@ pub trait Action {
         None
     }
 
-    // What it needs.
+    // Requirements.
 
     /// Returns the member on whose host it acts. That host is observed before the step.
     fn host_name(&self) -> Option<&str> {
@@ -161,12 +161,12 @@ pub trait Action {
         Ok(())
     }
 
-    /// Checks that it would work on the member's machine, before the first step of the plan.
+    /// Checks that it would work on the member's host, before the first step of the plan.
     async fn check_host(&self, _ctx: &CallContext<'_>, _view: &ClusterView, _allow: &[RefusalCode]) -> Result<()> {
         Ok(())
     }
 
-    // When it is done already.
+    // Conditions for skipping the step.
 
     /// Returns why there is nothing to do, if so. [`ClusterView::find_reason_to_skip`] decides whether the view can be trusted.
     fn find_done_reason(&self, _view: &ClusterView) -> Option<String> {
@@ -183,9 +183,9 @@ pub trait Action {
         false
     }
 
-    // What it makes of the cluster.
+    // Effect on the cluster.
 
-    /// Applies its lasting effect as the guards must expect it: in doubt, the worse one.
+    /// Applies its lasting effect as the guards must expect it: the worst case, if there are several.
     fn predict(&self, _view: &mut ClusterView) {}
 
     /// Applies its effect if all goes well, for clusters without servers.
@@ -198,14 +198,14 @@ pub trait Action {
         None
     }
 
-    // What speaks against it. The guards check the quorum themselves.
+    // Refusals. The guards check the quorum themselves.
 
     /// Returns whether it needs no quorum, because it only starts a member or works without the cluster.
     fn only_starts(&self, _view: &ClusterView) -> bool {
         self.traits().is_on_hosts
     }
 
-    /// Returns whether it is only safe if this machine reaches a quorum of healthy members.
+    /// Returns whether it is only safe if this host reaches a quorum of healthy members.
     fn affects_members(&self, _view: &ClusterView) -> bool {
         self.traits().needs_lock
     }
@@ -220,14 +220,14 @@ pub trait Action {
         Ok(())
     }
 
-    // How it is done.
+    // Execution.
 
     /// Runs before the first step of the plan.
     async fn prepare(&self, _run: &Executor<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Returns what the step waits for until the guards allow it, and how long, if that is more than a cluster that settles.
+    /// Returns the condition and the timeout of the wait before the step, if they differ from the default.
     fn describe_readiness(&self, _run: &Executor<'_>) -> Option<(&'static str, Duration)> {
         None
     }
@@ -237,7 +237,7 @@ pub trait Action {
         Ok(())
     }
 
-    /// Acts: by [`RunningStep::send`], or on a host.
+    /// Performs the action, through [`RunningStep::send`] or on a host.
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect>;
 
     /// Runs after the last step of the plan, if all succeeded.
@@ -245,10 +245,10 @@ pub trait Action {
         Ok(())
     }
 
-    // How it is seen to be done.
+    // Confirmation.
 
     /// Reads the outcome after a lost response. It must not repeat the request.
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         step.wait_for_lost_effect(lost, async |_| false).await.map(|_| StepEffect::default())
     }
 
@@ -265,7 +265,8 @@ pub trait Action {
     /// Runs when the journal is closed, also after a failure, and completes the report.
     fn finish(&self, _run: &Executor<'_>, _after: &ClusterView, _report: &mut ChangeReport) {}
 
-    /// Describes the result of a finished run, if the number of healthy voters does not say enough. The last step's text counts.
+    /// Describes the result of a finished run, if the number of healthy voters does not say enough. The description of
+    /// the last step is used.
     fn describe_result(&self, _run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
         None
     }
@@ -281,19 +282,19 @@ pub trait Action {
 pub struct ActionTraits {
     /// It may take a member down, or changes how many may be down.
     pub needs_lock: bool,
-    /// Voters have to agree on it, so nothing can do it while there is no quorum.
+    /// Voters have to agree on it, so it cannot happen without a quorum.
     needs_agreement: bool,
     /// It changes neither the cluster nor a host.
     pub is_read_only: bool,
-    /// The response proves its effect, so [`Action::confirm`] is not asked.
-    pub is_confirmed_by_answer: bool,
+    /// The response proves its effect, so [`Action::confirm`] is not called.
+    pub is_confirmed_by_response: bool,
     /// The cluster does not show it afterwards, so only the journal has it.
     pub leaves_no_trace: bool,
     /// It writes keys of the user.
     pub writes_keys: bool,
     /// It changes how much of a database is in use, so later steps cannot check their disks in advance.
     pub frees_space: bool,
-    /// It works on hosts while the cluster may be silent, so the cluster is not observed for it.
+    /// It works on hosts while the cluster may be unreachable, so the cluster is not observed for it.
     pub is_on_hosts: bool,
     /// Neighbouring steps with this trait run at the same time.
     pub runs_together: bool,
@@ -313,7 +314,7 @@ pub struct ActionTraits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberDowntime {
     None,
-    /// The member serves again at the end of the step.
+    /// The member is healthy again at the end of the step.
     Temporary,
     Lasting,
 }
@@ -324,7 +325,7 @@ impl ActionTraits {
         needs_lock: false,
         needs_agreement: false,
         is_read_only: false,
-        is_confirmed_by_answer: false,
+        is_confirmed_by_response: false,
         leaves_no_trace: false,
         writes_keys: false,
         frees_space: false,
@@ -341,10 +342,10 @@ impl ActionTraits {
     const LOCKED: Self = ActionTraits { needs_lock: true, ..Self::REQUEST };
     const AGREED: Self = ActionTraits { needs_agreement: true, ..Self::REQUEST };
     const MEMBERSHIP: Self = ActionTraits { needs_lock: true, ..Self::AGREED };
-    const ANSWERED: Self = ActionTraits { is_confirmed_by_answer: true, ..Self::REQUEST };
-    const ON_HOSTS: Self = ActionTraits { is_on_hosts: true, needs_lock: true, ..Self::ANSWERED };
-    const KEYS: Self = ActionTraits { writes_keys: true, ..Self::ANSWERED };
-    const READ: Self = ActionTraits { is_read_only: true, ..Self::ANSWERED };
+    const CONFIRMED_BY_RESPONSE: Self = ActionTraits { is_confirmed_by_response: true, ..Self::REQUEST };
+    const ON_HOSTS: Self = ActionTraits { is_on_hosts: true, needs_lock: true, ..Self::CONFIRMED_BY_RESPONSE };
+    const KEYS: Self = ActionTraits { writes_keys: true, ..Self::CONFIRMED_BY_RESPONSE };
+    const READ: Self = ActionTraits { is_read_only: true, ..Self::CONFIRMED_BY_RESPONSE };
 
     pub(crate) fn is_restart(self) -> bool {
         self.stops_process && self.starts_process
@@ -435,7 +436,7 @@ fn has_started(member: &&MemberView) -> bool {
 }
 
 /// etcd calls a member connected if the one that gets the request has had a connection to it for five seconds. Here, a member that
-/// responds to us, or is only out of our reach, counts as connected.
+/// responds, or is merely unreachable from this host, counts as connected.
 fn is_connected(member: &&MemberView) -> bool {
     member.known_status().is_some() || member.evidence != PeerEvidence::None
 }

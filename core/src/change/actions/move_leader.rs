@@ -32,7 +32,7 @@ impl Action for MoveLeader {
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         let leader = &view.find_leader()?.member;
         if leader.id == self.to {
-            return Some("it is already the leader".to_owned());
+            return Some("the member is already the leader".to_owned());
         }
         (leader.id != self.from?).then(|| format!("{} is the leader", leader.display_name()))
     }
@@ -48,22 +48,23 @@ impl Action for MoveLeader {
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let Some(target) = view.get(self.to) else { return };
         let mut refuse = |message: &str| {
-            let remedy = "choose a healthy follower that has caught up, or omit the member to use the best one";
+            let remedy = "choose a healthy follower that has caught up, or omit the member to have one chosen \
+                 automatically";
             refusals.push(refusal(RefusalCode::BadTransferee, message, remedy));
         };
         if target.member.is_learner {
-            return refuse("it is a learner and cannot lead");
+            return refuse("the target member is a learner and cannot become the leader");
         }
         if !target.is_serving() {
-            return refuse("it does not serve linearizable reads");
+            return refuse("the target member does not serve linearizable reads");
         }
         if let Some(lag) = view.member_lag(target).filter(|lag| *lag > MAX_LAG) {
-            refuse(&format!("it is {lag} log entries behind"));
+            refuse(&format!("the target member is {lag} log entries behind"));
         }
         if view.has_different_data(self.to) {
-            refuse("its data differs from the majority");
+            refuse("the target member's data differs from the majority");
         } else if view.is_unfit_to_lead(self.to) {
-            refusals.push(refusal(RefusalCode::BadTransferee, "it has an alarm", "`alarm list` shows it"));
+            refusals.push(refusal(RefusalCode::BadTransferee, "the target member has an active alarm", "run `alarm list` to see the alarm"));
         }
     }
 

@@ -23,7 +23,7 @@ pub struct PromoteMember {
 #[async_trait(?Send)]
 impl Action for PromoteMember {
     fn traits(&self) -> ActionTraits {
-        ActionTraits { needs_log_entries: true, quorum_risk: ("promoting it", None), ..ActionTraits::MEMBERSHIP }
+        ActionTraits { needs_log_entries: true, quorum_risk: ("promoting the learner", None), ..ActionTraits::MEMBERSHIP }
     }
 
     fn target_member(&self) -> Option<MemberId> {
@@ -35,7 +35,7 @@ impl Action for PromoteMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (!self.who.find_member(view)?.member.is_learner).then(|| "it is already a voter".to_owned())
+        (!self.who.find_member(view)?.member.is_learner).then(|| "the member is already a voter".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -51,18 +51,18 @@ impl Action for PromoteMember {
         let (message, remedy) = match view.member_lag(learner) {
             Some(lag) if lag <= MAX_LAG => return,
             Some(lag) => (
-                format!("it is {lag} log entries behind; at most {MAX_LAG} are allowed for a promotion"),
-                "wait until it has caught up; `status` shows its lag",
+                format!("the learner is {lag} log entries behind; at most {MAX_LAG} are allowed for a promotion"),
+                "wait until the learner has caught up; `status` shows its lag",
             ),
             None => {
-                ("it does not respond, so its lag is unknown".to_owned(), "start it, and wait until it has caught up")
+                ("the learner does not respond, so its lag is unknown".to_owned(), "start the learner, and wait until it has caught up")
             }
         };
         refusals.push(refusal(RefusalCode::LearnerLagging, message, remedy));
     }
 
     /// The leader uses its own record of the learner's log. It keeps the record of a learner that has died, so it may promote that one.
-    /// Only the leader sees this record, so here the answer is no.
+    /// Only the leader sees this record, so a rejection is predicted here.
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
         let target = self.who.find_member(view).ok_or("etcdserver: member not found")?;
         if !target.member.is_learner {

@@ -24,7 +24,7 @@ impl Action for RemoveMember {
     fn traits(&self) -> ActionTraits {
         ActionTraits {
             downtime: MemberDowntime::Lasting,
-            quorum_risk: ("removing it", None),
+            quorum_risk: ("removing the member", None),
             ..ActionTraits::MEMBERSHIP
         }
     }
@@ -34,7 +34,7 @@ impl Action for RemoveMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        view.get(self.id).is_none().then(|| "it is not a member".to_owned())
+        view.get(self.id).is_none().then(|| "the member is not in the member list".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -49,8 +49,8 @@ impl Action for RemoveMember {
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         check_no_version_change(view, refusals);
         if view.get(self.id).is_some_and(|m| !m.member.is_learner) && view.voters().count() == 1 {
-            let message = "it is the only voter, and a cluster cannot run without voters";
-            let remedy = "to end a cluster, stop its process and keep its data dir";
+            let message = "the member is the only voter, and a cluster cannot run without voters";
+            let remedy = "to shut down the cluster, stop the etcd process and keep its data directory";
             refusals.push(refusal(RefusalCode::LastVoter, message, remedy));
         }
         check_quorum_not_corrupt(view, self.id, refusals);

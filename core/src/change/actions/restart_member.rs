@@ -1,4 +1,4 @@
-//! Restarts a member's process, and sees it go down and come back.
+//! Restarts a member's process, and checks that it goes down and comes back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,7 +53,7 @@ impl Action for RestartMember {
             starts_process: true,
             needs_log_entries: true,
             downtime: MemberDowntime::Temporary,
-            quorum_risk: ("restarting it", None),
+            quorum_risk: ("the restart", None),
             ..ActionTraits::LOCKED
         }
     }
@@ -68,7 +68,7 @@ impl Action for RestartMember {
 
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
-        // This comes first, because the other checks would judge the old settings.
+        // This comes first, because the other checks would use the old settings.
         if !allow.contains(&RefusalCode::UnitChanged) {
             host.check_unit_loaded(ctx).await?;
         }
@@ -105,7 +105,8 @@ impl Action for RestartMember {
     fn only_starts(&self, view: &ClusterView) -> bool {
         view.get(self.id).is_some_and(|m| match view.process_state(&self.name) {
             Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
-            // Without a driver, a closed port has to do. While nobody serves, a restart by mistake costs nothing.
+            // Without a driver, a closed port is the only evidence. While no member is healthy, a needless restart is
+            // harmless.
             None => !view.confirmed && view.healthy_voters() == 0 && view.assess_member(m) == MemberVerdict::Down,
         })
     }
@@ -128,7 +129,7 @@ impl Action for RestartMember {
         if !self.defragment {
             return Ok(StepEffect::with_detail(detail));
         }
-        let status = "it does not serve yet; the other members do";
+        let status = "the member is not serving requests yet; the other members are";
         wait_until_defragmented(step, self.id, "the member has defragmented its database", status).await?;
         let mut effect = measure_freed_space(step, self.id, start.elapsed()).await;
         if let Some(Value::Record(result)) = &mut effect.result {
@@ -138,10 +139,11 @@ impl Action for RestartMember {
         Ok(effect)
     }
 
-    /// The member must follow the leader for the whole time to settle. If too few members run for a quorum, it only has to run.
+    /// The member must follow the leader for the whole settle time. If too few members run for a quorum, it only has to
+    /// run.
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
         let (settle, mut serving_since) = (step.closures.settle, None);
-        let judge = |view: &ClusterView| {
+        let assess = |view: &ClusterView| {
             if let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt)
                 && !step.allows(RefusalCode::CorruptAlarm)
             {
@@ -158,10 +160,10 @@ impl Action for RestartMember {
             if left == Some(Duration::ZERO) && (view.confirmed || too_few) {
                 return Ok(WaitStatus::Ready(()));
             }
-            let left = left.map(|span| format!(" and must stay so for {} s", span.as_secs() + 1));
+            let left = left.map(|span| format!(" and must stay healthy for {} s", span.as_secs() + 1));
             Ok(WaitStatus::NotYet(describe_wait(view, member, &left.unwrap_or_default())))
         };
-        step.wait_until_confirmed(step.timeout + settle, &[], judge).await
+        step.wait_until_confirmed(step.timeout + settle, &[], assess).await
     }
 
     fn check_outcome(&self, step: &RunningStep<'_>) -> Result<()> {
@@ -211,12 +213,12 @@ impl RestartMember {
         };
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
             let went_down = downtime.went_down.load(Ordering::Relaxed);
-            Ok(if went_down { WaitStatus::Ready(()) } else { WaitStatus::NotYet("it still responds".to_owned()) })
+            Ok(if went_down { WaitStatus::Ready(()) } else { WaitStatus::NotYet("the member still responds".to_owned()) })
         });
         match waited.await {
             Ok(()) => Ok("the member went down"),
             Err(error) if error.code() != WaitTimedOut::CODE => Err(error),
-            Err(_) if is_allowed => Ok("the member was not seen going down"),
+            Err(_) if is_allowed => Ok("no downtime of the member was observed"),
             Err(source) => Err(RestartNotSeen { member: member.member.display_name(), host, source }.into()),
         }
     }
@@ -236,7 +238,7 @@ impl RestartMember {
             done = &mut work => return done,
             () = step.ctx.cancel_token().cancelled() => {}
         }
-        let message = format!("interrupted; the restart of {} is finished first", escape_word(&self.name));
+        let message = format!("interrupted; waiting for the restart of {} to finish", escape_word(&self.name));
         step.ctx.send_event(&OperationEvent::Warning { message });
         work.await
     }
@@ -275,18 +277,19 @@ impl DowntimeWatcher {
 fn check_downgrade_ready(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let progress = derive_progress(view);
     if progress.stage == DowngradeStage::Preparing {
-        let remedy = "wait until `downgrade status` shows that it is ready";
+        let remedy = "wait until `downgrade status` shows that the downgrade is ready";
         refusals.push(refusal(RefusalCode::VersionSkew, progress.reason, remedy));
     }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{} finished, but {member} was not seen going down", self.restarted_by())]
+#[error("{} finished, but {member} does not appear to have restarted", self.restarted_by())]
 #[info(code = RefusalCode::NotRestarted.word(), member)]
-#[help(if host.is_some(), "it restarted another process; correct `hosts` in the profile. `health` shows the state of the members")]
+#[help(if host.is_some(), "the host driver restarted a different process; correct `hosts` in the profile. `health` \
+     shows the state of the members")]
 #[help(
-    "check that the closure restarts the member in its record. If the restart begins later, as with a reboot, pass a longer \
-     `--wait`. To continue although members were not restarted, pass `--allow not_restarted`"
+    "check that the closure restarts the member that is passed to it. If the restart is delayed, as with a reboot, \
+     pass a longer `--wait`. To continue even if members were not restarted, pass `--allow not_restarted`"
 )]
 pub(crate) struct RestartNotSeen {
     pub(crate) member: String,
@@ -297,7 +300,7 @@ pub(crate) struct RestartNotSeen {
 
 impl RestartNotSeen {
     fn restarted_by(&self) -> String {
-        self.host.as_ref().map_or_else(|| "the closure".to_owned(), |host| format!("the restart by {host}"))
+        self.host.as_ref().map_or_else(|| "the closure".to_owned(), |host| format!("the restart through {host}"))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! No member is stopped before all copies are complete. An interrupted restore leaves each member with its old data, in place or archived,
 //! or with the new data. The IDs in the new data follow from the token. So a run with the same token recognizes restored members and does
-//! the rest, from any machine and without the journal.
+//! the rest, from any host and without the journal.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt::Display;
@@ -73,7 +73,7 @@ pub(crate) struct ClusterRestore {
 /// The state that the steps leave for later steps, and for the result.
 #[derive(Default)]
 pub(crate) struct RestoreProgress {
-    /// The folder on this machine in which the data dirs are created.
+    /// The directory on this host in which the data directories are created.
     pub(crate) staging: RefCell<Option<StagingDir>>,
     may_have_stopped: Cell<bool>,
     pub(crate) checks: RefCell<Vec<ClusterCheck>>,
@@ -96,10 +96,10 @@ pub(crate) struct RestoreMember {
 record! {
     /// A check of a restored cluster.
     pub struct ClusterCheck {
-        /// The check. A drill has healthy, hash (contents if members have no hash), keys, users, roles, leases and write. After contents,
-        /// several members are also compared by hash.
+        /// Name of the check. A restore drill runs healthy, hash (or contents, if the members return no hash), keys,
+        /// users, roles, leases and write. After contents, multiple members are also compared with each other by hash.
         check: String,
-        /// True if it passed; null if it could not be compared.
+        /// True if the check passed; null if the values could not be compared.
         #[role(Verdict)]
         ok: Option<bool>,
         /// The value in the snapshot.
@@ -119,7 +119,7 @@ impl ClusterCheck {
     }
 
     pub(crate) fn describe_failure(&self) -> Option<String> {
-        (self.ok == Some(false)).then(|| format!("the check {} failed: {}", self.check, self.found))
+        (self.ok == Some(false)).then(|| format!("the {} check failed: {}", self.check, self.found))
     }
 }
 
@@ -131,13 +131,13 @@ impl RestoreStep {
     /// Returns its word, its members, and what it does.
     fn split(&self) -> (&'static str, &[String], &'static str) {
         match self {
-            Self::CreateDataDirs { members, .. } => ("create_data_dirs", members, "create the data dirs"),
+            Self::CreateDataDirs { members, .. } => ("create_data_dirs", members, "create the data directories"),
             Self::CopyDataDirs { members } => {
-                ("copy_data_dirs", members, "copy the data dirs to the members' machines")
+                ("copy_data_dirs", members, "copy the data directories to the members' hosts")
             }
             Self::StopMembers { members } => ("stop_members", members, "stop the members"),
             Self::InstallDataDirs { members, .. } => {
-                ("install_data_dirs", members, "rename the old data dirs, and install the new ones")
+                ("install_data_dirs", members, "archive the old data directories, and install the new ones")
             }
             Self::StartMembers { members } => ("start_members", members, "start all members"),
             Self::CompareMembers { members } => ("compare_members", members, "compare all members"),
@@ -177,7 +177,7 @@ impl Action for RestoreStep {
             _ if self.split().1.is_empty() => StepEffect::already("all members have the restored data"),
             Self::InstallDataDirs { .. } => StepEffect::with_detail(match &*restore.list_archives() {
                 [] => "there was no old data".to_owned(),
-                archives => format!("the old data is in {}", archives.join(", ")),
+                archives => format!("the old data was archived in {}", archives.join(", ")),
             }),
             Self::CompareMembers { .. } => {
                 let checks = restore.progress.checks.borrow();
@@ -195,7 +195,7 @@ impl RestoreMember {
         host.ok_or_else(|| RestoreObstacle::NoHostDriver { member: self.spec.name.clone() }.into())
     }
 
-    /// Returns the path of its new data dir in a folder.
+    /// Returns the path of its new data directory in a directory.
     pub(crate) fn data_dir_in(&self, directory: &Path) -> PathBuf {
         directory.join(self.spec.data_dir.file_name().unwrap_or_default())
     }
@@ -207,11 +207,11 @@ impl ClusterRestore {
         let pending = || self.list_pending().map(|member| member.spec.name.clone()).collect();
         let (token, replaces) = (self.token.clone(), self.replaces.clone());
         let steps = [
-            (RestoreStep::CreateDataDirs { members: pending(), token }, "they lack the data of the snapshot"),
-            (RestoreStep::CopyDataDirs { members: pending() }, "no member stops before all copies are complete"),
-            (RestoreStep::StopMembers { members: pending() }, "old members must not meet new ones"),
-            (RestoreStep::InstallDataDirs { members: pending(), replaces }, "the old data is renamed, never deleted"),
-            (RestoreStep::StartMembers { members: all() }, "none serves before a quorum runs"),
+            (RestoreStep::CreateDataDirs { members: pending(), token }, "the members do not have the snapshot's data yet"),
+            (RestoreStep::CopyDataDirs { members: pending() }, "no member is stopped until all copies are complete"),
+            (RestoreStep::StopMembers { members: pending() }, "old members must not connect to restored ones"),
+            (RestoreStep::InstallDataDirs { members: pending(), replaces }, "the old data is archived, never deleted"),
+            (RestoreStep::StartMembers { members: all() }, "the cluster serves requests only once a quorum is running"),
             (RestoreStep::CompareMembers { members: all() }, "confirm that the new cluster is healthy"),
         ];
         let plan = ChangePlan { cluster_id: self.cluster_id, ..plan };
@@ -235,14 +235,14 @@ impl ClusterRestore {
         self.members.iter().filter_map(|member| member.archive.get().map(ToString::to_string)).collect()
     }
 
-    /// Returns the path of the folder with the new data dirs.
+    /// Returns the path of the directory with the new data directories.
     fn staging_path(&self) -> Result<PathBuf> {
         let path = self.progress.staging.borrow().as_ref().map(|staging| staging.path().to_owned());
-        path.ok_or_else(|| Error::internal("the restore has no folder for its data dirs"))
+        path.ok_or_else(|| Error::internal("the restore has no directory for its data directories"))
     }
 
-    /// Creates the data dirs in a folder. The file is read once per member, so its hash is compared each time: members would differ
-    /// if the file were replaced in between.
+    /// Creates the data directories in a directory. The file is read once per member, so its hash is compared each
+    /// time: members would differ if the file were replaced in between.
     pub(crate) async fn create_data_dirs(&self, ctx: &CallContext<'_>, directory: &Path) -> Result<()> {
         let create = async |member: &RestoreMember| {
             let spec = RestoreSpec { data_dir: member.data_dir_in(directory), ..member.spec.clone() };
@@ -316,12 +316,12 @@ impl ClusterRestore {
         // Cached tokens of the old cluster are no longer valid, for later calls too.
         step.cluster.drop_token();
         let cluster = connect_any_cluster(step.ctx)?;
-        let view = self.wait_until_served(step, &cluster).await?;
+        let view = self.wait_until_healthy(step, &cluster).await?;
         step.last_view.replace(view.clone());
         let mut members = ClusterCheck::compare("members", self.members.len(), view.members.len());
         if view.healthy_voters() < self.members.len() {
             members.ok = members.ok.filter(|ok| !ok);
-            members.found = format!("{}, of which {} can be reached from here", members.found, view.healthy_voters());
+            members.found = format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
         }
         let (least, newest) = (self.revision, view.newest_revision());
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
@@ -340,11 +340,11 @@ impl ClusterRestore {
         ])
     }
 
-    /// Waits until all members of the new cluster serve. After the timeout, it is enough that all have joined: some may be out of reach
-    /// from here, as behind a load balancer.
-    async fn wait_until_served(&self, step: &RunningStep<'_>, cluster: &Arc<Cluster>) -> Result<ClusterView> {
+    /// Waits until all members of the new cluster are healthy. After the timeout, it is enough that all have joined:
+    /// some may be unreachable from this host, for example behind a load balancer.
+    async fn wait_until_healthy(&self, step: &RunningStep<'_>, cluster: &Arc<Cluster>) -> Result<ClusterView> {
         let (id, all, mut joined) = (self.cluster_id, self.members.len(), None);
-        let served = poll_until(step.ctx, "all members of the new cluster serve", step.timeout, async || {
+        let served = poll_until(step.ctx, "all members of the new cluster are healthy", step.timeout, async || {
             for member in &self.members {
                 let host = member.require_host()?;
                 if host.inspect_member(step.ctx).await?.process == HostProcessState::Stopped {
@@ -355,7 +355,7 @@ impl ClusterRestore {
                 Ok(view) if view.cluster_id == id && view.healthy_voters() == all => WaitStatus::Ready(view),
                 Ok(view) => {
                     let status =
-                        format!("{} of {all} members serve, cluster {}", view.healthy_voters(), view.cluster_id);
+                        format!("{} of {all} members are healthy in cluster {}", view.healthy_voters(), view.cluster_id);
                     // A member publishes its client URLs when it joins, which takes a quorum.
                     let have_joined = view.members.iter().all(|member| !member.member.client_urls.is_empty());
                     joined =
@@ -373,7 +373,8 @@ impl ClusterRestore {
         served.await.or_else(|error| match (error.code(), joined) {
             (WaitTimedOut::CODE, Some(joined)) => Ok(joined),
             (WaitTimedOut::CODE, None) => Err(error.with_help(
-                "check the members' logs. If the members are on new machines, list them with `--initial-cluster`, and pass their `--endpoints`",
+                "check the members' logs. If the members are on new hosts, list them with `--initial-cluster`, and \
+                 pass their `--endpoints`",
             )),
             _ => Err(error),
         })
@@ -394,7 +395,8 @@ async fn guard_member(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<()> 
     match host.set_restore_guard().await {
         Err(error) if !error.is_retryable() => {
             let message = format!(
-                "do not reboot or start {} until the restore has finished, because nothing keeps it from starting without data: {error}",
+                "do not reboot or start {} until the restore has finished, because it could not be prevented from \
+                 starting without data: {error}",
                 host.member_name()
             );
             ctx.send_event(&OperationEvent::Warning { message });
@@ -436,7 +438,7 @@ pub(crate) async fn find_url_in_use(urls: impl Iterator<Item = &String>) -> Opti
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(sent = SendState::Never)]
 pub(crate) enum RestoreObstacle {
-    #[error("cluster {cluster_id} still serves clients; a restore would replace it with older data")]
+    #[error("cluster {cluster_id} is still serving clients; a restore would replace it with older data")]
     #[info(code = "cluster_serves")]
     #[help(
         "all writes since the snapshot would be lost. To recover a single member, run `member replace`. To roll the cluster \
@@ -447,15 +449,15 @@ pub(crate) enum RestoreObstacle {
     #[info(code = "member_answers")]
     #[help(
         "stop the old members first: they would connect to the new ones, and clients would reach both clusters. If the URL \
-         belongs to a member that is already restored, or not to etcd, add `--allow member_answers`"
+         belongs to a member that is already restored, or to a process other than etcd, add `--allow member_answers`"
     )]
     PeerUrlInUse { url: String },
     #[error("no host driver is configured for {member}")]
     #[info(code = "no_host", member)]
     #[help(
-        "add it to the profile under `hosts`. The `hosts` of a default profile apply to its own endpoints only, so select the \
-         profile by name. Or leave the member out with `--initial-cluster`, or create the data dirs with `--data-dirs` and copy \
-         them yourself"
+        "add the member under `hosts` in the profile. The `hosts` of a default profile apply only to its own \
+         endpoints, so select the profile by name. Alternatively, omit the member from `--initial-cluster`, or create \
+         the data directories with `--data-dirs` and copy them yourself"
     )]
     NoHostDriver { member: String },
 }
@@ -472,7 +474,7 @@ pub(crate) struct RestoreIncomplete {
 }
 
 impl RestoreIncomplete {
-    /// The token works from any machine, which the ID of the run does not.
+    /// The token works from any host, which the ID of the run does not.
     fn suggest_same_restore(&self) -> String {
         let resume = format!(
             "run the same restore again with `--initial-cluster-token {}` to resume it",
@@ -483,12 +485,12 @@ impl RestoreIncomplete {
 
     fn describe_outcome(&self) -> String {
         let archives = match &*self.archives {
-            [] => "in a renamed folder beside it".to_owned(),
+            [] => "in a renamed directory next to it".to_owned(),
             archives => format!("in {}", archives.join(", ")),
         };
         format!(
-            "members may be stopped and without data. Do not start them yourself: a member without data could start an empty cluster. No \
-             data is lost: the old data is in its original place, or {archives}"
+            "some members may be stopped and have no data. Do not start them manually: a member without data could \
+             bootstrap an empty cluster. No data is lost: the old data is at its original path, or {archives}"
         )
     }
 }

@@ -76,8 +76,8 @@ impl Action for RestoreKeys {
         }
     }
 
-    /// It has read the outcome of each of its requests.
-    async fn resolve_lost_answer(&self, _step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    /// The restore has already determined the outcome of each of its requests.
+    async fn resolve_lost_response(&self, _step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         Err(lost)
     }
 
@@ -149,7 +149,7 @@ impl RestoreKeys {
                 let compacted = compacted.unwrap_or(Revision(1));
                 let message = format!(
                     "the history from revision {since} to {compacted} is compacted: keys that another client created and deleted \
-                     in that time come back too"
+                     in that period are also restored"
                 );
                 run.ctx.send_event(&OperationEvent::Warning { message });
                 deleted.scan_keys(cluster, keys, compacted, now).await?;
@@ -189,14 +189,15 @@ impl RestoreCounts {
     fn describe(&self) -> String {
         let mut parts = vec![format!("{} restored", format_key_count(self.restored))];
         if self.existing > 0 {
-            parts.push(format!("{} skipped: already there", format_key_count(self.existing)));
+            parts.push(format!("{} skipped: already present", format_key_count(self.existing)));
         }
         if self.deleted > 0 {
-            parts.push(format!("{} skipped: deleted again since", format_key_count(self.deleted)));
+            parts.push(format!("{} skipped: deleted again later", format_key_count(self.deleted)));
         }
         if self.expired > 0 {
             parts.push(format!(
-                "{} skipped: the lease has ended; `--without-lease` restores such keys for good",
+                "{} skipped: the lease has expired or was revoked; `--without-lease` restores such keys without a \
+                 lease",
                 format_key_count(self.expired)
             ));
         }
@@ -387,11 +388,11 @@ impl BatchWriter {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("it stopped after {}", format_key_count(*restored))]
+#[error("the restore stopped after {}", format_key_count(*restored))]
 #[info(
     code = source.code(), endpoint = source.endpoint(), sent = source.send_state(), retryable = source.is_retryable()
 )]
-#[help("{help}The restored keys are complete; the others can still be restored", help = source.help_before(". "))]
+#[help("{help}The keys restored so far are intact, and the remaining keys can still be restored", help = source.help_before(". "))]
 struct RestoreStopped {
     restored: i64,
     source: Error,

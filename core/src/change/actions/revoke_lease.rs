@@ -39,7 +39,7 @@ impl Action for RevokeLease {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None })).then(|| "it does not exist".to_owned())
+        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None })).then(|| "the lease does not exist".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -48,7 +48,7 @@ impl Action for RevokeLease {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         match step.send(async |writer, deadline| writer.revoke_lease(self.id, deadline).await).await {
-            Err(error) if error.code() == codes::LEASE_NOT_FOUND => Ok(StepEffect::already("it had expired")),
+            Err(error) if error.code() == codes::LEASE_NOT_FOUND => Ok(StepEffect::already("the lease had already expired")),
             revoked => revoked.map(|()| StepEffect::default()),
         }
     }
@@ -73,28 +73,29 @@ impl LeaseView {
     pub(crate) fn describe_loss(&self) -> String {
         let keys = self.keys.as_deref().unwrap_or_default();
         if keys.is_empty() {
-            return "no keys are attached to it".to_owned();
+            return "no keys are attached to the lease".to_owned();
         }
         let named = keys.iter().take(NAMED_KEYS).map(|key| escape_word(&String::from_utf8_lossy(key)));
         let more = if keys.len() > NAMED_KEYS { ", …" } else { "" };
         let count = if keys.len() == 1 { "1 key is".to_owned() } else { format!("{} keys are", keys.len()) };
-        format!("{count} deleted with it: {}{more}", named.collect::<Vec<_>>().join(", "))
+        format!("{count} deleted with the lease: {}{more}", named.collect::<Vec<_>>().join(", "))
     }
 
-    /// Refuses to revoke a lease that a program certainly still needs.
+    /// Refuses to revoke a lease that a client certainly still needs.
     pub(crate) fn refuse_if_needed(&self) -> Option<StepRefusal> {
         let keys = self.keys.as_deref().unwrap_or_default();
         let (message, remedy) = if keys.iter().any(|key| key == LOCK_KEY.as_bytes()) {
-            let message = "a change in progress holds its lock with it; a second change could then start";
-            let remedy = "`change list` shows the change; the lock ends with it, or 30 s after its program died";
+            let message = "this lease holds the lock of a running change; revoking it would let a second change start";
+            let remedy = "`change list` shows the running change; the lock is released when the change ends, or 30 s \
+                 after its process dies";
             (message.to_owned(), remedy)
         } else {
             let count = keys.iter().filter(|key| find_kubernetes_use(key).is_some()).count();
             if count == 0 {
                 return None;
             }
-            let message = format!("a Kubernetes API server uses it: {count} of its keys are those of Kubernetes");
-            (message, "delete the objects with kubectl; the API server renews or drops its leases by itself")
+            let message = format!("a Kubernetes API server uses this lease: Kubernetes owns {count} of its keys");
+            (message, "delete the objects with kubectl; the API server manages its leases itself")
         };
         Some(refusal(RefusalCode::LeaseInUse, message, remedy))
     }
@@ -123,10 +124,10 @@ mod tests {
 
     #[test]
     fn plan_names_the_first_keys() {
-        assert_eq!(lease(&[]).describe_loss(), "no keys are attached to it");
-        assert_eq!(lease(&["/a"]).describe_loss(), "1 key is deleted with it: /a");
-        let many = lease(&["a", "b\n", "c", "d", "e", "f"]).describe_loss();
-        assert_eq!(many, "6 keys are deleted with it: a, b\\n, c, d, e, …");
+        assert_eq!(lease(&[]).describe_loss(), "no keys are attached to the lease");
+        assert_eq!(lease(&["/a"]).describe_loss(), "1 key is deleted with the lease: /a");
+        let truncated = lease(&["a", "b\n", "c", "d", "e", "f"]).describe_loss();
+        assert_eq!(truncated, "6 keys are deleted with the lease: a, b\\n, c, d, e, …");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Saves a snapshot and verifies its checksum. Without a given file, it gets a unique name in the state folder, where the newest ones of a
-//! cluster are kept.
+//! Saves a snapshot and verifies its checksum. Without a given file, it gets a unique name in the state directory,
+//! where the newest ones of a cluster are kept.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -44,8 +44,8 @@ impl Action for SaveSnapshot {
         ActionTraits { leaves_no_trace: true, ..ActionTraits::READ }
     }
 
-    /// A file under the final name is always complete, even if the journal lacks its end. A file that no earlier run began belongs to
-    /// someone else.
+    /// A file under the final name is always complete, even if the journal has no outcome for it. A file that no
+    /// earlier run began was written by something else.
     fn was_done_by(&self, resumed: &ResumeState) -> Option<bool> {
         self.path.as_ref().map(|path| path.exists() && resumed.may_have_saved(path))
     }
@@ -115,9 +115,9 @@ fn find_snapshot_file(action: ChangeAction) -> Option<PathBuf> {
 record! {
     /// A saved snapshot.
     pub struct SavedSnapshot {
-        /// The file.
+        /// Path of the snapshot file.
         path: String,
-        /// Its size.
+        /// Size of the file.
         size: ByteSize,
         /// The same as file_sha256.
         sha256: String,
@@ -127,13 +127,13 @@ record! {
         data_sha256: String,
         /// The member's revision when the snapshot was requested. The file has this revision or a newer one.
         revision: Revision,
-        /// The ID of the member that it was read from, in hex.
+        /// The ID of the member that sent the snapshot, in hex.
         member_id: MemberId,
-        /// That member's name.
+        /// The name of the member that sent the snapshot.
         member: String,
         /// The storage version if the member reports it (3.6 and later), otherwise the member's etcd version.
         version: String,
-        /// The duration.
+        /// Time taken to save the snapshot.
         took: ElapsedTime,
     }
 }
@@ -287,13 +287,13 @@ const CHUNKS_AHEAD: usize = 16;
 const PROGRESS_INTERVAL: u64 = 8 << 20;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the snapshot ended after {done} of {total} bytes")]
+#[error("the snapshot transfer stopped after {done} of {total} bytes")]
 #[info(
     code = if *stalled { "snapshot_stalled" } else { "snapshot_cut" }, endpoint = source.endpoint(),
     sent = source.send_state(), retryable
 )]
 #[help(if *stalled, "no file was saved. Use another member, or wait longer for a slow one with `snapshot save FILE --idle 5m`")]
-#[help("no file was saved. Try again, with another member if it fails again")]
+#[help("no file was saved. Try again; if the transfer fails again, use another member")]
 struct SnapshotInterrupted {
     done: u64,
     total: u64,
@@ -314,9 +314,9 @@ impl SnapshotInterrupted {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("cannot save a snapshot from {member}: it does not respond")]
+#[error("cannot save a snapshot from {member}: the member does not respond")]
 #[info(code = "member_unfit", argument = "member")]
-#[help("run the command without `--member` to use the best member, or check all members with `health`")]
+#[help("run the command without `--member` to have a member chosen automatically, or check all members with `health`")]
 struct MemberNotResponding {
     member: String,
 }
@@ -324,7 +324,8 @@ struct MemberNotResponding {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("no healthy voter can send a snapshot")]
 #[info(code = "no_quorum")]
-#[help("`snapshot save FILE --member MEMBER` reads from a member that still responds; it may lack the newest writes")]
+#[help("`snapshot save FILE --member MEMBER` reads from a member that still responds, but that snapshot may lack the \
+     newest writes")]
 struct NoSnapshotSource;
 
 /// The number of snapshots that are kept for each cluster.
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_member_is_not_chosen() {
+    fn unresponsive_member_is_not_chosen() {
         let members = vec![
             build_member(1, TestMemberState::Down, false, None, 0),
             build_member(2, TestMemberState::Cut, false, None, 0),

@@ -19,12 +19,13 @@ use crate::units::escape_word;
 use crate::value::{Value, to_value};
 use crate::wait::WaitTimedOut;
 
-const LOST_MACHINE_ADVICE: &str = "if that machine is lost, replace the member on another one: `member replace MEMBER --name NEW_NAME --peer-urls URL`";
+const LOST_HOST_ADVICE: &str = "if the host is permanently lost, replace the member on another host: \
+     `member replace MEMBER --name NEW_NAME --peer-urls URL`";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartMember {
     pub name: String,
-    /// They identify it in the member list.
+    /// The peer URLs, which identify the member in the member list.
     pub peer_urls: Vec<String>,
 }
 
@@ -45,7 +46,7 @@ impl Action for StartMember {
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
         let checked = async {
-            // This comes first, because the other checks would judge the old settings.
+            // This comes first, because the other checks would use the old settings.
             if !allow.contains(&RefusalCode::UnitChanged) {
                 host.check_unit_loaded(ctx).await?;
             }
@@ -58,14 +59,14 @@ impl Action for StartMember {
             host.precheck_work(ctx, HostWork::Replace).await
         };
         let advise = |error: Error| {
-            if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_MACHINE_ADVICE) } else { error }
+            if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_HOST_ADVICE) } else { error }
         };
         checked.await.map_err(advise)
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         let member = view.find_by_peer_urls(&self.peer_urls)?;
-        (member.member.has_started() && member.known_status().is_some()).then(|| "it is already running".to_owned())
+        (member.member.has_started() && member.known_status().is_some()).then(|| "the member is already running".to_owned())
     }
 
     /// The member counts as caught up, because its promotion waits for that.
@@ -95,12 +96,13 @@ impl Action for StartMember {
         } else if let DataOwner::Member { member, cluster } = &host.data
             && listed.is_some_and(|m| m.member.id != *member)
         {
-            let message = format!("the data dir of {} belongs to member {member} of cluster {cluster}", self.name);
-            refusals.push(refusal(RefusalCode::DataInUse, message, "move that data away first"));
+            let message = format!("the data directory of {} belongs to member {member} of cluster {cluster}", self.name);
+            refusals.push(refusal(RefusalCode::DataInUse, message, "move the existing data out of the data directory first"));
         }
     }
 
-    /// Keeps the machine from founding a cluster. This comes before all steps: its data dir may be empty already.
+    /// Prevents the host from bootstrapping a new cluster. This comes before all steps: its data directory may be empty
+    /// already.
     async fn prepare(&self, run: &Executor<'_>) -> Result<()> {
         if run.closures.has_closure() {
             Ok(())
@@ -143,11 +145,12 @@ impl Action for StartMember {
             [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
                 .contains(&code);
         (has_failed && !run.closures.has_closure())
-            .then(|| format!("if its new data are damaged, as after a power cut, run `member remove {id}` first"))
+            .then(|| format!("if the new member's data is corrupt, for example after a power failure, run \
+                 `member remove {id}` first"))
     }
 }
 
-/// Tells whether the data on a host are those of the learner that an interrupted replacement added.
+/// Returns whether the data on a host belongs to the learner that an interrupted replacement added.
 fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
     let learner = view.find_by_peer_urls(peer_urls).filter(|m| m.member.is_learner).map(|m| m.member.id);
     matches!(view.host_data(name), Some(DataOwner::Member { member, .. }) if learner == Some(*member))
@@ -175,11 +178,11 @@ pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the closure finished, but {member} does not serve")]
+#[error("the closure finished, but {member} is not serving requests")]
 #[info(code = "not_started", member)]
 #[help(
-    "its log shows the cause. Old data or an old process on its host can prevent the start. The closure does not get these \
-     tasks again, so archive the data and stop the process yourself, then resume the run"
+    "check the member's log for the cause. Old data or an old process on the host can prevent the start. The closure \
+     is not called again to clean these up, so archive the data and stop the process manually, then resume the run"
 )]
 pub(crate) struct StartNotSeen {
     pub(crate) member: String,

@@ -1,4 +1,5 @@
-//! Start of a cluster without a responding member. All members start at once, because none serves before a quorum runs.
+//! Start of a cluster without a responding member. All members start at once, because none serves requests until a
+//! quorum is running.
 
 use async_trait::async_trait;
 use futures_util::future::{join_all, try_join_all};
@@ -49,7 +50,7 @@ pub(in crate::change) async fn start_stopped(
     }
     let mut plan = plan_start(ctx, operation, &view, choose(&view)?, is_named);
     if plan.steps.is_empty() {
-        return Err(unanswered.with_help("none of these members is stopped; `health` shows the state of their hosts"));
+        return Err(unanswered.with_help("none of the selected members is stopped; `health` shows the state of their hosts"));
     }
     complete_plan(&mut plan, &view, given, &options);
     let hosts = if ctx.replay().is_some() { Vec::new() } else { list_drivers(ctx, &plan)? };
@@ -82,17 +83,17 @@ fn plan_start(
             let reasons: Vec<_> =
                 check_action(action, view).iter().map(|it| format!("{}: {}", it.message, it.remedy)).collect();
             if !reasons.is_empty() {
-                let message = format!("{} is not started: {}", action.target_label(view), reasons.join("; "));
+                let message = format!("{} will not be started: {}", action.target_label(view), reasons.join("; "));
                 ctx.send_event(&OperationEvent::Warning { message });
             }
             reasons.is_empty()
         });
     }
-    let add_step = |plan: ChangePlan, action| plan.with_step(action, "it is stopped, and no member responds");
+    let add_step = |plan: ChangePlan, action| plan.with_step(action, "the member is stopped, and no other member responds");
     actions.into_iter().fold(ChangePlan::new(operation, view), add_step)
 }
 
-/// The start of a member with its existing data. A journal has it as any other start.
+/// The start of a member with its existing data. The journal records it like any other start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum StartWithoutQuorum {
@@ -136,7 +137,8 @@ impl Action for StartWithoutQuorum {
         if let Some(DataOwner::Unknown(why)) = view.host_data(name) {
             let message = format!("the data of {name} cannot be read: {why}");
             let remedy =
-                format!("check its data dir, or run `member replace {}` once the others serve", quote_argument(name));
+                format!("check the member's data directory, or run `member replace {}` once the other members are \
+                     healthy", quote_argument(name));
             refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
         }
     }
@@ -154,11 +156,11 @@ impl Action for StartWithoutQuorum {
         let (started, before) = (list_drivers(run.ctx, run.plan())?, run.last_view.borrow().clone());
         let is_started = |m: &&MemberView| started.iter().any(|host| host.member_name() == m.member.name);
         if before.voters().filter(|m| is_started(m) || is_process_running(&before, m)).count() < before.quorum_size() {
-            let message = "too few members run for a quorum: start the others too".to_owned();
+            let message = "too few members are running for a quorum; start the other members too".to_owned();
             run.ctx.send_event(&OperationEvent::Warning { message });
             return Ok(());
         }
-        let served = poll_until(run.ctx, "the started members serve", run.timeout, async || {
+        let served = poll_until(run.ctx, "the started members are healthy", run.timeout, async || {
             for host in &started {
                 check_still_running(run.ctx, host).await?;
             }
@@ -167,7 +169,7 @@ impl Action for StartWithoutQuorum {
                     WaitStatus::Ready(view)
                 }
                 Ok(view) => {
-                    WaitStatus::NotYet(format!("{} of {} voters serve", view.healthy_voters(), view.voters().count()))
+                    WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count()))
                 }
                 Err(error) if is_no_answer(&error) || error.is_retryable() => {
                     WaitStatus::NotYet(error.to_single_line())
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_has_it_as_any_other_start() {
+    fn journal_entry_equals_that_of_a_normal_start() {
         let start = StartMember { name: "infra1".to_owned(), peer_urls: vec!["http://a:1".to_owned()] };
         let actions: [ChangeAction; 2] = [StartWithoutQuorum::StartMember(start.clone()).into(), start.into()];
         let [without_quorum, usual] = actions.map(|action| (action.word(), serde_json::to_value(&action).unwrap()));

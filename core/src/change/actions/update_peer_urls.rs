@@ -27,7 +27,7 @@ pub struct UpdatePeerUrls {
 #[async_trait(?Send)]
 impl Action for UpdatePeerUrls {
     fn traits(&self) -> ActionTraits {
-        ActionTraits { quorum_risk: ("a mistake in its new peer URLs", None), ..ActionTraits::MEMBERSHIP }
+        ActionTraits { quorum_risk: ("a mistake in the new peer URLs", None), ..ActionTraits::MEMBERSHIP }
     }
 
     fn target_member(&self) -> Option<MemberId> {
@@ -36,7 +36,7 @@ impl Action for UpdatePeerUrls {
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         same_urls(&view.get(self.id)?.member.peer_urls, &self.peer_urls)
-            .then(|| "it already has these peer URLs".to_owned())
+            .then(|| "the member already has these peer URLs".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -45,7 +45,7 @@ impl Action for UpdatePeerUrls {
         if view.voters().any(|voter| voter.member.id != self.id)
             && let Some(member) = view.get_mut(self.id)
         {
-            let failure = MemberFailure::without_request("unreachable", "its peer URLs are about to change");
+            let failure = MemberFailure::without_request("unreachable", "the member's peer URLs are about to change");
             member.linearizable = Some(Err(failure));
         }
     }

@@ -1,5 +1,5 @@
-//! Writes a key or deletes keys, if nobody else has written them since they were read. After a lost response, the key history shows
-//! whether the request was applied.
+//! Writes a key or deletes keys, if no other client has written them since they were read. After a lost response, the
+//! key history shows whether the request was applied.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::rpc::{Cluster, KeyChange, Node, RangeQuery, ReadConsistency, find_rea
 use crate::units::KeyBytes;
 use crate::value::Value;
 
-/// The plan has the value, but no journal does.
+/// The value is kept in the plan, and never written to a journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutKey {
     pub key: KeyBytes,
@@ -60,7 +60,7 @@ impl Action for PutKey {
         }
     }
 
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         let (new, keys) = (require_new_value(step)?, KeySelection::Key(self.key.clone()));
         let find_change = async || {
             let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
@@ -112,7 +112,7 @@ impl Action for DeleteKeys {
         }
     }
 
-    async fn resolve_lost_answer(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         // The deletion of a list has read the outcome of each of its requests.
         if let KeySelection::List(_) = self.keys {
             return Err(lost);
@@ -201,7 +201,7 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
 }
 
 pub(super) fn find_no_keys(view: &ClusterView) -> Option<String> {
-    (view.inputs.keys.as_ref()?.count == 0).then(|| "there are no such keys".to_owned())
+    (view.inputs.keys.as_ref()?.count == 0).then(|| "no keys match".to_owned())
 }
 
 fn require_new_value<'r>(run: &Executor<'r>) -> Result<&'r NewValue> {
@@ -246,11 +246,11 @@ fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Optio
     let Some(Value::Int(revision)) = write.result.as_ref()?.as_record()?.get("revision") else { return None };
     let id = Path::new(report.journal.as_ref()?).file_stem()?.to_string_lossy();
     let until = match report.find_step(SaveSnapshot::WORD) {
-        Some(_) => "as long as its snapshot exists".to_owned(),
+        Some(_) => "as long as the snapshot exists".to_owned(),
         None => format!("until etcd compacts its history up to revision {revision}"),
     };
     let allow = if run.allows(RefusalCode::KubernetesKey) { " --allow kubernetes_key" } else { "" };
-    Some(format!("{}. `change undo {id}{allow}` reverts it, {until}", write.detail))
+    Some(format!("{}. `change undo {id}{allow}` can revert this change {until}", write.detail))
 }
 
 /// Returns whether a server refused a request for its size or its number of keys. Both limits are flags.
@@ -265,7 +265,7 @@ pub(crate) fn refuse_large_value() -> Error {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{deleted} keys of the list are deleted, and the next transaction failed")]
+#[error("a transaction failed after {deleted} of the listed keys were deleted")]
 #[info(code = source.code())]
 #[help("{help}`change undo` with the ID of this run restores the deleted keys", help = source.help_before(". "))]
 struct DeletionStopped {
@@ -276,8 +276,8 @@ struct DeletionStopped {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} changed after the plan was made, so nothing was written", self.subject())]
 #[info(code = "keys_changed", sent = SendState::Answered, retryable)]
-#[help(if let KeySelection::Key(_) = keys, "`history {}` shows the change; run the command again if it still applies", keys.to_arguments())]
-#[help("another client writes there; run the command again, or stop that client first")]
+#[help(if let KeySelection::Key(_) = keys, "`history {}` shows what changed; run the command again if you still want to make the change", keys.to_arguments())]
+#[help("another client is writing to these keys; run the command again, or stop that client first")]
 pub(crate) struct KeysChanged {
     pub(crate) keys: KeySelection,
 }
@@ -286,7 +286,7 @@ impl KeysChanged {
     fn subject(&self) -> String {
         match &self.keys {
             KeySelection::Key(key) => label_key(&key.0),
-            _ => format!("a key of {}", self.keys.label()),
+            _ => format!("a key in {}", self.keys.label()),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The journal of a run, a file of JSON lines: how it is written, read, and used by the run that resumes it. Each line is on disk before
-//! the next action starts. So the planned steps and their outcomes survive a crash of this program or its machine. The journal holds IDs,
-//! names and revisions, but never a secret or a value.
+//! The journal of a run, a file of JSON lines: how it is written, read, and used by the run that resumes it. Each line
+//! is on disk before the next action starts. So the planned steps and their outcomes survive a crash of etcdsh or its
+//! host. The journal holds IDs, names and revisions, but never a secret or a value.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -83,7 +83,7 @@ impl JournalEntry<'_> {
 }
 
 impl RunJournal {
-    /// Creates a journal in the user's state folder.
+    /// Creates a journal in the user's state directory.
     ///
     /// # Errors
     /// The file cannot be created; nothing has been changed then.
@@ -129,7 +129,7 @@ impl RunJournal {
     }
 }
 
-/// Returns the folder of journals in a state folder.
+/// Returns the directory of journals in a state directory.
 pub(in crate::change) fn journal_dir(state: &Path) -> PathBuf {
     state.join("changes")
 }
@@ -144,7 +144,8 @@ pub(in crate::change) fn format_file_time() -> String {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot write the journal {}", path.display())]
 #[info(code = "journal_failed")]
-#[help("a change needs a journal; free space there, or set XDG_STATE_HOME to another folder")]
+#[help("every change requires a journal; free disk space in the state directory, or set XDG_STATE_HOME to another \
+     directory")]
 struct JournalFailed {
     path: PathBuf,
     source: std::io::Error,
@@ -153,15 +154,15 @@ struct JournalFailed {
 crate::choice! {
     /// The state of a run.
     pub enum RunState {
-        /// It is active.
+        /// The run is in progress.
         Running = "running",
         /// Every step is done.
         Done = "done",
-        /// It stopped with an error.
+        /// The run stopped with an error.
         Stopped = "stopped",
-        /// Its program or machine died.
+        /// The run's process was killed, or its host crashed.
         Interrupted = "interrupted",
-        /// A later run finished it.
+        /// A later run resumed and finished the change.
         Resumed = "resumed",
     }
 }
@@ -173,8 +174,8 @@ impl RunState {
     }
 }
 
-/// The ID of a run, as given by the user. It is a text with its own kind, so that shells can suggest runs: all of them, or with `OPEN` only
-/// those that can be resumed.
+/// The ID of a run, as given by the user. It is a string with its own kind, so that shells can suggest runs: all of
+/// them, or with `OPEN` only those that can be resumed.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RunName<const OPEN: bool = false>(pub String);
 
@@ -329,11 +330,11 @@ fn list_journals(state: &Path) -> impl Iterator<Item = PathBuf> {
 /// Returns the IDs of runs with unreadable journals. An empty journal belongs to a run that ended before its first line.
 pub(crate) fn list_unreadable(state: &Path) -> Vec<String> {
     let written = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
-    let damaged = list_journals(state).filter(|path| written(path) && RunRecord::read_journal(path).is_none());
-    damaged.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect()
+    let corrupt = list_journals(state).filter(|path| written(path) && RunRecord::read_journal(path).is_none());
+    corrupt.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect()
 }
 
-/// Returns all runs in a state folder, newest first.
+/// Returns all runs in a state directory, newest first.
 pub(crate) fn list_runs(state: &Path) -> Vec<RunRecord> {
     let mut runs: Vec<_> = list_journals(state).filter_map(|path| RunRecord::read_journal(&path)).collect();
     runs.sort_by(|a, b| (&b.started, &b.id).cmp(&(&a.started, &a.id)));
@@ -407,12 +408,14 @@ enum RunLookupError {
     Several { wanted: String },
     #[error("cannot read the journal of run {id}")]
     #[info(code = "run_unreadable")]
-    #[help("its first line is damaged; run the operation again, which skips steps that are already done")]
+    #[help("the first line of the journal is corrupt; run the operation again, which skips steps that are already \
+         done")]
     Unreadable { id: String },
 }
 
-/// A resumed run plans again, from the membership list and the member ID in the data dir. A list of finished steps would be wrong after
-/// another change, and useless on another machine. The journal only tells what leaves no trace in the cluster, such as a restart.
+/// A resumed run plans again, from the membership list and the member ID in the data directory. A list of finished
+/// steps would be wrong after another change, and useless on another host. The journal is only used for what leaves no
+/// trace in the cluster, such as a restart.
 impl ResumeState {
     /// Loads the state of a run and of all runs that it resumed.
     pub(crate) fn load(state: &Path, run: &RunRecord) -> Self {
@@ -432,7 +435,7 @@ impl ResumeState {
         // Unknown actions make the plan unusable here, so it does not count as completed.
         let planned: Vec<_> = self.planned.iter().map(ChangeAction::deserialize).collect::<Result<_, _>>().ok()?;
         let all = !planned.is_empty() && planned.iter().all(|action| view.find_reason_to_skip(action).is_some());
-        let reason = || format!("it was planned by run {}", self.run);
+        let reason = || format!("the step was planned by run {}", self.run);
         let add_step = |plan: ChangePlan, action: ChangeAction| plan.with_step(action, reason());
         all.then(|| planned.into_iter().fold(ChangePlan::new(operation, view), add_step))
     }
@@ -450,11 +453,11 @@ impl ResumeState {
         view.get(id).filter(|member| !member.is_serving()).map(|_| id)
     }
 
-    /// Returns that an earlier run did an action, if the cluster cannot show it.
+    /// Returns the reason to skip an action that an earlier run completed, if the cluster cannot show it.
     pub(crate) fn find_completion(&self, action: &ChangeAction) -> Option<String> {
         let is_done =
             action.was_done_by(self).unwrap_or_else(|| action.traits().leaves_no_trace && self.has_done(action));
-        is_done.then(|| format!("run {} already did it", self.run))
+        is_done.then(|| format!("run {} already completed this step", self.run))
     }
 
     /// Returns whether an earlier run finished an action.
@@ -497,7 +500,7 @@ mod tests {
         journal(state, "a", "", &[ALREADY, INTENT]);
         journal(state, "bb", "", &[ALREADY, INTENT, DONE, r#"{"time":"t","entry":"end","ok":true}"#]);
         journal(state, "ccc", "", &[ALREADY, INTENT, DONE, r#"{"time":"t","entry":"end","ok":false}"#]);
-        // The machine died while writing.
+        // The host died while writing.
         journal(state, "dddd", "", &[ALREADY, INTENT, r#"{"time":"t","entry":"outcome","number":2,"detail":"ä"#]);
         let cut = std::fs::read(journal_dir(state).join("dddd.jsonl")).unwrap();
         std::fs::write(journal_dir(state).join("dddd.jsonl"), &cut[..cut.len() - 1]).unwrap();

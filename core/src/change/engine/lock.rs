@@ -1,6 +1,7 @@
-//! The lock for changes that affect members. Only one such change runs at a time, from any machine. The lock is a key in the cluster, on a
-//! lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it, a file on this machine does. It
-//! separates operators, but safety does not depend on it: the cluster is checked again before each step.
+//! The lock for changes that affect members. Only one such change runs at a time, from any host. The lock is a key in
+//! the cluster, on a lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it,
+//! a file on this host does. It separates operators, but safety does not depend on it: the cluster is checked again
+//! before each step.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -28,7 +29,7 @@ use crate::units::KeyBytes;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 
 pub(crate) const LOCK_KEY: &str = "etcdsh/change";
-/// The lock file in the state folder.
+/// The lock file in the state directory.
 const LOCK_FILE: &str = "restore.lock";
 /// The lifetime of the lock after its holder has died.
 const LOCK_TTL: Duration = Duration::from_secs(30);
@@ -47,7 +48,8 @@ struct LockHolder {
     run: String,
     operation: String,
     machine: String,
-    /// The boot id and process namespace, which make the process id unique. Other machines and containers may have the same name.
+    /// The boot id and process namespace, which make the process id unique. Other hosts and containers may have the
+    /// same name.
     #[serde(default)]
     place: String,
     process: ProcessHandle,
@@ -71,7 +73,7 @@ impl LockHolder {
         format!("{operation}, run {run} on {machine}")
     }
 
-    /// Returns whether the holder still runs. This is only known for processes on this machine.
+    /// Returns whether the holder still runs. This is only known for processes on this host.
     fn is_running(&self) -> Option<bool> {
         let here = self.machine == read_hostname() && self.place == read_process_scope();
         here.then(|| !matches!(self.process.condition(), ProcessCondition::Ended(_)))
@@ -97,8 +99,8 @@ pub(crate) struct ChangeLock {
 }
 
 impl ChangeLock {
-    /// Acquires the lock. It waits as long as a step may take, and at least until the lease of a dead holder on another machine has
-    /// expired.
+    /// Acquires the lock. It waits as long as a step may take, and at least until the lease of a dead holder on another
+    /// host has expired.
     ///
     /// # Errors
     /// Another change still holds the lock, or the cluster did not respond.
@@ -131,7 +133,8 @@ impl ChangeLock {
                         holder = current;
                         Ok(WaitStatus::NotYet(status))
                     }
-                    // A user without write permission lacks the role root. Later requests would fail too, while a member is down.
+                    // A user without write permission lacks the root role. Later requests would fail too, while a
+                    // member is down.
                     Err(error) if error.code() == codes::PERMISSION_DENIED && plan.has_step(|it| it.stops_process) => {
                         Err(MissingRootRole { source: error }.into())
                     }
@@ -190,8 +193,8 @@ pub(crate) struct MaintenanceLock {
 }
 
 impl MaintenanceLock {
-    /// Acquires the lock, or returns none if a living run has it. Only a living run renews or revokes its lease; that of a killed one
-    /// is waited for.
+    /// Acquires the lock, or returns none if an active run holds it. Only an active run renews or revokes its lease, so
+    /// this waits for the lease of a killed run to expire.
     ///
     /// # Errors
     /// The cluster cannot hold the lock.
@@ -201,7 +204,7 @@ impl MaintenanceLock {
         let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * MAINTENANCE_RENEW_INTERVAL);
         let mut expiry: Option<Instant> = None;
         let is_acquired =
-            poll_until(ctx, "another run of maintain is seen to be alive or dead", 4 * MAINTENANCE_TTL, async || {
+            poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, async || {
                 let asked = Instant::now();
                 let lease = node.lease_status(MAINTENANCE_LEASE, deadline()).await?;
                 let remaining = lease.map(|lease| Duration::from_secs(lease.remaining.unsigned_abs()));
@@ -221,7 +224,7 @@ impl MaintenanceLock {
                         Err(error) => return Err(error),
                     },
                 }
-                Ok(WaitStatus::NotYet("it holds the lock".to_owned()))
+                Ok(WaitStatus::NotYet("another run of maintain holds the lock".to_owned()))
             });
         let is_acquired = is_acquired.await?;
         Ok(is_acquired
@@ -259,20 +262,22 @@ async fn renew_maintenance_lease(voters: LockEndpoints) {
     }
 }
 
-/// The lock on this machine, held until it is dropped. Nobody waits for it: without a cluster to check, the plan would be stale then.
+/// The lock on this host, held until it is dropped. A run never waits for it, because the plan could become stale
+/// without a cluster to check it against.
 pub(crate) struct MachineLock(Vec<LockedFile>);
 
 impl MachineLock {
-    /// Excludes all other runs that lock this machine. The cluster that a restore replaces may be unknown.
+    /// Excludes all other runs that lock this host. The cluster that a restore replaces may be unknown.
     pub(crate) fn for_restore(state: &Path) -> Result<Self> {
         MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
     }
 
-    /// Excludes restores, and other changes of the same cluster. After a power cut, many clusters may be started at once.
+    /// Excludes restores, and other changes of the same cluster. After a power failure, many clusters may be started at
+    /// once.
     pub(super) fn for_change(state: &Path, cluster: ClusterId) -> Result<Self> {
         let lock =
             MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
-        let busy = ChangeInProgress { holder: "a run on this machine".to_owned() };
+        let busy = ChangeInProgress { holder: "a run on this host".to_owned() };
         lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
     }
 
@@ -281,7 +286,7 @@ impl MachineLock {
         match MachineLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
             Ok(lock) => Some(lock),
             Err(error) if error.code() == RestoreInProgress::CODE => None,
-            // A state folder that cannot be written must not prevent the backup.
+            // A state directory that cannot be written must not prevent the backup.
             Err(_) => Some(MachineLock(Vec::new())),
         }
     }
@@ -442,13 +447,13 @@ pub(crate) async fn write_while<T>(
 
 /// Returns the warning for a change without a lock.
 fn explain_missing_lock(error: &Error) -> String {
-    format!("changes from other machines are not locked out: {}", error.to_single_line())
+    format!("continuing without the cluster lock, so changes from other hosts are not blocked: {}", error.to_single_line())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this user may not change the cluster, so no member is taken down")]
+#[error("the current user is not permitted to change the cluster, so no member was stopped")]
 #[info(code = "permission_denied", sent = SendState::Never)]
-#[help("use a user with the role root")]
+#[help("connect as a user that has the root role")]
 struct MissingRootRole {
     source: Error,
 }
@@ -456,15 +461,15 @@ struct MissingRootRole {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("another change is in progress: {holder}")]
 #[info(code = "change_under_way", sent = SendState::Never, retryable)]
-#[help("wait until it ends; `change list` shows it on the machine where it runs")]
+#[help("wait until the other change has finished; `change list` shows it on the host where it is running")]
 struct ChangeInProgress {
     holder: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("a restore, or a change that etcd cannot lock, is running on this machine")]
+#[error("a restore, or a change that runs without the cluster lock, is in progress on this host")]
 #[info(code = "restore_in_progress", sent = SendState::Never)]
-#[help("wait until it has finished; `change list` shows it")]
+#[help("wait until the other run has finished; `change list` shows its state")]
 struct RestoreInProgress;
 
 #[cfg(test)]
@@ -479,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn machine_lock_separates_restores_and_changes_of_one_cluster() {
+    fn local_lock_separates_restores_and_changes_of_one_cluster() {
         let home = tempfile::tempdir().unwrap();
         let state = home.path().join("state");
         let lock_restore = || MachineLock::for_restore(&state).map_err(|error| error.code());

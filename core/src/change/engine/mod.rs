@@ -98,7 +98,7 @@ pub(crate) async fn execute_plan(
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
     let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
-    let (lock, machine_lock) =
+    let (lock, local_lock) =
         lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
     let run = Executor {
         ctx,
@@ -115,13 +115,13 @@ pub(crate) async fn execute_plan(
         if lock.is_some() {
             run.check_members_unchanged().await?;
         }
-        if lock.is_some() || machine_lock.is_some() {
+        if lock.is_some() || local_lock.is_some() {
             check_not_resumed(ctx, journal.run_id())?;
         }
         run.run_steps(before, &journal, &mut report).await
     };
     let done = done.await;
-    drop(machine_lock);
+    drop(local_lock);
     if let Some(lock) = lock {
         lock.release().await;
     }
@@ -145,7 +145,7 @@ pub(crate) async fn execute_plan(
 }
 
 /// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock. Where etcd
-/// cannot hold the lock, this machine does.
+/// cannot hold the lock, this host does.
 async fn acquire_lock(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -178,7 +178,8 @@ fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
         None => return None,
     };
     Some(format!(
-        "changes from other machines are not locked out: the cluster has {has}, so the lock cannot be written"
+        "continuing without the cluster lock, so changes from other hosts are not blocked: etcd cannot hold the lock \
+         while the cluster has {has}"
     ))
 }
 
@@ -297,7 +298,7 @@ impl<'r> Executor<'r> {
         Some(PlanStep { action, reason: "the current leader is about to go down".to_owned() })
     }
 
-    /// Returns that an earlier run did the action, if the cluster cannot show it.
+    /// Returns the reason to skip an action that an earlier run completed, if the cluster cannot show it.
     fn find_earlier_completion(&self, action: &ChangeAction) -> Option<String> {
         self.ctx.resume_state()?.find_completion(action)
     }
@@ -333,7 +334,7 @@ impl<'r> Executor<'r> {
         (row, error.or(written.err()).map_or(Ok(()), Err))
     }
 
-    /// Observes the cluster once more for the report. A failure is no error, and after Ctrl-C this wait is short.
+    /// Observes the cluster once more for the report. A failure is ignored, and after Ctrl-C this wait is short.
     async fn observe_finally(&self) -> ClusterView {
         if self.plan().has_step(|it| it.is_on_hosts) {
             return self.last_view.borrow().clone();
@@ -371,7 +372,7 @@ impl<'r> Executor<'r> {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the plan is for cluster {planned}, but the endpoints now lead to cluster {found}")]
+#[error("the plan is for cluster {planned}, but the endpoints now belong to cluster {found}")]
 #[info(code = "cluster_mismatch")]
 #[help("check the endpoints; the other cluster was not changed")]
 pub(crate) struct ClusterChanged {
@@ -382,7 +383,7 @@ pub(crate) struct ClusterChanged {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {run} was already resumed by run {by}")]
 #[info(code = "already_resumed")]
-#[help("`change show {by}` shows its steps; if it did not finish, run `change resume {by}`")]
+#[help("`change show {by}` shows the steps of the later run; if that run did not finish, run `change resume {by}`")]
 pub(crate) struct AlreadyResumed {
     pub(crate) run: String,
     pub(crate) by: String,
@@ -391,7 +392,7 @@ pub(crate) struct AlreadyResumed {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("no healthy voter is available")]
 #[info(code = "no_quorum", sent = SendState::Never)]
-#[help("restart voters first; `health` shows which are down")]
+#[help("restart the voters first; `health` shows which ones are down")]
 pub(crate) struct NoHealthyVoter;
 
 #[cfg(test)]

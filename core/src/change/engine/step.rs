@@ -1,7 +1,7 @@
 //! One step: check the cluster again, write the journal, act, and wait until the cluster confirms it. A step that is already done is
 //! skipped. After a lost response the cluster is read to find the outcome; the request is never repeated.
 //!
-//! No other file can send a changing request to an existing cluster: that needs a [`WritePermit`].
+//! No other file can send a mutating request to an existing cluster: that needs a [`WritePermit`].
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl<'s> std::ops::Deref for RunningStep<'s> {
     }
 }
 
-/// The right to send changing requests. Only a [`RunningStep`] has one.
+/// The permission to send mutating requests. Only a [`RunningStep`] has one.
 #[derive(Clone, Copy)]
 pub(crate) struct WritePermit(());
 
@@ -110,7 +110,7 @@ impl Executor<'_> {
     ) -> Result<StepResult> {
         let (action, traits) = (&step.action, step.action.traits());
         if let Some(reason) = self.find_earlier_completion(action)
-            && self.serves_again(action).await?
+            && self.is_healthy_again(action).await?
         {
             return Ok(StepResult::already_done(StepEffect::already(reason)));
         }
@@ -128,7 +128,7 @@ impl Executor<'_> {
         let running = &RunningStep { run: self, action, view, last_endpoint, permit: WritePermit(()) };
         let mut effect = match action.perform(running).await {
             Err(lost) if lost.send_state() == Some(SendState::Maybe) && !traits.is_read_only && !traits.is_on_hosts => {
-                action.resolve_lost_answer(running, lost).await?
+                action.resolve_lost_response(running, lost).await?
             }
             performed => performed?,
         };
@@ -137,7 +137,7 @@ impl Executor<'_> {
             return Ok(StepResult::already_done(effect));
         }
         // The action is done, even if its effect cannot be confirmed.
-        let confirmed = if traits.is_confirmed_by_answer { Ok(String::new()) } else { action.confirm(running).await };
+        let confirmed = if traits.is_confirmed_by_response { Ok(String::new()) } else { action.confirm(running).await };
         let (confirmation, error) = match confirmed {
             Ok(confirmation) => (confirmation, action.check_outcome(running).err()),
             Err(error) => (format!("applied, but not confirmed: {}", error.to_single_line()), Some(error)),
@@ -150,7 +150,7 @@ impl Executor<'_> {
     }
 
     /// Returns whether a member that an earlier run took down serves again. If not, the step is repeated.
-    async fn serves_again(&self, action: &ChangeAction) -> Result<bool> {
+    async fn is_healthy_again(&self, action: &ChangeAction) -> Result<bool> {
         let Some(id) = action.target_member().filter(|_| action.traits().downtime == MemberDowntime::Temporary) else {
             return Ok(true);
         };
@@ -173,9 +173,9 @@ impl Executor<'_> {
         Ok(view)
     }
 
-    /// Waits until a step is allowed. Refusals that do not pass with time are returned at once.
+    /// Waits until a step is allowed. Permanent refusals are returned at once.
     async fn wait_until_allowed(&self, step: &PlanStep) -> Result<ClusterView> {
-        let usual = format!("the cluster is ready for {}", step.action.word());
+        let usual = format!("the cluster is ready for the {} step", step.action.word());
         let (what, timeout) = step.action.describe_readiness(self).unwrap_or((&usual, self.timeout));
         let (planned, mut last_refusal) = (self.plan().cluster_id, None);
         let ready = poll_until(self.ctx, what, timeout, async || {
@@ -207,7 +207,7 @@ impl Executor<'_> {
         })
     }
 
-    /// Returns whether a refusal passes with time: lag does, and the cluster settles after a step.
+    /// Returns whether a refusal is temporary: members catch up, and the cluster settles after a step.
     fn is_temporary(&self, step: &PlanStep, view: &ClusterView, refused: &PlanRefused) -> bool {
         let settles = self.has_applied_step.get() && refused.refusals.iter().all(|refusal| refusal.code.is_temporary());
         settles || self.approved.check_step_again(step, &view.predict_caught_up()).is_ok()
@@ -264,7 +264,7 @@ impl RunningStep<'_> {
         members.iter().filter_map(|m| m.endpoint.as_ref()).map(|endpoint| self.cluster.node(endpoint)).collect()
     }
 
-    /// After a lost response, asks `find_outcome` until it has an answer. Its errors count as "not yet".
+    /// After a lost response, calls `find_outcome` until it returns an outcome. Its errors count as "not yet".
     pub(crate) async fn wait_for_outcome<T>(
         &self,
         lost: Error,
@@ -308,15 +308,15 @@ impl RunningStep<'_> {
         self.wait_until_confirmed(self.timeout, &[], |view| Ok(assess_shown(view, is_shown(view)))).await
     }
 
-    /// Observes the cluster until `judge` is satisfied, and describes its health. A failed observation is tried again, unless it has one
-    /// of the `fatal_codes`.
+    /// Observes the cluster until `assess` reports that it is ready, and describes its health. A failed observation is
+    /// tried again, unless it has one of the `fatal_codes`.
     pub(crate) async fn wait_until_confirmed(
         &self,
         timeout: Duration,
         fatal_codes: &[&str],
-        mut judge: impl FnMut(&ClusterView) -> Result<WaitStatus<()>>,
+        mut assess: impl FnMut(&ClusterView) -> Result<WaitStatus<()>>,
     ) -> Result<String> {
-        let what = format!("the cluster confirms {}", self.action.word());
+        let what = format!("the cluster confirms the {} step", self.action.word());
         let is_fatal =
             |code| matches!(code, codes::CLUSTER_MISMATCH | CallInterrupted::CODE) || fatal_codes.contains(&code);
         let mut last_host_check = Instant::now();
@@ -325,7 +325,7 @@ impl RunningStep<'_> {
                 Err(error) if !is_fatal(error.code()) => return Ok(WaitStatus::NotYet(error.to_single_line())),
                 observed => observed?,
             };
-            let WaitStatus::NotYet(status) = judge(&view)? else { return Ok(WaitStatus::Ready(view)) };
+            let WaitStatus::NotYet(status) = assess(&view)? else { return Ok(WaitStatus::Ready(view)) };
             if last_host_check.elapsed() >= HOST_CHECK_INTERVAL {
                 last_host_check = Instant::now();
                 if let Some(name) = self.action.host_name()
@@ -349,7 +349,7 @@ pub(crate) fn assess_shown(view: &ClusterView, is_shown: bool) -> WaitStatus<()>
     if is_shown && view.confirmed { WaitStatus::Ready(()) } else { WaitStatus::NotYet(describe_health(view)) }
 }
 
-/// Judges a wait for a member that has to serve.
+/// Returns the status of a wait for a member to become healthy.
 pub(crate) fn assess_serving(
     view: &ClusterView,
     member: Option<&MemberView>,
@@ -373,9 +373,9 @@ pub(crate) fn describe_health(view: &ClusterView) -> String {
 #[info(code = "outcome_unknown", sent = SendState::Maybe)]
 #[help(
     if *writes_keys,
-    "it may still be applied; check the keys with `keys` before you run it again"
+    "the request may still be applied; check the keys with `keys` before you run the command again"
 )]
-#[help("it may still be applied; check `status` and `member list` before you run it again")]
+#[help("the request may still be applied; check `status` and `member list` before you run the command again")]
 pub(crate) struct OutcomeUnknown {
     pub(crate) step: &'static str,
     pub(crate) writes_keys: bool,

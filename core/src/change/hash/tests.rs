@@ -22,31 +22,31 @@ fn set_versions(members: &mut [MemberView], versions: &[&str]) {
     }
 }
 
-fn build_hash(id: u64, hash: u32, compacted: i64) -> HashAnswer {
+fn build_hash(id: u64, hash: u32, compacted: i64) -> HashResult {
     let compact_revision = Some(Revision(compacted)).filter(|revision| revision.0 > 0);
     let id = MemberId(id);
-    HashAnswer { id, answer: Ok(StoreHash { member_id: id, hash, hash_revision: Some(Revision(9)), compact_revision }) }
+    HashResult { id, answer: Ok(StoreHash { member_id: id, hash, hash_revision: Some(Revision(9)), compact_revision }) }
 }
 
 /// Removes the hashed revision, which servers before 3.6 do not report.
-fn old(mut asked: HashAnswer) -> HashAnswer {
+fn old(mut asked: HashResult) -> HashResult {
     if let Ok(hash) = &mut asked.answer {
         hash.hash_revision = None;
     }
     asked
 }
 
-fn build_failure(id: u64, code: &'static str) -> HashAnswer {
-    HashAnswer { id: MemberId(id), answer: Err(MemberFailure::without_request(code, "no answer within 1s")) }
+fn build_failure(id: u64, code: &'static str) -> HashResult {
+    HashResult { id: MemberId(id), answer: Err(MemberFailure::without_request(code, "no response within 1s")) }
 }
 
 /// Returns the verdict, the members with comparable hashes, the minority, the number of errors, and the data in the reason and the errors.
-fn compare_all(view: &ClusterView, answers: &[HashAnswer]) -> String {
+fn compare_all(view: &ClusterView, answers: &[HashResult]) -> String {
     compare_at(view, &[], &[], answers)
 }
 
 /// The same with members that lack writes, each with its newest revision, and members that are behind.
-fn compare_at(view: &ClusterView, lacking: &[(u64, i64)], behind: &[u64], answers: &[HashAnswer]) -> String {
+fn compare_at(view: &ClusterView, lacking: &[(u64, i64)], behind: &[u64], answers: &[HashResult]) -> String {
     let lacking = lacking.iter().map(|(id, newest)| (MemberId(*id), Revision(*newest))).collect();
     let behind = behind.iter().map(|id| MemberId(*id)).collect();
     let report = compare_hashes(view, Some(&CommonPoint { revision: Revision(9), lacking, behind }), answers);
@@ -162,9 +162,9 @@ fn members_without_the_newest_writes_differ() {
 #[test]
 fn hash_of_another_member_is_rejected() {
     let hash = build_hash(2, 7, 5).answer.unwrap();
-    assert_eq!(check_answering_member(MemberId(2), hash), Ok(hash));
-    let refused = check_answering_member(MemberId(3), hash).unwrap_err();
-    assert_eq!((refused.code, refused.message.as_str()), ("wrong_member", "member 2 answered instead"));
+    assert_eq!(check_responding_member(MemberId(2), hash), Ok(hash));
+    let refused = check_responding_member(MemberId(3), hash).unwrap_err();
+    assert_eq!((refused.code, refused.message.as_str()), ("wrong_member", "member 2 responded instead"));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn common_revision_is_the_oldest_of_all_voters() {
         }
     });
     assert_eq!(view.common_revision(), Some(Revision(10)));
-    let silent = cluster(3, |members| members.iter_mut().for_each(|member| member.status = None));
-    assert_eq!(silent.common_revision(), None);
+    let unreachable = cluster(3, |members| members.iter_mut().for_each(|member| member.status = None));
+    assert_eq!(unreachable.common_revision(), None);
 }
 
 #[rstest]
@@ -192,7 +192,7 @@ fn common_revision_is_the_oldest_of_all_voters() {
 #[case(&[build_failure(1, "compacted"), build_failure(2, "compacted")], true, false)]
 #[case(&[build_hash(1, 7, 5), build_failure(2, "timeout")], false, false)]
 fn temporary_differences_are_retried(
-    #[case] answers: &[HashAnswer],
+    #[case] answers: &[HashResult],
     #[case] by_itself: bool,
     #[case] with_revision: bool,
 ) {
@@ -209,7 +209,7 @@ fn temporary_differences_are_retried(
 #[case(&[build_failure(1, "compacted"), build_hash(2, 7, 5)], None, None)]
 #[case(&[], None, None)]
 fn common_error_about_the_request_is_returned(
-    #[case] answers: &[HashAnswer],
+    #[case] answers: &[HashResult],
     #[case] by_itself: Option<&str>,
     #[case] with_revision: Option<&str>,
 ) {

@@ -229,7 +229,7 @@ pub(super) const ADD_ROLE: CrashCase = build_case::<RoleAdd>(|| build_args([("ro
 pub(super) const DELETE_ROLE: CrashCase =
     CrashCase { refused: &["role_not_found"], ..build_case::<RoleDelete>(|| name_reader().into_iter().collect()) };
 
-/// The end of its range is no text, which the journal stores as numbers.
+/// The end of its range is not valid UTF-8, which the journal stores as numbers.
 pub(super) const GRANT_PERMISSION: CrashCase = build_case::<RoleGrant>(|| {
     let (access, all) = (("access", Value::from("write")), ("all", Value::Bool(true)));
     name_reader().into_iter().chain([access, all]).collect()

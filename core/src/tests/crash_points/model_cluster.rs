@@ -53,7 +53,7 @@ impl ModelCluster {
         members.extend(shape.learner.then(|| healthy(9, true)));
         let running = |m: &MemberView| host(m.member.id.0, HostProcessState::Running, data_of(m.member.id.0));
         let mut hosts: Vec<HostObservation> = members.iter().map(running).collect();
-        // A member can move to this machine.
+        // A member can move to this spare host.
         hosts.push(HostObservation { peer_urls: None, ..host(8, HostProcessState::Stopped, DataOwner::None) });
         let mut state = view(members, hosts);
         state.inputs.access = view_with_users(true, "root").inputs.access;
@@ -150,7 +150,7 @@ impl ModelCluster {
         }
     }
 
-    /// Forgets the saved snapshots, because the change is repeated on another machine.
+    /// Forgets the saved snapshots, because the change is repeated on another host.
     pub(super) fn forget_snapshots(&mut self) {
         self.snapshots.clear();
     }
