@@ -1,10 +1,11 @@
-//! The host driver for members that the user's own commands start and stop, on this machine or over ssh.
+//! The host driver for members that are started and stopped by custom commands, on this host or over ssh.
 //!
-//! The commands are not trusted to do what they say. The process is found by its data dir, and its settings are read after a start.
-//! `start` runs in a session of its own with its output in a file, so it may return at once, wait, or become etcd.
+//! The commands are not trusted to do what they say. The process is found by its data directory, and its settings are
+//! read after a start. `start` runs in a session of its own with its output in a file, so it may return at once, wait,
+//! or become etcd.
 //!
-//! Whatever starts etcd at a boot is unknown here. So while a member that is replaced has no data, a file has the place of the folder
-//! `member` in its data dir, and no etcd can start there.
+//! Whatever starts etcd at a boot is unknown here. So while a member that is being replaced has no data, a file takes
+//! the place of the directory `member` in its data directory, and no etcd can start there.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +32,7 @@ use crate::releases::SettingOrigin;
 use crate::sandbox::end_of_log;
 use crate::wait::{WaitStatus, poll_until};
 
-/// The file in the data dir that gets the output of `start`.
+/// The file in the data directory that gets the output of `start`.
 const OUTPUT_FILE: &str = "etcdsh-start.log";
 /// The beginning of the line that follows that output.
 const EXIT_MARK: &str = "etcdsh: the start command has ended with exit code ";
@@ -44,13 +45,14 @@ const LOCATE_SCRIPT: &str = r#"path=$(command -v "$0") && test -f "$path" && tes
 /// The time in which etcd must appear after `start` has ended, or end after `stop` has failed.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The content of the file that keeps etcd from starting.
-const GUARD_TEXT: &str = "etcdsh is replacing this member. This file keeps etcd from founding a new cluster meanwhile.\n\
-                          Run `etcdsh change resume`, which removes it.\n";
+const GUARD_TEXT: &str = "etcdsh is replacing this member. This file keeps etcd from bootstrapping a new cluster in the meantime.\n\
+                          Run `etcdsh change resume` to continue the replacement and remove this file.\n";
 /// Programs that start another one without the variables of their caller.
 const LAUNCHERS: [&str; 6] = ["sudo", "ssh", "systemctl", "supervisorctl", "sv", "rc-service"];
-const PASS_SETTINGS: &str = "let the start command pass its ETCD_… variables on to etcd, and remove the flags for them: etcd refuses a \
-                             flag whose variable is set too. Or set `env_file` or `config_file` in the profile to the file that etcd's \
-                             settings come from. docs/hosts.md has a finished script";
+const PASS_SETTINGS: &str = "make the start command pass the ETCD_… environment variables on to etcd, and remove the \
+                             corresponding flags, because etcd rejects a flag whose variable is also set; or set \
+                             `env_file` or `config_file` in the profile to the file that contains etcd's settings. \
+                             docs/hosts.md has a complete example script";
 
 type Variables<'v> = [(&'v str, String)];
 
@@ -83,12 +85,12 @@ impl HostDriver for CommandDriver {
             Ok(match self.find_process(ctx).await? {
                 Some(process) => WaitStatus::NotYet(format!("process {} is still running", process.pid)),
                 None if self.ask_state(ctx).await? == Some(true) => {
-                    WaitStatus::NotYet("etcd has ended, but the state command still exits with 0".to_owned())
+                    WaitStatus::NotYet("etcd has exited, but the state command still exits with code 0".to_owned())
                 }
                 None => WaitStatus::Ready(()),
             })
         };
-        let left = || format!("the stop command of {} has run", self.site.member);
+        let left = || format!("the stop command of {} was run", self.site.member);
         let what = format!("{} has stopped", self.site.member);
         match stopped {
             Ok(_) => poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left)),
@@ -126,7 +128,7 @@ impl HostDriver for CommandDriver {
         self.run_start(ctx, &variable, &variable, timeout, |_| None).await?;
         match self.find_process(ctx).await?.map(|process| process.settings) {
             Some(settings) if !settings.is_on(flag) && !settings.hides_variables => {
-                Err(self.site.setting_error(format!("etcd was restarted, but did not get {name}"), flag))
+                Err(self.site.setting_error(format!("etcd was restarted, but did not receive the variable {name}"), flag))
             }
             _ => Ok(()),
         }
@@ -142,9 +144,9 @@ impl HostDriver for CommandDriver {
         match (self.ask_state(ctx).await?, self.find_process(ctx).await?) {
             (Some(false), Some(process)) => Err(self
                 .site
-                .stray_process_error(&process.pid, "the start command, as its state command says")
+                .stray_process_error(&process.pid, "the start command, according to the state command")
                 .with_help(
-                    "correct `state` in the profile: it must exit with 0 while etcd runs; or stop that process by hand",
+                    "correct `state` in the profile so that it exits with code 0 while etcd is running, or stop the process manually",
                 )),
             (state, process) => Ok(state == Some(true) || process.is_some()),
         }
@@ -157,11 +159,11 @@ impl HostDriver for CommandDriver {
         }
     }
 
-    /// Without a process, only the files that the profile names tell.
+    /// Without a process, the settings are read from the files that the profile names.
     async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
         let MemberSite { machine, dirs, .. } = &self.site;
         if let Some(process) = self.find_process(ctx).await? {
-            // A link or a container gives the same folder another path. The process was found by its data dir.
+            // A link or a container gives the same directory another path. The process was found by its data directory.
             let wal = process.locate_file(process.settings.get("wal-dir").unwrap_or_default());
             let is_same_wal =
                 dirs.wal.is_some() && machine.is_true(ctx, &["test", &wal, "-ef", &dirs.wal_dir()]).await?;
@@ -191,7 +193,7 @@ impl HostDriver for CommandDriver {
         let last_line = end_of_log(&lines, 1).pop().map(|line| format!(": {line}")).unwrap_or_default();
         Ok(code
             .filter(|code| *code != 0)
-            .map(|code| format!("its start command has ended with exit code {code}{last_line}")))
+            .map(|code| format!("the start command exited with code {code}{last_line}")))
     }
 
     async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -293,12 +295,12 @@ impl CommandDriver {
         match self.site.machine.run_query(ctx, &words).await? {
             done if done.code <= 3 => Ok(Some(done.code == 0)),
             done => Err(Error::from(self.site.machine.command_error(&words, &done)).with_help(
-                "correct `state` in the profile: it must exit with 0 while etcd runs, and else with 1, 2 or 3",
+                "correct `state` in the profile so that it exits with code 0 while etcd is running, and with 1, 2 or 3 otherwise",
             )),
         }
     }
 
-    /// Finds an etcd with the member's name that serves at a port of the profile, whatever its data dir.
+    /// Finds an etcd with the member's name that listens on a port of the profile, whatever its data directory.
     async fn find_namesake(&self, ctx: &CallContext<'_>) -> Result<Option<EtcdProcess>> {
         let machine = &self.site.machine;
         let all = machine.read_processes(ctx, machine.list_processes(ctx, "etcd").await?).await?;
@@ -309,7 +311,7 @@ impl CommandDriver {
         }))
     }
 
-    /// Archives the data, and moves the file that keeps etcd from starting to their place in the same command.
+    /// Archives the data, and moves the file that keeps etcd from starting into its place in the same command.
     async fn replace_by_guard(&self, ctx: &CallContext<'_>) -> Result<Option<ArchivedData>> {
         self.create_data_dir(ctx).await?;
         let guard = self.site.dirs.stage_file(GUARD_TEXT).await?;
@@ -327,7 +329,8 @@ impl CommandDriver {
         self.site.machine.is_true(ctx, &["test", "-f", &self.site.dirs.member_dir()]).await
     }
 
-    /// Tells whether each start has a setting. The variables of a process do not tell: they may be from an earlier call.
+    /// Returns whether each start has a setting. The variables of a running process are ignored: they may be from an
+    /// earlier call.
     async fn has_own_setting(&self, ctx: &CallContext<'_>, flag: &str) -> Result<bool> {
         let mut settings = self.read_settings(ctx).await?;
         settings.all.retain(|setting| setting.origin != SettingOrigin::Variable);
@@ -377,7 +380,8 @@ impl CommandDriver {
         Ok(text + &sourced)
     }
 
-    /// Starts a member that must join. One that would found a cluster is killed at once, and what it has written is archived.
+    /// Starts a member that must join. One that would bootstrap a cluster is killed at once, and what it has written is
+    /// archived.
     async fn start_without_data(
         &self,
         ctx: &CallContext<'_>,
@@ -394,35 +398,35 @@ impl CommandDriver {
             _ => environment = &passed,
         }
         self.remove_join_guard(ctx).await?;
-        let mut founder = None;
+        let mut bootstrapping_pid = None;
         let find_problem = |process: &EtcdProcess| {
             let state = process.settings.get(CLUSTER_STATE);
             if state == Some("existing") || (state.is_none() && process.settings.hides_variables) {
                 return None;
             }
-            founder = Some(process.pid.clone());
+            bootstrapping_pid = Some(process.pid.clone());
             let why = format!(
-                "it started etcd with --{CLUSTER_STATE}={}, which may found a new cluster; that process was killed",
+                "etcd was started with --{CLUSTER_STATE}={}, which may bootstrap a new cluster, so the process was killed",
                 state.unwrap_or("new")
             );
             Some(self.site.ignored_error(why, PASS_SETTINGS))
         };
-        // Ctrl-C must not leave a process whose settings nobody has read.
+        // Ctrl-C must not leave a process whose settings were never checked.
         let ctx = &ctx.without_cancellation();
         let Err(error) = self.run_start(ctx, environment, &passed, timeout, find_problem).await else {
             return self.warn_of_hidden_settings(ctx).await;
         };
-        if let Some(pid) = &founder {
-            // It may have ended by itself. If it runs on, the stop fails.
+        if let Some(pid) = &bootstrapping_pid {
+            // It may have ended by itself. If it keeps running, the stop fails.
             let _ = machine.run_action(&["env", "sh", "-c", r#"kill -s KILL "$0""#, pid]).await;
             self.stop(ctx, timeout).await?;
         }
-        if founder.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
+        if bootstrapping_pid.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
             // This sets the guard again. The first error is the one that matters.
             let _ = self.archive_data(ctx, None).await;
         }
         Err(match error.code() {
-            codes::HOST_MEMBER_ENDED if founder.is_none() => error.with_help(PASS_SETTINGS),
+            codes::HOST_MEMBER_ENDED if bootstrapping_pid.is_none() => error.with_help(PASS_SETTINGS),
             _ => error,
         })
     }
@@ -431,7 +435,7 @@ impl CommandDriver {
         if self.read_settings(ctx).await?.get(CLUSTER_STATE).is_none() {
             let name = &self.site.member;
             let message = format!(
-                "the variables of {name} cannot be read; if it does not join, stop it: it may have founded a cluster"
+                "cannot read the environment of {name}; if the member does not join, stop it, because it may have bootstrapped a new cluster"
             );
             ctx.send_event(&OperationEvent::Warning { message });
         }
@@ -457,12 +461,12 @@ impl CommandDriver {
             }
             let (lines, code) = self.read_start_output(ctx).await?;
             Ok(match code {
-                None => StartProgress::Waiting("the start command runs, but no etcd with that data dir yet".to_owned()),
+                None => StartProgress::Waiting("the start command is running, but no etcd process uses the data directory yet".to_owned()),
                 Some(0)
                     if ended.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD
                         || self.ask_state(ctx).await? == Some(true) =>
                 {
-                    StartProgress::Waiting("no process named etcd has that data dir yet".to_owned())
+                    StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned())
                 }
                 // With a log of its own, the output is that of the command and not of etcd.
                 Some(code) if code != 0 && self.site.log.is_some() && !lines.is_empty() => {
@@ -476,22 +480,22 @@ impl CommandDriver {
         let left = || format!("the start command of {} was run", self.site.member);
         match wait_until_stable(self, ctx, timeout, read_progress).await.map_err(with_state_left(left)) {
             Err(error) if error.code() == codes::HOST_MEMBER_ENDED => {
-                // It may run with another data dir.
+                // It may run with another data directory.
                 self.check_profile_dirs(ctx).await?;
-                let help = "make sure that the start command runs a program named etcd with the profile's `data_dir`; if it logs to a \
-                            file, set `log` to see the cause";
+                let help = "make sure that the start command runs a binary named etcd with the profile's \
+                            `data_dir`; if etcd logs to a file, set `log` to see the cause";
                 Err(error.with_help(help))
             }
             started => started,
         }
     }
 
-    /// Creates a missing data dir, with the owner that could have created it.
+    /// Creates a missing data directory, with the owner that could have created it.
     async fn create_data_dir(&self, ctx: &CallContext<'_>) -> Result<()> {
         let (machine, data) = (&self.site.machine, &self.site.dirs.data);
         if machine.list_dir(ctx, data).await??.is_none() {
             machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
-            // Only root may give it away, and only root needs to.
+            // Only root may change the owner, and only root needs to.
             let _ = machine.run_action(&["chown", &format!("--reference={}", split_path(data).0), "--", data]).await;
         }
         Ok(())
@@ -537,7 +541,7 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
     let words = split_words(script);
     let knows_settings = has_variable(script, "initial-cluster");
     if find_flag(&words, CONFIG_FILE).is_some() && !knows_settings {
-        return Some("it starts etcd with --config-file, and etcd ignores variables then".to_owned());
+        return Some("etcd is started with --config-file, which makes it ignore environment variables".to_owned());
     }
     let launcher = find_launcher(script);
     let drops_variables =
@@ -547,20 +551,20 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
         // The member keeps its name and URLs.
         let may_be_fixed = |value: &str| !flag.starts_with("initial-cluster") || value == "existing";
         if let Some(value) = value.as_deref().filter(|value| has_own_flag(script, flag) && !may_be_fixed(value)) {
-            return Some(format!("it starts etcd with --{flag}={value}"));
+            return Some(format!("etcd is started with --{flag}={value}"));
         }
         if value.is_some() && has_variable(script, flag) && !drops_variables {
-            return Some(format!("it starts etcd with --{flag} while {variable} is set, which etcd refuses"));
+            return Some(format!("etcd is started with --{flag} while {variable} is set, and rejects this combination"));
         }
         let is_read = [format!("${variable}"), format!("${{{variable}")].iter().any(|start| has_word(script, start));
         if let Some(value) = find_fixed_variable(&words, &variable).filter(|value| !is_read && !may_be_fixed(value)) {
-            return Some(format!("it sets {variable}={value} itself"));
+            return Some(format!("the script itself sets {variable}={value}"));
         }
     }
     launcher.filter(|_| !knows_settings && commands.env_file.is_none() && !commands.start.has_field("start"))
 }
 
-/// Says which program of a script passes no variables on.
+/// Describes the program in a script that does not pass on environment variables, if any.
 fn find_launcher(script: &str) -> Option<String> {
     let launcher = split_words(script).windows(2).find_map(|pair| match *pair {
         [_, next] if next == "-E" || next.starts_with("--preserve-env") => None,
@@ -568,10 +572,10 @@ fn find_launcher(script: &str) -> Option<String> {
         [program, _] if is_container_engine(program) || LAUNCHERS.contains(&file_name(program)) => Some(program),
         _ => None,
     });
-    launcher.map(|program| format!("it uses {program}, which does not pass variables on"))
+    launcher.map(|program| format!("etcd is started through {program}, which does not pass on environment variables"))
 }
 
-/// Tells whether a script has a flag and does not know its variable, which must not be set then.
+/// Returns whether a script has a flag and does not know its variable, which must not be set then.
 fn has_own_flag(script: &str, flag: &str) -> bool {
     find_flag(etcd_command(&split_words(script)), flag).is_some() && !has_variable(script, flag)
 }
@@ -580,7 +584,7 @@ fn has_variable(script: &str, flag: &str) -> bool {
     has_word(script, &variable_for_flag(flag))
 }
 
-/// Tells whether a script has this text at the end of a name.
+/// Returns whether a script has this text at the end of a name.
 fn has_word(script: &str, text: &str) -> bool {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     split_script(script).iter().any(|word| word.split(text).skip(1).any(|rest| !rest.starts_with(is_name)))

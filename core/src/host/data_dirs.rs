@@ -1,4 +1,5 @@
-//! The data dir and WAL dir of a member: whose data they hold, which process uses them, and how they are archived and replaced.
+//! The data directory and WAL directory of a member: whose data they hold, which process uses them, and how they are
+//! archived and replaced.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -31,19 +32,20 @@ impl std::fmt::Display for ArchivedData {
 
 /// The number of bytes that are read of a WAL file. The first two records are shorter.
 const WAL_HEAD_BYTES: usize = 512;
-/// The suffixes of the files that etcd has in a WAL dir: segments, preallocated segments, and backups of repaired ones.
+/// The suffixes of the files that etcd has in a WAL directory: segments, preallocated segments, and backups of repaired
+/// ones.
 const WAL_FILE_SUFFIXES: [&str; 3] = [".wal", ".tmp", ".broken"];
 
-/// A part of the data to copy: the source folder, the path in it, and the final path on the member's machine.
+/// A part of the data to copy: the source directory, the path in it, and the final path on the member's host.
 type CopyRequest<'w> = (PathBuf, &'w str, &'w str);
 
 #[derive(Debug, Clone)]
 pub struct MemberDirs {
     pub(super) machine: HostMachine,
     pub(super) data: String,
-    /// etcd's WAL dir, if it is outside the data dir.
+    /// etcd's WAL directory, if it is outside the data directory.
     pub(super) wal: Option<String>,
-    /// The data dir's path inside the container, if it is another one.
+    /// The data directory's path inside the container, if it is another one.
     pub(super) inside: Option<String>,
 }
 
@@ -100,14 +102,15 @@ impl MemberDirs {
             }
             // A failed disk is often remounted read-only.
             if !self.machine.is_true(ctx, &["test", "-w", split_path(path).0]).await? {
-                return Err(self.not_movable_error(path, "is in a folder without write access"));
+                return Err(self.not_movable_error(path, "is in a directory that is not writable"));
             }
         }
         Ok(())
     }
 
-    /// Archives the data under new names, and returns these. Only `member` in the data dir is renamed, which has all of etcd's
-    /// data. The data dir itself stays, with its owner and mode: it may be a mount point, and etcd may not own its parent.
+    /// Archives the data under new names, and returns these. Only `member` in the data directory is renamed, which has
+    /// all of etcd's data. The data directory itself stays, with its owner and mode: it may be a mount point, and etcd
+    /// may not own its parent.
     pub(super) async fn archive_data(
         &self,
         ctx: &CallContext<'_>,
@@ -115,8 +118,8 @@ impl MemberDirs {
     ) -> Result<Option<ArchivedData>> {
         let stamp = current_timestamp();
         let mut moved = Vec::new();
-        // The database is moved first: without its WAL it would look like that of a new member. But a new database must never be
-        // beside the old WAL, and the new WAL comes last, because it says whose data these are.
+        // The database is moved first: without its WAL it would look like that of a new member. But a new database must
+        // never be beside the old WAL, and the new WAL comes last, because it says whose data this is.
         let mut paths = [Some(self.member_dir()), self.wal.clone()];
         if new.zip(self.wal.as_ref()).is_some_and(|(new, wal)| new.staged_path(wal).is_some()) {
             paths.reverse();
@@ -127,8 +130,8 @@ impl MemberDirs {
                 self.check_only_wal_files(&path, &found)?;
             }
             let archive = format!("{path}.aside-{stamp}");
-            // A command that timed out here may still run later on the host, when the folder belongs to a new member. The inode
-            // makes sure that only the folder that was checked is moved.
+            // A command that timed out here may still run later on the host, when the directory belongs to a new
+            // member. The inode makes sure that only the directory that was checked is moved.
             let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
             let part = new.filter(|_| path == self.member_dir()).and_then(|new| new.staged_path(&path));
             let done = self.machine.run_action(&move_command(&path, inode.trim(), &archive, part)).await?;
@@ -166,7 +169,7 @@ impl MemberDirs {
             Ok(())
         };
         for directory in [Some(&*self.data), self.wal.as_ref().map(|wal| split_path(wal).0)].into_iter().flatten() {
-            // A new machine has nothing to archive.
+            // A new host has nothing to archive.
             if self.machine.list_dir(ctx, directory).await??.is_some() {
                 self.machine.run_in_scratch(ctx, directory, &archive).await?;
             }
@@ -174,13 +177,13 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Checks that there is a data dir to take the owner from, and enough space for a database of this size.
+    /// Checks that there is a data directory to take the owner from, and enough space for a database of this size.
     pub(super) async fn check_can_receive_data(&self, ctx: &CallContext<'_>, size: u64) -> Result<()> {
         read_owner_ids(ctx, &self.machine, &self.data).await?;
         self.check_free_space(ctx, size, WAL_SIZE).await
     }
 
-    /// Checks that there is room for this many more bytes of a database and of a WAL.
+    /// Checks that there is space for this many more bytes of a database and of a WAL.
     pub(super) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
         let wal = self.wal.as_ref().map_or(&*self.data, |wal| split_path(wal).0);
         let (data, wal) =
@@ -210,7 +213,8 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Copies a data dir next to the member's own. A separate WAL dir is copied last, because the WAL identifies the owner of the data.
+    /// Copies a data directory next to the member's own. A separate WAL directory is copied last, because the WAL
+    /// identifies the owner of the data.
     pub(super) async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
         let (new_data, member) = (source.join("member"), self.member_dir());
         let wanted = match &self.wal {
@@ -220,15 +224,16 @@ impl MemberDirs {
         StagedData::copy_all(ctx, &self.machine, &self.data, &wanted).await
     }
 
-    /// Writes a file that is to take the place of the folder `member`.
+    /// Writes a file that is to take the place of the directory `member`.
     pub(super) async fn stage_file(&self, text: &str) -> Result<StagedData> {
         let part = choose_staged_path(&self.member_dir());
         self.machine.write_text(&part, text).await?;
         Ok(StagedData { machine: self.machine.clone(), parts: vec![(part, self.member_dir())] })
     }
 
-    /// Finds the etcd process that uses this data dir. The path may differ in a container, and the same path in another container may be
-    /// another folder, so inodes are compared. One command checks all processes: there may be many.
+    /// Finds the etcd process that uses this data directory. The path may differ in a container, and the same path in
+    /// another container may be another directory, so inodes are compared. One command checks all processes: there may
+    /// be many.
     pub(super) async fn find_process(&self, ctx: &CallContext<'_>) -> Result<Option<EtcdProcess>> {
         let all = self.machine.read_processes(ctx, self.machine.list_processes(ctx, "etcd").await?).await?;
         if all.is_empty() {
@@ -249,7 +254,8 @@ impl MemberDirs {
         Ok(found.map(|(process, _)| process))
     }
 
-    /// Checks that a WAL dir has only etcd's WAL files. It is renamed as a whole, and another member's files would be moved with it.
+    /// Checks that a WAL directory has only etcd's WAL files. It is renamed as a whole, and another member's files
+    /// would be moved with it.
     fn check_only_wal_files(&self, path: &str, found: &[String]) -> Result<(), HostError> {
         let is_foreign = |name: &&String| !WAL_FILE_SUFFIXES.iter().any(|end| name.ends_with(end));
         let Some(name) = found.iter().find(is_foreign).cloned() else { return Ok(()) };
@@ -264,11 +270,11 @@ impl MemberDirs {
 /// Returns the warning that the new WAL will not be where the old one was.
 fn symlink_warning(wal: &str, place: &str) -> String {
     format!(
-        "{wal} on {place} is a symbolic link and is archived with the data; the new WAL will be in the data dir itself"
+        "{wal} on {place} is a symbolic link and is archived with the data; the new WAL will be created inside the data directory"
     )
 }
 
-/// Returns the command that renames a folder if it has this inode, and moves the new data into its place.
+/// Returns the command that renames a directory if it has this inode, and moves the new data into its place.
 fn move_command<'w>(path: &'w str, inode: &'w str, archive: &'w str, part: Option<&'w str>) -> Vec<&'w str> {
     let moved = |from, to| ["-exec", "mv", "-n", "-T", "--", from, to, ";"];
     let comes = part.map(|part| moved(part, path));
@@ -276,12 +282,12 @@ fn move_command<'w>(path: &'w str, inode: &'w str, archive: &'w str, part: Optio
     found.chain(moved(path, archive)).chain(comes.into_iter().flatten()).collect()
 }
 
-/// Reads the owner of a WAL dir on this machine.
+/// Reads the owner of a WAL directory on this host.
 pub(crate) fn read_wal_owner(wal: &Path) -> DataOwner {
     read_local_owner(wal, Some(wal))
 }
 
-/// Reads the owner of a data dir on this machine. The WAL dir may be elsewhere.
+/// Reads the owner of a data directory on this host. The WAL directory may be elsewhere.
 pub(super) fn read_local_owner(data_dir: &Path, wal_dir: Option<&Path>) -> DataOwner {
     let member = data_dir.join("member");
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf);
@@ -309,9 +315,9 @@ fn read_head(file: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the owner of a data dir without a WAL file: unknown if it has other files.
+/// Returns the owner of a data directory without a WAL file: unknown if it has other files.
 fn owner_without_wal(files: bool) -> DataOwner {
-    if files { DataOwner::Unknown("it has files, but no WAL file".to_owned()) } else { DataOwner::None }
+    if files { DataOwner::Unknown("the data directory is not empty, but has no WAL file".to_owned()) } else { DataOwner::None }
 }
 
 /// Returns the WAL file with the lowest number. Preallocated segments (`.tmp`) and `.broken` ones do not count.
@@ -328,20 +334,21 @@ fn parse_owner(head: &[u8]) -> DataOwner {
     }
 }
 
-/// Returns the owner of a folder, as `UID:GID` for `chown`.
+/// Returns the owner of a directory, as `UID:GID` for `chown`.
 async fn read_owner_ids(ctx: &CallContext<'_>, machine: &HostMachine, directory: &str) -> Result<String> {
     let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", directory]).await?;
     if stat.code != 0 {
-        let missing = HostError::NotFound { what: format!("the data dir {directory}"), place: machine.machine_name() };
+        let missing = HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
         return Err(
-            crate::Error::from(missing).with_help("on a new machine, create the data dir first, owned by etcd's user")
+            crate::Error::from(missing).with_help("on a new host, first create the data directory, owned by the user that runs etcd")
         );
     }
     Ok(stat.stdout_text().trim().to_owned())
 }
 
-/// New data on a member's machine, under temporary names next to the final ones. They have the owner of the data dir, are synced to disk,
-/// and are renamed only after the old data were archived. So a failed copy changes nothing, and data in place are always complete.
+/// New data on a member's host, under temporary names next to the final ones. It has the owner of the data directory,
+/// is synced to disk, and is renamed only after the old data was archived. So a failed copy changes nothing, and data
+/// under the final name is always complete.
 #[derive(Debug)]
 pub struct StagedData {
     machine: HostMachine,
@@ -350,7 +357,7 @@ pub struct StagedData {
 }
 
 impl StagedData {
-    /// Copies all parts or none, with the owner of the folder `owner_source`.
+    /// Copies all parts or none, with the owner of the directory `owner_source`.
     pub(super) async fn copy_all(
         ctx: &CallContext<'_>,
         machine: &HostMachine,
@@ -375,7 +382,8 @@ impl StagedData {
         (from, what, to): &CopyRequest<'_>,
     ) -> Result<()> {
         let (parent, name) = split_path(to);
-        // Copies for the same data dir that a killed run left behind. `find` would fail if another member's copy vanished meanwhile.
+        // Copies for the same data directory that a killed run left behind. `find` would fail if another member's copy
+        // vanished meanwhile.
         let names = self.machine.list_dir(ctx, parent).await??.unwrap_or_default();
         for left in names.iter().filter(|found| is_copy_of(found, name)) {
             self.machine.run_action(&["rm", "-rf", "--", &format!("{parent}/{left}")]).await?;
@@ -433,7 +441,7 @@ impl StagedData {
         Ok(())
     }
 
-    /// Tells whether a path exists. An unreachable machine is an error, not an existing path.
+    /// Returns whether a path exists. An unreachable host is an error, not an existing path.
     async fn path_exists(&self, path: &str) -> Result<bool, HostError> {
         match self.machine.run_action(&["test", "!", "-e", path]).await {
             Ok(_) => Ok(false),
@@ -460,7 +468,7 @@ fn choose_staged_path(path: &str) -> String {
     format!("{parent}/.{name}.etcdsh-{:016x}", crate::random::random_number())
 }
 
-/// Tells whether a name is that of an unfinished copy of a folder.
+/// Returns whether a name is that of an unfinished copy of a directory.
 fn is_copy_of(name: &str, directory: &str) -> bool {
     name.strip_prefix(&format!(".{directory}.etcdsh-")).is_some_and(|id| id.len() == 16)
 }

@@ -1,5 +1,5 @@
-//! The facts that `health`, `doctor` and `cluster upgrade-check` read on a member's machine: its settings, its disks and memory, its WAL, and why it
-//! does not serve. Nothing is changed there.
+//! The facts that `health`, `doctor` and `cluster upgrade-check` read on a member's host: its settings, its disks and
+//! memory, its WAL, and why it is unhealthy. Nothing is changed there.
 
 use std::io::Write;
 use std::path::Path;
@@ -20,28 +20,28 @@ const PIECE: usize = 1024 * 1024;
 /// The number of zero pieces that mark the end of a WAL file, which etcd preallocates. A single one may belong to a value.
 const TRAILING_ZERO_PIECES: usize = 2;
 /// The most WAL files that are copied. Each has 64 MB.
-const MOST_SEGMENTS: usize = 4;
+const MAX_SEGMENTS: usize = 4;
 /// The most characters of a log line that are quoted.
 const MAX_QUOTE: usize = 400;
 
-/// Free space and memory of a machine.
+/// Free space and memory of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub(crate) struct MachineFacts {
-    /// The disks of the data dir and the WAL dir.
+    /// The disks of the data directory and the WAL directory.
     pub(crate) disks: Vec<DiskFacts>,
     pub(crate) memory: Option<i64>,
     /// The part of the memory that programs can still get.
     pub(crate) available_memory: Option<i64>,
     /// The part of the member's process that is in swap.
     pub(crate) in_swap: Option<i64>,
-    /// The folders that replacements and restores have archived, with their sizes.
+    /// The directories that replacements and restores have archived, with their sizes.
     pub(crate) old_data: Vec<(String, i64)>,
     /// True if its unit was edited, and systemd has not read it since.
     pub(crate) is_unit_changed: bool,
 }
 
-/// The disk of a folder.
+/// The disk of a directory.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct DiskFacts {
     pub(crate) mount: String,
@@ -60,14 +60,14 @@ impl MemberDriver {
                 Some(file) if settings.all.iter().all(|setting| setting.origin != SettingOrigin::File) => {
                     format!("a line such as `name: {name}` in {file}")
                 }
-                None if settings.hides_variables => format!("a readable environment of the process of {name}"),
+                None if settings.hides_variables => format!("a readable process environment for {name}"),
                 _ => return Ok(settings.all),
             },
         };
         Err(HostError::NotFound { what, place: self.machine_name() }.into())
     }
 
-    /// Reads the free space and memory of the member's machine.
+    /// Reads the free space and memory of the member's host.
     pub(crate) async fn read_machine_facts(&self, ctx: &CallContext<'_>) -> Result<MachineFacts> {
         let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let wal = dirs.wal_dir();
@@ -78,7 +78,7 @@ impl MemberDriver {
             Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
             None => String::new(),
         };
-        // The old data of a sandbox go with it.
+        // The archived data of a sandbox is deleted with the sandbox.
         let mut old_data = Vec::new();
         for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten().filter(|_| !self.is_sandbox()) {
             let (directory, name) = split_path(path);
@@ -102,16 +102,17 @@ impl MemberDriver {
         })
     }
 
-    /// Explains why the member does not serve. The last error of one that answers may be long over, so it is left out.
-    pub(crate) async fn explain_outage(&self, ctx: &CallContext<'_>, answers: bool) -> Result<Option<String>> {
+    /// Explains why the member is unhealthy. If it responds, its last logged error may be long resolved, and is
+    /// omitted.
+    pub(crate) async fn explain_outage(&self, ctx: &CallContext<'_>, is_responding: bool) -> Result<Option<String>> {
         let log = self.read_log(ctx).await?;
         let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES), self.member_name());
-        if known.is_some() || answers {
+        if known.is_some() || is_responding {
             return Ok(known);
         }
         if let Some(error) = find_last_error(&log) {
             let quote: String = error.chars().take(MAX_QUOTE).collect();
-            return Ok(Some(format!("the last error in its log: {}", escape_text(&quote.replace('`', "'")))));
+            return Ok(Some(format!("last error in the member's log: {}", escape_text(&quote.replace('`', "'")))));
         }
         let reason = self.explain_exit(ctx, end_of_log(&log, 1).pop()).await?;
         Ok(reason.map(|reason| escape_text(&reason).to_string()))
@@ -129,9 +130,9 @@ impl MemberDriver {
         if segments.is_empty() {
             return Err(HostError::NotFound { what: format!("the WAL in {wal}"), place: machine.machine_name() }.into());
         }
-        if segments.len() > MOST_SEGMENTS {
+        if segments.len() > MAX_SEGMENTS {
             let (place, files) = (machine.machine_name(), segments.len());
-            return Err(HostError::WalTooLarge { wal, place, files, most: MOST_SEGMENTS }.into());
+            return Err(HostError::WalTooLarge { wal, place, files, most: MAX_SEGMENTS }.into());
         }
         let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
         let log = segments.iter().map(|name| (format!("{wal}/{name}"), into.join("wal"), name));
@@ -176,7 +177,7 @@ async fn list_numbered_files(
     Ok(files)
 }
 
-/// Lists the WAL files that have the entries after a raft index.
+/// Lists the WAL files that have the entries after a Raft index.
 pub(super) async fn list_segments_after(
     ctx: &CallContext<'_>,
     machine: &HostMachine,
@@ -188,7 +189,7 @@ pub(super) async fn list_segments_after(
     Ok(segments.into_iter().skip(first).map(|(_, name)| name).collect())
 }
 
-/// Parses the output of `df -kP`. Several folders on one disk give one entry.
+/// Parses the output of `df -kP`. Several directories on one disk give one entry.
 fn parse_disks(text: &str) -> Vec<DiskFacts> {
     let parse = |line: &str| {
         let mut words = line.split_whitespace().skip(1);
@@ -208,7 +209,7 @@ fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
     line.split_whitespace().next()?.parse::<i64>().ok()?.checked_mul(1024)
 }
 
-/// Explains why the member does not serve and what to do, if the log shows one of these reasons.
+/// Explains why the member is unhealthy and what to do, if the log shows one of these reasons.
 fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
     if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
         return Some(format!(
@@ -218,12 +219,13 @@ fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
         ));
     }
     let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
-    // The log and the name are not ours and may hold control characters.
+    // The log and the name are untrusted and may contain control characters.
     let (quote, member) = (escape_text(quote), quote_argument(member));
-    Some(format!("{meaning} ({quote}); replace it with `member replace {member}`"))
+    Some(format!("{meaning} ({quote}); replace the member with `member replace {member}`"))
 }
 
-/// Tells whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a member from serving.
+/// Returns whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a
+/// member from serving.
 fn is_rejected_certificate(line: &str) -> bool {
     let is_about = |words: &[&str]| words.iter().any(|word| line.contains(word));
     is_about(&["peer", "prober", "rejected connection: "])
@@ -235,17 +237,17 @@ fn find_cause(line: &str) -> Option<(&str, &'static str)> {
     if let Some(quote) = find_between(line, "tocommit(", ")]") {
         // The leader asks the member to commit entries that it confirmed earlier, and its log lacks them now.
         let emptied = quote.contains("lastIndex(0)");
-        let meaning = if emptied { "its data dir was lost after it joined" } else { "its data dir is an old copy" };
+        let meaning = if emptied { "the data directory was lost after the member joined" } else { "the data directory is an outdated copy" };
         return Some((quote, meaning));
     }
     let lost_snapshot = "failed to find database snapshot file";
     if line.contains(lost_snapshot) {
-        return Some((lost_snapshot, "its database is older than its raft snapshot, as after a power cut"));
+        return Some((lost_snapshot, "the database is older than the Raft snapshot, which can happen after a power failure"));
     }
     let bootstrapped = "has already been bootstrapped";
     let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;
     let quote = quote.rfind("member ").and_then(|at| quote.get(at..)).unwrap_or(bootstrapped);
-    Some((quote, "its data dir was lost, and it was started with --initial-cluster-state=new"))
+    Some((quote, "the data directory was lost, and the member was started with --initial-cluster-state=new"))
 }
 
 /// Returns the part of a line from the start of one mark to the end of the next.
@@ -293,13 +295,13 @@ mod tests {
         insta::assert_debug_snapshot!(reasons, @r#"
         [
             Some(
-                "its data dir is an old copy (tocommit(155) is out of range [lastIndex(31)]); replace it with `member replace infra2`",
+                "the data directory is an outdated copy (tocommit(155) is out of range [lastIndex(31)]); replace the member with `member replace infra2`",
             ),
             Some(
-                "its data dir was lost after it joined (tocommit(74) is out of range [lastIndex(0)]); replace it with `member replace infra2`",
+                "the data directory was lost after the member joined (tocommit(74) is out of range [lastIndex(0)]); replace the member with `member replace infra2`",
             ),
             Some(
-                "its data dir was lost, and it was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped); replace it with `member replace infra2`",
+                "the data directory was lost, and the member was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped); replace the member with `member replace infra2`",
             ),
             None,
         ]

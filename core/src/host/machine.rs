@@ -1,8 +1,8 @@
-//! Programs, files and processes of a member's machine: of this one, or over the system's ssh. Commands are lists of words, never shell lines. sshd
-//! passes every command to a shell, so each word is quoted for it.
+//! Programs, files and processes on a member's host, locally or over the system's ssh. Commands are lists of words,
+//! never shell lines. sshd passes every command to a shell, so each word is quoted for it.
 //!
-//! Login scripts and sudo print what they like. So a command runs between two marks of our own, and only its exit code and the standard
-//! output between the marks count. Its error output is for messages.
+//! Login scripts and sudo may print anything. So a command runs between two marks of our own, and only its exit code
+//! and the standard output between the marks count. Its error output is for messages.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ const TIMEOUT_EXIT_CODES: [i32; 2] = [124, 137];
 const CONNECT: u32 = 10;
 /// The time in seconds that ssh keeps a connection for the next command.
 const PERSIST: u32 = 60;
-/// The most bytes that a command may print: a MiB, and room for what a login prints.
+/// The most bytes that a command may print: a MiB, plus some space for login messages.
 const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
 /// The time to wait for more output after a program has ended. A background process of it may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -52,18 +52,18 @@ const HEAD_BYTES: &str = "65536";
 /// The script that runs a command between two marks. `$0` is the mark, and `exec` keeps the shell from using a builtin.
 const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$0>$?""#;
 
-/// The machine that a member runs on.
+/// The host that a member runs on.
 #[derive(Debug, Clone)]
 pub(super) struct HostMachine {
-    /// The ssh destination, or none for this machine.
+    /// The ssh destination, or none for this host.
     host: Option<String>,
     /// True if commands need sudo.
     pub(super) sudo: bool,
     programs: Vec<PathBuf>,
-    /// The folder for ssh's control sockets.
+    /// The directory for ssh's control sockets.
     sockets: PathBuf,
     timeout: Duration,
-    /// True if this machine's ssh is older than 7.6 and lacks the option `RemoteCommand`.
+    /// True if this host's ssh is older than 7.6 and lacks the option `RemoteCommand`.
     is_old_ssh: Arc<AtomicBool>,
     /// True once sudo has refused a shell: its rules name single programs.
     has_narrow_sudo: Arc<AtomicBool>,
@@ -114,14 +114,14 @@ impl HostMachine {
         }
     }
 
-    /// Returns the machine with a time limit that is long enough for a command of this duration.
+    /// Returns the host with a time limit that is long enough for a command of this duration.
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         HostMachine { timeout: self.timeout.max(timeout.saturating_add(timeout / 2)), ..self.clone() }
     }
 
-    /// Returns the machine's name for messages.
+    /// Returns the host's name for messages.
     pub(super) fn machine_name(&self) -> String {
-        self.host.clone().unwrap_or_else(|| "this machine".to_owned())
+        self.host.clone().unwrap_or_else(|| "this host".to_owned())
     }
 
     /// Runs a command that only reads. Ctrl-C cancels it. Any exit code is accepted.
@@ -162,8 +162,8 @@ impl HostMachine {
         Ok(self.run_query(ctx, words).await?.code == 0)
     }
 
-    /// Pipes the output of a local program into one on the member's machine, and reports the number of bytes. There is no time limit
-    /// while data moves.
+    /// Pipes the output of a local program into one on the member's host, and reports the number of bytes. There is no
+    /// time limit while data moves.
     pub(super) async fn pipe(&self, from: &[&str], words: &[&str], moved: &dyn Fn(u64)) -> Result<(), HostError> {
         let here = HostMachine { host: None, sudo: false, ..self.clone() };
         let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
@@ -225,7 +225,7 @@ impl HostMachine {
         if self.sudo { &SUDO } else { &[] }
     }
 
-    /// Tells whether programs are started by this process itself, with nothing in between that could print.
+    /// Returns whether programs are started by this process itself, with nothing in between that could print.
     fn is_direct(&self) -> bool {
         self.host.is_none() && !self.sudo
     }
@@ -277,7 +277,7 @@ impl HostMachine {
                 Some(host) if done.code == UNREACHABLE => {
                     HostError::Unreachable { host: host.clone(), said: last_line(&stderr) }
                 }
-                // The login was accepted, but a forced command or an expired account has answered.
+                // The login was accepted, but a forced command or an expired account has responded instead.
                 Some(host) if !done.stdout_text().contains(&self.mark) => {
                     HostError::Unreachable { host: host.clone(), said: last_line(&(done.stdout_text() + &stderr)) }
                 }
@@ -286,8 +286,9 @@ impl HostMachine {
         })
     }
 
-    /// Returns the time limit on the remote machine for a command that changes something. It is shorter than the local one: the
-    /// command must have ended there before it counts as failed here, or it could still take effect after later steps.
+    /// Returns the time limit on the remote host for a command that changes something. It is shorter than the local
+    /// one: the command must have ended there before it counts as failed here, or it could still take effect after
+    /// later steps.
     fn remote_timeout(&self) -> Duration {
         self.timeout / 3 * 2
     }
@@ -343,8 +344,8 @@ impl HostMachine {
         ["-T".to_owned()].into_iter().chain(pairs).collect()
     }
 
-    /// Returns the path of the control socket for a host. Returns none if the path is too long or its folder cannot be created; then
-    /// each command opens a new connection.
+    /// Returns the path of the control socket for a host. Returns none if the path is too long or its directory cannot
+    /// be created; then each command opens a new connection.
     fn control_socket(&self, host: &str) -> Option<String> {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, host.as_bytes());
         let name = crate::file::to_hex(digest.as_ref().get(..6)?);
@@ -356,9 +357,10 @@ impl HostMachine {
     }
 }
 
-// Files. Only standard programs are used, so that the same commands work on this machine and over ssh.
+// Files. Only standard programs are used, so that the same commands work on this host and over ssh.
 impl HostMachine {
-    /// Lists the names in a folder, or returns none if it does not exist. The inner error is a folder that cannot be read.
+    /// Lists the names in a directory, or returns none if it does not exist. The inner error is a directory that cannot
+    /// be read.
     pub(super) async fn list_dir(
         &self,
         ctx: &CallContext<'_>,
@@ -387,7 +389,7 @@ impl HostMachine {
         self.read_output(ctx, &["cat", "--", path]).await
     }
 
-    /// Returns a folder if it exists, or else the nearest one above it.
+    /// Returns a directory if it exists, or else the nearest one above it.
     pub(super) async fn find_existing<'p>(&self, ctx: &CallContext<'_>, mut directory: &'p str) -> Result<&'p str> {
         while self.list_dir(ctx, directory).await??.is_none() {
             directory = split_path(directory).0;
@@ -395,7 +397,8 @@ impl HostMachine {
         Ok(directory)
     }
 
-    /// Writes a file atomically: a reader sees the old content or the new content, never a part. It outlasts a power cut.
+    /// Writes a file atomically: a reader sees the old content or the new content, never a part. The file survives a
+    /// power failure.
     pub(super) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
         let part = format!("{path}.part");
         let (directory, _) = split_path(path);
@@ -423,12 +426,12 @@ impl HostMachine {
         self.write_text(path, new).await
     }
 
-    /// Writes files, or the names in folders, to the disk.
+    /// Writes files, or the names in directories, to the disk.
     pub(super) async fn sync_paths(&self, paths: &[&str]) -> Result<(), HostError> {
         self.run_action(&[&["sync", "--"], paths].concat()).await.map(drop)
     }
 
-    /// Tries to replace a file in the folder of this one, or of its target if it is a link.
+    /// Tries to replace a file in the directory of this one, or of its target if it is a link.
     pub(super) async fn precheck_edit(&self, ctx: &CallContext<'_>, file: &str) -> Result<()> {
         let real = self.run_query(ctx, &["readlink", "-m", "--", file]).await?.stdout_text();
         let edit = async |scratch: &str| {
@@ -439,7 +442,8 @@ impl HostMachine {
         self.run_in_scratch(ctx, split_path(real.lines().next().unwrap_or(file)).0, edit).await
     }
 
-    /// Runs commands in a new folder, which is removed afterwards. It is inside `folder`, or where that would be created.
+    /// Runs commands in a new directory, which is removed afterwards. It is inside `directory`, or where that would be
+    /// created.
     pub(super) async fn run_in_scratch(
         &self,
         ctx: &CallContext<'_>,
@@ -486,7 +490,7 @@ impl HostMachine {
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    /// Returns the beginning of a file, or an empty text if it cannot be read.
+    /// Returns the beginning of a file, or an empty string if it cannot be read.
     pub(super) async fn read_head(&self, ctx: &CallContext<'_>, file: &str) -> Result<String> {
         Ok(self.run_query(ctx, &["head", "-c", HEAD_BYTES, "--", file]).await?.stdout_text())
     }
@@ -498,7 +502,7 @@ pub struct EtcdProcess {
     pub(super) pid: String,
     /// The time since its start.
     pub(super) age: Duration,
-    /// Folders are paths as the process sees them.
+    /// Directories are paths as the process sees them.
     pub(super) settings: EtcdSettings,
 }
 
@@ -509,7 +513,7 @@ impl EtcdProcess {
     }
 }
 
-// Processes. The machine's process table includes those of containers.
+// Processes. The host's process table includes those of containers.
 impl HostMachine {
     /// Returns the ID and age of the processes with one of these names, which commas separate.
     pub(super) async fn list_processes(&self, ctx: &CallContext<'_>, names: &str) -> Result<Vec<(String, Duration)>> {
@@ -527,7 +531,8 @@ impl HostMachine {
         Ok(text.lines().skip(1).filter_map(parse).collect())
     }
 
-    /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended are left out.
+    /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended
+    /// are omitted.
     pub(super) async fn read_processes(
         &self,
         ctx: &CallContext<'_>,
@@ -568,7 +573,7 @@ impl HostMachine {
     }
 }
 
-/// Splits a path into its parent folder and its name.
+/// Splits a path into its parent directory and its name.
 pub(super) fn split_path(path: &str) -> (&str, &str) {
     match path.rsplit_once('/') {
         Some(("", name)) => ("/", name),
@@ -588,7 +593,7 @@ pub(super) fn io_error(words: &[&str]) -> impl FnOnce(std::io::Error) -> HostErr
     move |source| HostError::Io { program, source }
 }
 
-/// Tells whether ssh failed because it lacks the option `RemoteCommand`, which is new in OpenSSH 7.6.
+/// Returns whether ssh failed because it lacks the option `RemoteCommand`, which is new in OpenSSH 7.6.
 fn is_old_ssh(done: &CommandOutput) -> bool {
     done.code == UNREACHABLE && done.stderr.to_lowercase().contains("bad configuration option: remotecommand")
 }
@@ -664,7 +669,7 @@ fn exit_code(status: ExitStatus) -> i32 {
 
 fn last_line(said: &str) -> String {
     let last = said.lines().map(str::trim).rfind(|line| !line.is_empty());
-    last.unwrap_or("ssh printed nothing").to_owned()
+    last.unwrap_or("ssh printed no error message").to_owned()
 }
 
 /// Quotes the words of a command for a remote shell.

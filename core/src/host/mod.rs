@@ -1,5 +1,5 @@
-//! Host drivers: they stop and start a member's process, and archive its data dir. etcd has no API for that, so the profile
-//! configures a driver for each member under `hosts`.
+//! Host drivers: they stop and start a member's process, and archive its data directory. etcd has no API for that, so
+//! the profile configures a driver for each member under `hosts`.
 //!
 //! A driver is one file with an `impl` of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver does not
 //! decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver ever deletes data.
@@ -48,8 +48,8 @@ const SHOWN_LOG_LINES: usize = 20;
 /// The time for which a started process must keep running.
 const STABLE_TIME: Duration = Duration::from_secs(1);
 
-/// The way in which one member's process is run. A driver needs the first five methods. The others have defaults that work on any Linux
-/// machine: they find the process by its data dir.
+/// The way in which one member's process is run. A driver needs the first five methods. The others have defaults that
+/// work on any Linux host: they find the process by its data directory.
 #[async_trait(?Send)]
 pub trait HostDriver: Debug + Send + Sync {
     fn site(&self) -> &MemberSite;
@@ -59,8 +59,8 @@ pub trait HostDriver: Debug + Send + Sync {
     /// Stops the process and waits until it has ended. Does nothing if it does not run.
     async fn stop(&self, ctx: &CallContext<'_>, timeout: Duration) -> Result<()>;
 
-    /// Starts the process, and returns when it runs; it may not serve yet. A process that runs already is an error only with a start
-    /// configuration, which it would ignore.
+    /// Starts the process, and returns when it runs; it may not be ready yet. A process that is already running is an
+    /// error only with a start configuration, which it would ignore.
     async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
 
     /// Restarts the process with this flag of [`defragment_flag`].
@@ -72,26 +72,28 @@ pub trait HostDriver: Debug + Send + Sync {
         self.start(ctx, None, timeout).await
     }
 
-    /// Archives the data dir and WAL dir under new names, and returns these, or none if there was no data. New data get the old names in
-    /// the same command, so that the member is never left without data.
+    /// Archives the data directory and WAL directory under new names, and returns these, or none if there was no data.
+    /// New data gets the old names in the same command, so that the member is never left without data.
     async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
         self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
     }
 
-    /// Copies a data dir from this machine next to the member's own, which may be in use meanwhile. No partial copy is left.
+    /// Copies a data directory from this host next to the member's own, which may be in use meanwhile. No partial copy
+    /// is left.
     async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
         self.resolve_dirs(ctx).await?.stage_data(ctx, source).await
     }
 
-    // What the host knows.
+    // Queries.
 
-    /// Tells whether the host has this member. Only a sandbox can get a new one.
+    /// Returns whether the host has this member. Only a sandbox can get a new one.
     fn is_known(&self) -> bool {
         true
     }
 
-    /// Tells whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried there.
+    /// Returns whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried
+    /// there.
     fn is_sandbox(&self) -> bool {
         false
     }
@@ -101,12 +103,12 @@ pub trait HostDriver: Debug + Send + Sync {
         self.site().peer_urls.clone()
     }
 
-    /// Returns the member's folders as far as they are known without asking the machine.
+    /// Returns the member's directories as far as they are known without asking the host.
     fn known_dirs(&self) -> &MemberDirs {
         &self.site().dirs
     }
 
-    /// Returns the member's folders as paths on its machine.
+    /// Returns the member's directories as paths on its host.
     async fn resolve_dirs(&self, _: &CallContext<'_>) -> Result<&MemberDirs> {
         Ok(self.known_dirs())
     }
@@ -120,7 +122,7 @@ pub trait HostDriver: Debug + Send + Sync {
         Ok(self.find_process(ctx).await?.map(|process| process.pid))
     }
 
-    /// Tells whether the process runs or may start. A process that the driver cannot stop is an error.
+    /// Returns whether the process runs or may start. A process that the driver cannot stop is an error.
     async fn is_running(&self, ctx: &CallContext<'_>) -> Result<bool> {
         Ok(self.process_state(ctx).await? != HostProcessState::Stopped)
     }
@@ -129,7 +131,7 @@ pub trait HostDriver: Debug + Send + Sync {
         self.resolve_dirs(ctx).await?.read_owner(ctx).await
     }
 
-    /// Returns the settings that etcd would start with, as far as they are known. Folders are paths on the machine.
+    /// Returns the settings that etcd would start with, as far as they are known. Directories are paths on the host.
     async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
         Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
     }
@@ -145,12 +147,14 @@ pub trait HostDriver: Debug + Send + Sync {
         self.site().machine.read_last_lines(ctx, file).await
     }
 
-    /// Says how the process has ended, for a log without an error: a program that was killed, or could not be started, logs none.
+    /// Describes how the process exited if the log has no error: a process that was killed, or could not be started,
+    /// logs none.
     async fn explain_exit(&self, _: &CallContext<'_>, _last_line: Option<String>) -> Result<Option<String>> {
         Ok(None)
     }
 
-    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server lets the pod run on for now.
+    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server keeps the pod running
+    /// for now.
     async fn find_parked_manifest(&self, _: &CallContext<'_>) -> Result<Option<String>> {
         Ok(None)
     }
@@ -162,7 +166,8 @@ pub trait HostDriver: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Checks that the profile has the same data dir and WAL dir as the process. The process and its data are found by them.
+    /// Checks that the profile has the same data directory and WAL directory as the process. The process and its data
+    /// are found by them.
     async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
         self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
     }
@@ -177,7 +182,7 @@ pub trait HostDriver: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Checks that the process is stopped, before its data are touched.
+    /// Checks that the process is stopped, before its data is touched.
     async fn check_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
         if self.is_running(ctx).await? { Err(self.site().running_error(DATA_KEPT)) } else { Ok(()) }
     }
@@ -187,12 +192,13 @@ pub trait HostDriver: Debug + Send + Sync {
         Ok(None)
     }
 
-    /// Tries the driver's own commands for some work, with the same user, prefix and options. Commands on files run in a scratch folder.
+    /// Tries the commands that the driver needs for some work, with the same user, prefix and options. Commands on
+    /// files run in a scratch directory.
     async fn precheck_commands(&self, _: &CallContext<'_>, _work: HostWork) -> Result<()> {
         Ok(())
     }
 
-    // An etcd without data founds a cluster. These guards are for a process that a reboot would start.
+    // An etcd without data bootstraps a new cluster. These guards are for a process that a reboot would start.
 
     /// Makes sure that a start without data can only join a cluster.
     async fn set_join_guard(&self, _: &CallContext<'_>) -> Result<()> {
@@ -204,12 +210,12 @@ pub trait HostDriver: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Makes sure that the member does not start between its old data and the restored ones.
+    /// Makes sure that the member does not start between its old data and the restored data.
     async fn set_restore_guard(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Removes that guard, once the restored data are in place.
+    /// Removes that guard, once the restored data is in place.
     async fn remove_restore_guard(&self, _: &CallContext<'_>) -> Result<()> {
         Ok(())
     }
@@ -226,11 +232,11 @@ pub enum HostProcessState {
     Unknown,
 }
 
-/// The owner of the data in a member's data dir.
+/// The owner of the data in a member's data directory.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataOwner {
-    /// The data dir is empty: the member would start as a new one.
+    /// The data directory is empty: the member would start as a new one.
     None,
     /// A member. Its ID may already be removed from the cluster.
     Member { member: MemberId, cluster: ClusterId },
@@ -249,16 +255,16 @@ pub struct HostView {
     pub configured_name: Option<String>,
 }
 
-/// The work of a change on one machine.
+/// The work of a change on one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostWork {
     Stop,
     Restart,
     /// A restart with one more setting.
     RestartWithSetting,
-    /// The data are archived, and a new member starts.
+    /// The data is archived, and a new member starts.
     Replace,
-    /// The data are exchanged.
+    /// The data is replaced.
     Restore,
 }
 
@@ -340,12 +346,12 @@ impl MemberDriver {
         self.site().machine.machine_name()
     }
 
-    /// Returns the member's data dir on its machine.
+    /// Returns the member's data directory on its host.
     pub fn data_dir(&self) -> String {
         self.known_dirs().data.clone()
     }
 
-    /// Returns the member's WAL dir on its machine, if it is outside the data dir.
+    /// Returns the member's WAL directory on its host, if it is outside the data directory.
     pub(crate) fn wal_dir(&self) -> Option<String> {
         self.known_dirs().wal.clone()
     }
@@ -358,9 +364,9 @@ impl MemberDriver {
         Ok(HostView { name: self.member_name().to_owned(), process, data, configured_name })
     }
 
-    /// Returns the `--name` that the member's process has, or will start with, if the host tells.
+    /// Returns the `--name` that the member's process has, or will start with, if it is known.
     pub(crate) async fn configured_name(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
-        Ok(self.read_settings(ctx).await?.plain_value("name").map(str::to_owned))
+        Ok(self.read_settings(ctx).await?.literal_value("name").map(str::to_owned))
     }
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.
@@ -389,7 +395,7 @@ impl MemberDriver {
         if self.is_sandbox() { Ok(()) } else { self.resolve_dirs(ctx).await?.check_movable(ctx).await }
     }
 
-    /// Checks that the member's disks have room for this many more bytes of a database and of a WAL.
+    /// Checks that the member's disks have space for this many more bytes of a database and of a WAL.
     pub(crate) async fn check_free_space(&self, ctx: &CallContext<'_>, size: u64, wal_size: u64) -> Result<()> {
         match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
             // A sandbox also runs where `stat` has other options, as on macOS.
@@ -420,7 +426,7 @@ pub struct MemberSite {
     /// The driver in words.
     about: String,
     machine: HostMachine,
-    /// The folders as the profile has them.
+    /// The directories as the profile has them.
     dirs: MemberDirs,
     /// The log file, if it is not where the driver expects it.
     log: Option<String>,
@@ -428,11 +434,11 @@ pub struct MemberSite {
 }
 
 /// The consequence of a process that runs when it should not.
-const DATA_KEPT: &str = "so its data dir was not changed";
+const DATA_KEPT: &str = "so its data directory was not changed";
 const START_IGNORED: &str = "so it would ignore its start settings";
 
 impl MemberSite {
-    /// Checks that etcd uses these folders, and that it has no `--force-new-cluster`.
+    /// Checks that etcd uses these directories, and that it has no `--force-new-cluster`.
     fn check_settings(&self, dirs: &MemberDirs, settings: &EtcdSettings) -> Result<()> {
         let (member, by) = (self.member.clone(), self.about.clone());
         if settings.forces_new_cluster() {
@@ -465,7 +471,7 @@ impl MemberSite {
 
     fn setting_error(&self, why: String, flag: &str) -> Error {
         let help = format!(
-            "set --{flag}={DEFRAGMENT_THRESHOLD} there yourself, then run `rolling-restart`; or run `defrag` without `--restart`"
+            "set --{flag}={DEFRAGMENT_THRESHOLD} in the member's configuration manually, then run `rolling-restart`; or run `defrag` without `--restart`"
         );
         self.ignored_error(why, &help)
     }
@@ -494,13 +500,13 @@ async fn wait_until_stable(
             StartProgress::Running(pid) => match first.get_or_insert_with(|| (pid.clone(), Instant::now())) {
                 (known, _) if *known != pid => WaitStatus::Ready(false),
                 (_, since) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(true),
-                _ => WaitStatus::NotYet("it is running".to_owned()),
+                _ => WaitStatus::NotYet("the process is running".to_owned()),
             },
             StartProgress::Waiting(status) if first.is_none() => WaitStatus::NotYet(status),
             _ => WaitStatus::Ready(false),
         })
     };
-    if poll_until(ctx, &format!("{about} stays running"), timeout.max(STABLE_TIME), check).await? {
+    if poll_until(ctx, &format!("{about} has started and keeps running"), timeout.max(STABLE_TIME), check).await? {
         return Ok(());
     }
     let lines = end_of_log(&driver.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);

@@ -1,4 +1,4 @@
-//! The host driver for members of a sandbox, which run on this machine.
+//! The host driver for members of a sandbox, which run on this host.
 
 use std::path::Path;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl HostDriver for SandboxDriver {
         Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
     }
 
-    /// Copies the whole data dir: a sandbox archives it as a whole, not only its `member` folder.
+    /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
     async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
         let MemberDirs { machine, data, .. } = &self.site.dirs;
         StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await

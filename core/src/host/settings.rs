@@ -18,9 +18,9 @@ pub(super) const CLUSTER_STATE: &str = "initial-cluster-state";
 pub(super) const CONFIG_FILE: &str = "config-file";
 /// The discovery flags of a new cluster. etcd refuses to start with one of them and an initial cluster.
 pub(super) const DISCOVERY_FLAGS: [&str; 3] = ["discovery", "discovery-srv", "discovery-endpoints"];
-/// The number of free megabytes from which etcd defragments at its start.
+/// The minimum number of reclaimable megabytes for which etcd defragments at startup.
 pub(super) const DEFRAGMENT_THRESHOLD: &str = "1";
-/// The comment above the settings that etcdsh writes.
+/// The comment above the settings that etcdsh writes. Later runs recognize it by its exact text.
 const MARK: &str = "# Written by etcdsh; etcd reads it only while it has no data.";
 /// The characters that a backslash escapes in double quotes. Before others the backslash is kept.
 const ESCAPED: [char; 4] = ['"', '\\', '`', '$'];
@@ -66,7 +66,7 @@ impl EtcdSettings {
         EtcdSettings { hides_variables: environment.is_none(), ..settings }
     }
 
-    /// Adds the settings of a config file. Nested ones, such as certificates, are left out.
+    /// Adds the settings of a config file. Nested ones, such as certificates, are skipped.
     pub(super) fn add_config_file(&mut self, path: &str, text: &str) {
         let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with([' ', '#']));
         self.all.retain(|setting| setting.origin == SettingOrigin::Flag);
@@ -90,7 +90,7 @@ impl EtcdSettings {
         }
     }
 
-    /// Returns the value that applies. Only a flag can be empty, as one that needs no value is.
+    /// Returns the value that applies. Only a flag can be empty, because a boolean flag needs no value.
     pub(super) fn get(&self, flag: &str) -> Option<&str> {
         let applies = |setting: &&StartSetting| self.config_file.is_none() || setting.origin == SettingOrigin::File;
         let found = self.all.iter().filter(applies).find(|setting| setting.name == flag)?;
@@ -98,22 +98,23 @@ impl EtcdSettings {
     }
 
     /// Returns a value unless it has an unresolved variable or specifier.
-    pub(super) fn plain_value(&self, flag: &str) -> Option<&str> {
+    pub(super) fn literal_value(&self, flag: &str) -> Option<&str> {
         self.get(flag).filter(|value| !value.is_empty() && !value.contains(['$', '%']))
     }
 
-    /// Returns a folder, unless it is relative: the working directory is unknown.
+    /// Returns a directory, unless it is relative: the working directory is unknown.
     pub(super) fn find_dir(&self, flag: &str) -> Option<&str> {
-        self.plain_value(flag).filter(|dir| dir.starts_with('/')).map(|dir| dir.trim_end_matches('/'))
+        self.literal_value(flag).filter(|dir| dir.starts_with('/')).map(|dir| dir.trim_end_matches('/'))
     }
 
-    /// Returns the data dir of a process, which may be relative.
+    /// Returns the data directory of a process, which may be relative.
     pub(super) fn data_dir(&self) -> String {
         let by_default = || format!("{}.etcd", self.get("name").unwrap_or("default"));
         self.get("data-dir").map_or_else(by_default, |dir| dir.trim_end_matches('/').to_owned())
     }
 
-    /// Replaces the data dir and WAL dir of a container by their paths on the machine. One without such a path becomes unknown.
+    /// Replaces the data directory and WAL directory of a container by their paths on the host. One without such a path
+    /// becomes unknown.
     pub(super) fn map_dirs(mut self, locate: impl Fn(&str) -> Option<String>) -> Self {
         let is_dir = |setting: &&mut StartSetting| ["data-dir", "wal-dir"].contains(&&*setting.name);
         for setting in self.all.iter_mut().filter(is_dir).filter(|setting| setting.value.starts_with('/')) {
@@ -122,7 +123,7 @@ impl EtcdSettings {
         self
     }
 
-    /// Tells whether a numeric or boolean setting is on.
+    /// Returns whether a numeric or boolean setting is on.
     pub(super) fn is_on(&self, flag: &str) -> bool {
         self.get(flag).is_some_and(|value| !matches!(value.to_lowercase().as_str(), "false" | "f" | "0"))
     }
@@ -131,23 +132,23 @@ impl EtcdSettings {
         self.is_on("force-new-cluster")
     }
 
-    /// Returns why these settings do not go with a start configuration, and a help text.
+    /// Returns why these settings conflict with a start configuration, and a help text.
     pub(super) fn find_start_problem(&self, member: &str) -> Option<(String, &'static str)> {
         if let Some((flag, value)) = DISCOVERY_FLAGS.into_iter().find_map(|flag| Some((flag, self.get(flag)?))) {
             let variable = variable_for_flag(flag);
             let why = format!(
-                "it sets --{flag} or {variable} to {value}, which etcd does not accept together with an initial cluster"
+                "--{flag} or {variable} is set to {value}, which etcd does not accept together with an initial cluster"
             );
-            return Some((why, "remove it: etcd uses it only to start a new cluster"));
+            return Some((why, "remove the discovery setting; etcd uses it only to bootstrap a new cluster"));
         }
         // A line cannot be added to other formats, such as JSON.
         let file = self.config_file.as_ref().filter(|_| self.get("name").is_none())?;
-        let why = format!("its config file {file} is unreadable, or has no line like `name: {member}`");
+        let why = format!("the config file {file} is unreadable, or has no line like `name: {member}`");
         Some((why, "make sure that the config file exists and has one setting per line"))
     }
 }
 
-/// Returns the flag that makes this version of etcd defragment its database before it serves; none before 3.5.
+/// Returns the flag that makes this version of etcd defragment its database at startup; none before 3.5.
 pub(crate) fn defragment_flag(version: Version) -> Option<&'static str> {
     match version {
         version if version >= Version::new(3, 6, 0) => Some("bootstrap-defrag-threshold-megabytes"),
@@ -156,7 +157,7 @@ pub(crate) fn defragment_flag(version: Version) -> Option<&'static str> {
     }
 }
 
-/// Returns the variable with which an etcd without data joins a cluster or exits, and never founds one.
+/// Returns the variable with which an etcd without data joins a cluster or exits, and never bootstraps one.
 pub(super) fn join_only_variable() -> [(&'static str, String); 1] {
     [("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned())]
 }
@@ -180,9 +181,9 @@ pub(crate) fn parse_command_line(line: &[u8]) -> Vec<StartSetting> {
 /// has them in the command line.
 fn parse_flags(words: &[&str]) -> Vec<StartSetting> {
     let parse = |(at, word): (usize, &&str)| {
-        let plain = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+        let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
         let next = words.get(at + 1).copied().filter(|next| !next.starts_with('-')).unwrap_or_default();
-        let (name, value) = plain.split_once('=').unwrap_or((plain, next));
+        let (name, value) = bare.split_once('=').unwrap_or((bare, next));
         let value = value.trim_matches(['"', '\'']).to_owned();
         Some(StartSetting { name: name.to_owned(), value, origin: SettingOrigin::Flag })
     };
@@ -217,7 +218,7 @@ pub(super) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// Tells whether a program is a container engine.
+/// Returns whether a program is a container engine.
 pub(super) fn is_container_engine(program: &str) -> bool {
     CONTAINER_ENGINES.contains(&file_name(program))
 }
@@ -245,8 +246,8 @@ fn find_programs(line: &[&str], is_it: impl Fn(&str) -> bool) -> impl Iterator<I
 fn parse_scalar(value: &str) -> &str {
     let value = value.trim();
     let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.split_once(quote));
-    let plain = || value.split_once(" #").map_or(value, |(value, _)| value.trim_end());
-    quoted.map_or_else(plain, |(value, _)| value)
+    let bare = || value.split_once(" #").map_or(value, |(value, _)| value.trim_end());
+    quoted.map_or_else(bare, |(value, _)| value)
 }
 
 /// Sets what these variables say in a config file of etcd. All other lines stay.
@@ -266,7 +267,7 @@ pub(super) fn set_in_config_file(text: &str, variables: &[(&str, String)]) -> St
     kept.chain([format!("{MARK}\n")]).chain(set).collect()
 }
 
-/// Runs a restart while a config file has this flag of [`defragment_flag`]. The next start is a usual one again.
+/// Runs a restart while a config file has this flag of [`defragment_flag`]. The flag is removed again afterwards.
 pub(super) async fn with_flag_in_config_file(
     ctx: &CallContext<'_>,
     machine: &HostMachine,

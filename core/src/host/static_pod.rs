@@ -1,5 +1,6 @@
-//! The host driver for members that run as static pods. A kubelet runs the manifests in its manifests folder, so a member is
-//! stopped by moving its manifest out, and started by moving it back. After a crash, the manifest's location is the only state.
+//! The host driver for members that run as static pods. A kubelet runs the manifests in its manifests directory, so a
+//! member is stopped by moving its manifest out, and started by moving it back. After a crash, the manifest's location
+//! is the only state.
 //!
 //! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
 //! itself, and restarts the kubelet.
@@ -36,9 +37,9 @@ const KUBELET_DELAY: Duration = Duration::from_secs(3);
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The command that restarts the kubelet. Its pods keep running.
 const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
-/// The folder next to the manifests folder for manifests of stopped members.
+/// The directory next to the manifests directory for manifests of stopped members.
 const PARKED: &str = "etcdsh-parked";
-/// The folder where kubelets keep pod logs.
+/// The directory where kubelets keep pod logs.
 const POD_LOGS: &str = "/var/log/pods";
 /// The flag below which new flags are written. Every etcd that keeps its data has it.
 const ANCHOR: &str = "data-dir";
@@ -51,14 +52,14 @@ pub(super) struct StaticPodDriver {
     pub(super) manifest: String,
     /// The longest time until the kubelet notices a moved manifest (`fileCheckFrequency`).
     pub(super) file_check: Duration,
-    /// The data dir and WAL dir on the machine, once the manifest was read.
+    /// The data directory and WAL directory on the host, once the manifest was read.
     pub(super) dirs: OnceLock<MemberDirs>,
 }
 
 struct PodState {
-    /// The manifest is in the kubelet's folder.
+    /// The manifest is in the kubelet's directory.
     placed: bool,
-    /// A manifest is in the folder for stopped members.
+    /// A manifest is in the directory for stopped members.
     parked: bool,
     process: Option<EtcdProcess>,
 }
@@ -112,19 +113,20 @@ impl HostDriver for StaticPodDriver {
                 None => WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()),
             })
         };
-        let left = || format!("the manifest was moved to {parked}, so the kubelet stops the pod");
+        let left = || format!("the manifest was moved to {parked}, so the kubelet will stop the pod");
         match poll_until(ctx, &format!("{} has stopped", self.site.about), timeout + overdue + noticed, check_stopped)
             .await
         {
             Err(source) if source.code() == WaitTimedOut::CODE => {
-                // Without a working kubelet the member keeps serving, but it would stop for good once the kubelet is back.
+                // Without a working kubelet the member keeps serving, but it would stop permanently once the kubelet is
+                // back.
                 self.move_manifest(ctx, &parked, &self.manifest).await?;
                 let left = format!(
                     "a stop of {} was requested, but the kubelet did not react and the manifest was moved back",
                     self.site.about
                 );
                 Err(crate::Error::from(HostError::StillPending { left, source })
-                    .with_help("check that the kubelet is running there"))
+                    .with_help("check that the kubelet is running on that host"))
             }
             ended => ended.map_err(with_state_left(left)),
         }
@@ -141,10 +143,10 @@ impl HostDriver for StaticPodDriver {
         if !pod.placed {
             self.move_manifest(ctx, &parked, &self.manifest).await?;
         }
-        let left = || "the manifest is in place, so the kubelet starts the pod".to_owned();
+        let left = || "the manifest is in place, so the kubelet will start the pod".to_owned();
         self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
             WaitTimedOut::CODE => {
-                error.with_help("restart the kubelet there: one that reaches no API server starts no changed manifest")
+                error.with_help("restart the kubelet on that host; a kubelet that cannot reach an API server does not apply changed manifests")
             }
             _ => error,
         })
@@ -166,7 +168,7 @@ impl HostDriver for StaticPodDriver {
     async fn archive_data(&self, ctx: &CallContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
         if new.is_none() {
-            // Somebody may put the manifest back while the data dir is empty.
+            // The manifest may be moved back manually while the data directory is empty.
             self.write_variables(ctx, &join_only_variable()).await?;
         }
         self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
@@ -176,7 +178,7 @@ impl HostDriver for StaticPodDriver {
         self.dirs.get().unwrap_or(&self.site.dirs)
     }
 
-    /// The profile may have the host path or the container path of each folder.
+    /// The profile may have the host path or the container path of each directory.
     async fn resolve_dirs(&self, ctx: &CallContext<'_>) -> Result<&MemberDirs> {
         if let Some(dirs) = self.dirs.get() {
             return Ok(dirs);
@@ -188,7 +190,7 @@ impl HostDriver for StaticPodDriver {
         };
         let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
         let data = locate(data, "data-dir");
-        // A volume may be mounted at the default WAL dir.
+        // A volume may be mounted at the default WAL directory.
         let by_default = || {
             let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
             mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
@@ -227,13 +229,13 @@ impl HostDriver for StaticPodDriver {
             let what = format!("a line with --data-dir in the manifest {}", self.manifest);
             let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
             return Err(
-                crate::Error::from(missing).with_help("add the flag: the member's process is found by its data dir")
+                crate::Error::from(missing).with_help("add --data-dir to the manifest; etcdsh identifies the member's process by its data directory")
             );
         }
         self.site.check_settings(self.resolve_dirs(ctx).await?, &settings)
     }
 
-    /// Also checks that the pod can start after its data folders were archived.
+    /// Also checks that the pod can start after its data directories were archived.
     async fn check_start_config(&self, ctx: &CallContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         let text = self.read_manifest(ctx).await?;
         self.check_editable(ctx, &text).await?;
@@ -242,19 +244,20 @@ impl HostDriver for StaticPodDriver {
         let Some(directory) = moved.into_iter().flatten().find(|directory| mounts.is_required(directory)) else {
             return Ok(());
         };
-        let why = format!("its manifest has `type: Directory` for {directory}, which is archived before the start");
-        Err(self.site.ignored_error(why, "change it to `type: DirectoryOrCreate`"))
+        let why = format!("the manifest has `type: Directory` for {directory}, but that directory is archived before the member starts");
+        Err(self.site.ignored_error(why, "change the volume to `type: DirectoryOrCreate`"))
     }
 
-    /// Checks that there is no copy of the manifest in its folder. A kubelet reads every file there and would run the copy as soon as the
-    /// manifest is moved. With an empty data dir and `--initial-cluster-state=new`, that would start a new cluster.
+    /// Checks that there is no copy of the manifest in its directory. A kubelet reads every file there and would run
+    /// the copy as soon as the manifest is moved. With an empty data directory and `--initial-cluster-state=new`, that
+    /// would start a new cluster.
     async fn check_stays_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
         let (directory, own) = split_path(&self.manifest);
         let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
         let own_dir = &self.resolve_dirs(ctx).await?.data;
         for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
             let path = format!("{directory}/{name}");
-            // Something unreadable, such as a folder, is not a manifest.
+            // Something unreadable, such as a directory, is not a manifest.
             let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
             if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
                 let (member, by) = (self.site.member.clone(), self.site.about.clone());
@@ -270,10 +273,10 @@ impl HostDriver for StaticPodDriver {
             return Ok(None);
         }
         if flags.get(CONFIG_FILE).is_some() {
-            return Ok(Some("etcd reads its config file, and ignores flags then".to_owned()));
+            return Ok(Some("etcd uses a config file, which makes it ignore flags".to_owned()));
         }
-        let has_place = flags.plain_value(ANCHOR).is_some();
-        Ok((!has_place).then(|| format!("its manifest has no line `- --{ANCHOR}=…`, which marks etcd's command")))
+        let has_anchor = flags.literal_value(ANCHOR).is_some();
+        Ok((!has_anchor).then(|| format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command")))
     }
 
     async fn precheck_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
@@ -292,13 +295,13 @@ impl HostDriver for StaticPodDriver {
                 machine.precheck_edit(ctx, file).await?;
             }
         }
-        // Only a kubelet without an API server needs these two, and nothing shows whether this is one.
+        // Only a kubelet without an API server needs these two, and there is no way to tell in advance.
         let signalled = match self.process_id(ctx).await? {
             Some(pid) => machine.run_action(&["kill", "-s", "0", &pid]).await.map(drop).map_err(Into::into),
             None => Ok(()),
         };
         if let Err(error) = signalled.and(machine.check_sudo_rule(ctx, &RESTART_KUBELET).await) {
-            let message = format!("if the kubelet reaches no API server, the change will stop: {error}");
+            let message = format!("the change will fail if the kubelet cannot reach an API server: {error}");
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -311,7 +314,8 @@ impl StaticPodDriver {
         Ok(PodState { placed, parked, process: self.find_process(ctx).await? })
     }
 
-    /// Tells whether the manifest is in the kubelet's folder, and whether one is in the folder for stopped members.
+    /// Returns whether the manifest is in the kubelet's directory, and whether one is in the directory for stopped
+    /// members.
     async fn find_manifests(&self, ctx: &CallContext<'_>) -> Result<(bool, bool)> {
         let exists = async |path: &str| -> Result<bool> {
             let (directory, name) = split_path(path);
@@ -327,7 +331,7 @@ impl StaticPodDriver {
             let what = format!("the manifest {}", self.manifest);
             let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
             return Err(crate::Error::from(missing).with_help(
-                "if you moved the manifest by hand, move it back, or into the folder etcdsh-parked next to its own",
+                "if you moved the manifest manually, move it back, or into the directory etcdsh-parked next to the manifest directory",
             ));
         }
         Ok((placed, parked))
@@ -338,7 +342,7 @@ impl StaticPodDriver {
         format!("{}/{PARKED}/{name}", split_path(directory).0)
     }
 
-    /// Reads the manifest, in the kubelet's folder or in the one for stopped members.
+    /// Reads the manifest, in the kubelet's directory or in the one for stopped members.
     async fn read_manifest(&self, ctx: &CallContext<'_>) -> Result<String> {
         let (is_placed, _) = self.find_manifests(ctx).await?;
         let path = if is_placed { self.manifest.clone() } else { self.parked_path() };
@@ -352,7 +356,7 @@ impl StaticPodDriver {
             let (path, place) = (from.to_owned(), self.site.machine.machine_name());
             return Err(HostError::MoveFailed { path, place, said: done.stderr }.into());
         }
-        // A power cut must not bring the manifest back to an empty data dir.
+        // A power failure must not bring the manifest back to an empty data directory.
         Ok(self.site.machine.sync_paths(&[split_path(from).0, split_path(to).0]).await?)
     }
 
@@ -366,7 +370,7 @@ impl StaticPodDriver {
         (settings, mounts)
     }
 
-    /// Reads etcd's settings with the paths on the machine.
+    /// Reads etcd's settings with the paths on the host.
     async fn read_host_settings(&self, ctx: &CallContext<'_>, text: &str) -> EtcdSettings {
         let (settings, mounts) = self.read_container(ctx, text).await;
         settings.map_dirs(|dir| mounts.host_path(dir).or_else(|| Some(dir.to_owned())))
@@ -375,7 +379,7 @@ impl StaticPodDriver {
     /// Checks that the manifest is valid, and that the member's data is on the host and not only in the container.
     async fn check_mounts(&self, ctx: &CallContext<'_>, text: &str) -> Result<()> {
         if let Err(why) = EtcdMounts::parse_manifest(text) {
-            return Err(self.site.ignored_error(format!("its manifest is invalid: {why}"), "correct the manifest"));
+            return Err(self.site.ignored_error(format!("the manifest is invalid: {why}"), "correct the manifest"));
         }
         let (inside, mounts) = self.read_container(ctx, text).await;
         for (setting, dir) in
@@ -396,8 +400,8 @@ impl StaticPodDriver {
         let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
         if !link.is_empty() && !link.starts_with('/') {
             let why =
-                format!("its manifest is a relative link to {}, which breaks in the folder {PARKED}", link.trim_end());
-            return Err(site.ignored_error(why, "use an absolute path in the link"));
+                format!("the manifest is a relative symbolic link to {}, which would break when moved to {PARKED}", link.trim_end());
+            return Err(site.ignored_error(why, "use an absolute path in the symbolic link"));
         }
         if let Some((why, help)) = settings.find_start_problem(&site.member) {
             return Err(site.ignored_error(why, help));
@@ -419,7 +423,7 @@ impl StaticPodDriver {
         } else {
             new = set_start_flags(&new, variables);
         }
-        // A kubelet does not read this folder, so the backup may stay next to the manifest.
+        // A kubelet does not read this directory, so the backup may stay next to the manifest.
         Ok(machine.replace_file(&parked, Some(&text), &new).await?)
     }
 
@@ -433,20 +437,21 @@ impl StaticPodDriver {
             if placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
                 self.restart_kubelet(ctx).await?;
             }
-            Ok(StartProgress::Waiting("the kubelet has not started it yet".to_owned()))
+            Ok(StartProgress::Waiting("the kubelet has not started the pod yet".to_owned()))
         };
         wait_until_stable(self, ctx, timeout + overdue, read_progress).await
     }
 
-    /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone: nobody would start it again.
+    /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone, because nothing
+    /// would start it again.
     async fn end_process(&self, ctx: &CallContext<'_>, pid: &str, signal: &str) -> Result<()> {
         if self.is_kubelet_running(ctx).await? {
             let outcome = match self.site.machine.run_action(&["kill", "-s", signal, pid]).await {
-                Ok(_) => format!("etcd got SIG{signal}"),
+                Ok(_) => format!("SIG{signal} was sent to etcd"),
                 Err(error) => error.to_string(),
             };
             let message =
-                format!("the kubelet has not stopped {}, as when it reaches no API server; {outcome}", self.site.about);
+                format!("the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}", self.site.about);
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -459,9 +464,9 @@ impl StaticPodDriver {
             let is_unit =
                 self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
             let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
-            let outcome = if is_restarted { "it was restarted" } else { "restart the kubelet there" };
+            let outcome = if is_restarted { "the kubelet was restarted" } else { "restart the kubelet on that host" };
             let message =
-                format!("the kubelet has not started {}, as when it reaches no API server; {outcome}", self.site.about);
+                format!("the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}", self.site.about);
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -484,7 +489,7 @@ impl StaticPodDriver {
     }
 }
 
-/// Returns the WAL dir in the container, if the manifest has a data dir or WAL dir.
+/// Returns the WAL directory in the container, if the manifest has a data directory or WAL directory.
 fn container_wal_dir(inside: &EtcdSettings) -> Option<String> {
     inside
         .find_dir("wal-dir")
@@ -546,10 +551,10 @@ fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
 
 fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
     let (before, quote, word, after) = parse_list_item(line)?;
-    let plain = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
-    Some(match plain.split_once('=') {
+    let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+    Some(match bare.split_once('=') {
         Some((flag, value)) => ManifestFlag { before, quote, flag, value: Some(value), after },
-        None => ManifestFlag { before, quote, flag: plain, value: None, after },
+        None => ManifestFlag { before, quote, flag: bare, value: None, after },
     })
 }
 
@@ -610,7 +615,7 @@ fn find_manifest_problem(manifest: &str) -> Option<String> {
         return Some(format!("--{} is not written as --{}=VALUE", line.flag, line.flag));
     }
     if parse_settings(manifest).get(ANCHOR).is_none_or(str::is_empty) {
-        return Some(format!("it has no line `- --{ANCHOR}=…`, which marks etcd's command"));
+        return Some(format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command"));
     }
     None
 }
@@ -729,9 +734,9 @@ struct HostPath {
 #[derive(Debug)]
 struct ContainerMount {
     at: PathBuf,
-    /// The path on the host, or none for a volume without a host folder.
+    /// The path on the host, or none for a volume without a host directory.
     from: Option<PathBuf>,
-    /// True if the pod cannot start while the folder is missing.
+    /// True if the pod cannot start while the directory is missing.
     must_exist: bool,
 }
 
@@ -763,7 +768,7 @@ impl EtcdMounts {
         Ok(EtcdMounts(mounts.map(mount).collect()))
     }
 
-    /// Tells whether the pod cannot start while this host folder is missing.
+    /// Returns whether the pod cannot start while this host directory is missing.
     fn is_required(&self, directory: &str) -> bool {
         let is_it = |mount: &ContainerMount| {
             mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(directory).components()))

@@ -1,6 +1,6 @@
 //! Reads the state of a stopped member from its disk: the newest revision, the member list, and the writes that only its WAL has.
 //!
-//! The database may be large and on another machine, so only the pages that are needed are copied.
+//! The database may be large and on another host, so only the pages that are needed are copied.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -25,9 +25,9 @@ use crate::member::Member;
 /// The size of the blocks in which a file is copied. The first block has both meta pages of a database.
 const BLOCK_SIZE: u64 = 128 << 10;
 /// The most blocks that one command copies: a command may print at most 1 MiB.
-const MOST_BLOCKS: usize = 7;
+const MAX_BLOCKS: usize = 7;
 /// The most bytes that one command copies.
-const MOST_BYTES: u64 = 7 * BLOCK_SIZE;
+const MAX_BYTES: u64 = 7 * BLOCK_SIZE;
 /// The longest page with its overflow pages that is copied.
 const LONGEST_PAGE: u64 = 64 << 20;
 /// The offset of the number of overflow pages in a page.
@@ -38,7 +38,7 @@ const OVERFLOW_AT: u64 = 12;
 pub struct StoredState {
     /// The newest revision in the database.
     pub revision: Revision,
-    /// The raft index of the last entry that was applied to the database.
+    /// The Raft index of the last entry that was applied to the database.
     pub applied_index: u64,
     /// The members as of that entry. Names may be missing: older versions do not store them.
     pub members: Vec<Member>,
@@ -49,7 +49,7 @@ impl MemberDriver {
     /// Reads the state of the member from its disk. The member should be stopped.
     ///
     /// # Errors
-    /// The host cannot be queried, or the database is missing or damaged.
+    /// The host cannot be queried, or the database is missing or corrupt.
     pub(crate) async fn read_stored_state(&self, ctx: &CallContext<'_>) -> Result<StoredState> {
         let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
@@ -103,7 +103,7 @@ fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
     })
 }
 
-/// A partial local copy of a file on a member's machine. It has the blocks that were needed so far.
+/// A partial local copy of a file on a member's host. It has the blocks that were needed so far.
 struct PartialCopy<'m> {
     machine: &'m HostMachine,
     from: String,
@@ -134,21 +134,21 @@ impl<'m> PartialCopy<'m> {
     ) -> Result<T> {
         self.load_blocks(ctx, 0..BLOCK_SIZE).await?;
         loop {
-            let image = BoltFile::open(&self.path).map_err(|problem| self.damaged_error(&problem))?;
+            let image = BoltFile::open(&self.path).map_err(|problem| self.corruption_error(&problem))?;
             let problem = match read(&image) {
                 Ok(found) => return Ok(found),
                 Err(problem) => problem,
             };
             let size = u64::from(image.active_meta().page_size);
             let Some(start) = problem.file_location().page.and_then(|page| page.checked_mul(size)) else {
-                return Err(self.damaged_error(&problem).into());
+                return Err(self.corruption_error(&problem).into());
             };
             let is_new = self.load_blocks(ctx, start..start.saturating_add(size)).await?;
             let mut overflow = [0; 4];
             self.file.read_exact_at(&mut overflow, start + OVERFLOW_AT).map_err(|source| self.io_error(source))?;
             let more = u64::from(u32::from_le_bytes(overflow)).saturating_mul(size).min(LONGEST_PAGE);
             if !self.load_blocks(ctx, start..start.saturating_add(size + more)).await? && !is_new {
-                return Err(self.damaged_error(&problem).into());
+                return Err(self.corruption_error(&problem).into());
             }
         }
     }
@@ -157,7 +157,7 @@ impl<'m> PartialCopy<'m> {
     async fn load_until_zeros(&mut self, ctx: &CallContext<'_>) -> Result<()> {
         let (mut at, mut bytes) = (0, Vec::new());
         while at < self.length {
-            let end = self.length.min(at + MOST_BYTES);
+            let end = self.length.min(at + MAX_BYTES);
             self.load_blocks(ctx, at..end).await?;
             bytes.resize(usize::try_from(end - at).unwrap_or(0), 0);
             self.file.read_exact_at(&mut bytes, at).map_err(|source| self.io_error(source))?;
@@ -174,7 +174,7 @@ impl<'m> PartialCopy<'m> {
         let blocks = range.start / BLOCK_SIZE..range.end.min(self.length).div_ceil(BLOCK_SIZE);
         let missing: Vec<u64> = blocks.filter(|block| !self.copied.contains(block)).collect();
         let (from, size) = (format!("if={}", self.from), format!("bs={BLOCK_SIZE}"));
-        for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MOST_BLOCKS)) {
+        for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MAX_BLOCKS)) {
             let Some(first) = run.first() else { continue };
             let (skip, count) = (format!("skip={first}"), format!("count={}", run.len()));
             let part = self.machine.read_bytes(ctx, &["dd", &from, &size, &skip, &count]).await?;
@@ -188,8 +188,8 @@ impl<'m> PartialCopy<'m> {
         FileWriteError::from_io("write to", &self.path, source)
     }
 
-    /// Returns the error for a damaged database, with its path on the member's machine.
-    fn damaged_error(&self, problem: &StorageError) -> HostError {
+    /// Returns the error for a corrupt database, with its path on the member's host.
+    fn corruption_error(&self, problem: &StorageError) -> HostError {
         let within = problem.file_location().describe_position();
         let why = if within.is_empty() {
             problem.error_kind().to_string()
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn damaged_database_is_an_error() {
+    async fn corrupt_database_is_an_error() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("db");
         std::fs::write(&path, vec![7; 300_000]).unwrap();

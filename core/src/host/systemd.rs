@@ -1,10 +1,11 @@
-//! The host driver for members that run as systemd units, on this machine or over ssh.
+//! The host driver for members that run as systemd units, on this host or over ssh.
 //!
 //! A start configuration is written to an environment file that the unit reads last, or into etcd's config file if there is one.
 //! Flags override variables, so a unit with conflicting flags is refused before anything is stopped.
 //!
-//! systemd starts an enabled unit at each boot, and an etcd without data founds a cluster. So two drop-ins outlast a reboot: one lets a
-//! member that is replaced only join, and one keeps a member that is restored from starting without a WAL.
+//! systemd starts an enabled unit at each boot, and an etcd without data bootstraps a new cluster. So two drop-ins
+//! persist across reboots: one makes a member that is being replaced join the existing cluster, and one keeps a member
+//! that is being restored from starting without a WAL.
 
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecSt
 const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The property with the variables that are set in the unit itself.
 const ENVIRONMENT: &str = "Environment";
-/// The names of our files in the unit's drop-in folder. Drop-ins are read in alphabetical order, and `~` sorts after all usual names.
+/// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
+/// all usual names.
 const START_FILES: [&str; 2] = ["~etcdsh-start.conf", "etcdsh-start.env"];
 const JOIN_FILES: [&str; 2] = ["~etcdsh-until-joined.conf", "etcdsh-until-joined.env"];
 const RESTORE_FILE: &str = "~etcdsh-until-restored.conf";
@@ -46,7 +48,7 @@ pub(super) struct SystemdDriver {
     pub(super) unit: String,
     /// The environment file for the start configuration. Without it, a file next to the drop-in is used.
     pub(super) env_file: Option<String>,
-    /// The folder for drop-ins.
+    /// The directory for drop-ins.
     pub(super) drop_ins: Option<String>,
 }
 
@@ -102,7 +104,7 @@ impl HostDriver for SystemdDriver {
             Some(with) => {
                 self.check_start_config(ctx, Some(with)).await?;
                 self.write_variables(ctx, &with.to_variables(), &self.drop_in_dir(), START_FILES).await?;
-                // A restore that was given up would keep it from starting.
+                // The guard of an abandoned restore would keep the member from starting.
                 self.remove_restore_guard(ctx).await?;
             }
             None if !stopped => return Ok(()),
@@ -151,7 +153,7 @@ impl HostDriver for SystemdDriver {
             }
             _ => restart.await,
         };
-        // The next start is a usual one again. This one may still be copying, so its time limit stays off.
+        // Later starts must not defragment. This one may still be defragmenting, so the start timeout stays disabled.
         self.write_drop_in(&file, NO_START_TIMEOUT).await?;
         restarted
     }
@@ -206,7 +208,7 @@ impl HostDriver for SystemdDriver {
         let state = self.read_unit_state(ctx).await?;
         let (result, status) = (state.get("Result"), state.get("ExecMainStatus"));
         let last_line = last_line.filter(|_| result == "exit-code").map(|line| format!(": {line}"));
-        let reason = format!("its unit has failed ({result}, status {status}){}", last_line.unwrap_or_default());
+        let reason = format!("the systemd unit failed ({result}, status {status}){}", last_line.unwrap_or_default());
         Ok((!["", "success"].contains(&result)).then_some(reason))
     }
 
@@ -221,14 +223,14 @@ impl HostDriver for SystemdDriver {
         if settings.config_file.is_none()
             && let Some((flag, value)) = find_conflict(etcd_command(&line), &site.member, with)
         {
-            let why = format!("its command line has --{flag}={value}, which overrides the environment");
+            let why = format!("the command line has --{flag}={value}, which overrides the environment");
             let help = match flag {
                 "name" => {
-                    "remove the flag from ExecStart, or correct `hosts` in the profile if another member runs there"
+                    "remove the flag from ExecStart, or correct `hosts` in the profile if that host runs a different member"
                 }
                 _ => {
-                    "remove the flags of the initial cluster from ExecStart, including --initial-cluster-state: etcd reads them only while \
-                     it has no data, and etcdsh sets them then"
+                    "remove the initial cluster flags from ExecStart, including --initial-cluster-state; etcd reads \
+                     them only when it starts without data, and etcdsh sets them in that case"
                 }
             };
             return Err(site.ignored_error(why, help));
@@ -259,11 +261,11 @@ impl HostDriver for SystemdDriver {
         let (has_problem, why) = match settings.config_file {
             _ if settings.is_on(flag) => return Ok(None),
             Some(_) => {
-                (settings.get("name").is_none(), "its config file is unreadable, or has not one setting per line")
+                (settings.get("name").is_none(), "the config file is unreadable, or does not have one setting per line")
             }
             None => (
                 !self.read_start_script(ctx, &state.command_line()).await?.is_empty(),
-                "a script or a container engine starts etcd, which may not pass on variables",
+                "etcd is started by a script or a container engine, which may not pass on environment variables",
             ),
         };
         Ok(has_problem.then(|| why.to_owned()))
@@ -287,7 +289,8 @@ impl HostDriver for SystemdDriver {
         for verb in verbs {
             self.site.machine.check_sudo_rule(ctx, &self.systemctl_command(&["--no-block", verb])).await?;
         }
-        // This takes the same right as a stop. It also clears a failure, so root, who has that right, leaves one as it is.
+        // `reset-failed` needs the same permission as a stop. It also clears the failed state, so for root, who always
+        // has the permission, it is skipped unless the unit is active.
         let is_root = self.site.machine.sudo || self.site.machine.read_output(ctx, &["id", "-u"]).await?.trim() == "0";
         if is_active || (!is_root && state.get("ActiveState") != "inactive") {
             self.run_systemctl(&["reset-failed"]).await?;
@@ -299,7 +302,7 @@ impl HostDriver for SystemdDriver {
             HostWork::Stop | HostWork::Restart | HostWork::Restore => return Ok(()),
             HostWork::RestartWithSetting => (self.read_settings(ctx).await?.config_file, vec![self.drop_in_dir()]),
             HostWork::Replace => match self.read_settings(ctx).await?.config_file.or_else(|| self.env_file.clone()) {
-                None => (None, vec![self.drop_in_dir(), self.lasting_drop_in_dir()]),
+                None => (None, vec![self.drop_in_dir(), self.persistent_drop_in_dir()]),
                 file => (file, Vec::new()),
             },
         };
@@ -315,7 +318,7 @@ impl HostDriver for SystemdDriver {
     }
 
     async fn set_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
-        self.write_variables(ctx, &join_only_variable(), &self.lasting_drop_in_dir(), JOIN_FILES).await
+        self.write_variables(ctx, &join_only_variable(), &self.persistent_drop_in_dir(), JOIN_FILES).await
     }
 
     async fn remove_join_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -325,7 +328,7 @@ impl HostDriver for SystemdDriver {
     async fn set_restore_guard(&self) -> Result<()> {
         // systemd expands words that begin with a percent sign.
         let text = format!("[Unit]\nAssertDirectoryNotEmpty={}\n", self.site.dirs.wal_dir().replace('%', "%%"));
-        self.write_drop_in(&format!("{}/{RESTORE_FILE}", self.lasting_drop_in_dir()), &text).await
+        self.write_drop_in(&format!("{}/{RESTORE_FILE}", self.persistent_drop_in_dir()), &text).await
     }
 
     async fn remove_restore_guard(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -362,7 +365,8 @@ impl SystemdDriver {
         Ok((state, settings))
     }
 
-    /// Returns the unit's start script, or the command line of its container engine. Returns an empty text for other programs.
+    /// Returns the unit's start script, or the command line of its container engine. Returns an empty string for other
+    /// programs.
     async fn read_start_script(&self, ctx: &CallContext<'_>, line: &[&str]) -> Result<String> {
         let Some(program) = line.first() else { return Ok(String::new()) };
         if is_container_engine(program) {
@@ -395,13 +399,13 @@ impl SystemdDriver {
         self.site.machine.run_action(&self.systemctl_command(words)).await.map(drop)
     }
 
-    /// Returns the folder for drop-ins that a reboot may remove.
+    /// Returns the directory for drop-ins that a reboot may remove.
     fn drop_in_dir(&self) -> String {
         self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit))
     }
 
-    /// Returns the folder for drop-ins that outlast a reboot.
-    fn lasting_drop_in_dir(&self) -> String {
+    /// Returns the directory for drop-ins that persist across reboots.
+    fn persistent_drop_in_dir(&self) -> String {
         let own = self.drop_ins.clone().filter(|directory| !directory.trim_start_matches("/var").starts_with("/run/"));
         own.unwrap_or_else(|| format!("/etc/systemd/system/{}.d", self.unit))
     }
@@ -440,9 +444,10 @@ impl SystemdDriver {
         Ok(())
     }
 
-    /// Removes the files of a lasting drop-in. systemd forgets it before its environment file goes, without which the unit would fail.
+    /// Removes the files of a persistent drop-in. The drop-in is unloaded before its environment file is deleted, or
+    /// the unit would fail.
     async fn remove_drop_in(&self, ctx: &CallContext<'_>, names: &[&str]) -> Result<()> {
-        let directory = self.lasting_drop_in_dir();
+        let directory = self.persistent_drop_in_dir();
         let found = self.site.machine.list_dir(ctx, &directory).await??.unwrap_or_default();
         for name in names.iter().filter(|name| found.iter().any(|known| known == *name)) {
             self.site.machine.run_action(&["rm", "-f", "--", &format!("{directory}/{name}")]).await?;
@@ -598,21 +603,21 @@ fn find_conflict(words: &[&str], member: &str, with: Option<&StartConfiguration>
 fn find_override(state: &UnitState, script: &str, env_file: Option<&str>) -> Option<(String, &'static str)> {
     if let Some(own) = env_file {
         if state.env_files().last() != Some(&own) && !script.contains(own) {
-            let help = "make it the last EnvironmentFile of the unit, or remove `env_file` from the profile";
-            return Some((format!("{own} is not the last environment file that it reads"), help));
+            let help = "make that file the last EnvironmentFile of the unit, or remove `env_file` from the profile";
+            return Some((format!("{own} is not the last environment file that the unit reads"), help));
         }
         if let Some(word) = find_file_override(script) {
-            let why = format!("it starts etcd with {word}, which overrides {own}");
-            return Some((why, "remove it there: etcdsh sets it in that file"));
+            let why = format!("the start command runs etcd with {word}, which overrides {own}");
+            return Some((why, "remove the setting from the start command; etcdsh writes it to the environment file"));
         }
     } else if let Some(word) = find_own_settings(script) {
-        let why = format!("its start command has `{word}`, which may override the unit's environment");
-        return Some((why, "set `env_file` in the profile to the file that etcd's variables are read from there"));
+        let why = format!("the start command contains `{word}`, which may override the unit's environment");
+        return Some((why, "set `env_file` in the profile to the file from which the start command reads etcd's variables"));
     }
     let in_files = state.env_texts.iter().map(|(file, text)| (file.as_str(), text.as_str()));
-    [(ENVIRONMENT, state.get(ENVIRONMENT))].into_iter().chain(in_files).find_map(|(place, text)| {
-        let why = format!("{place} has {}, which overrides the environment", find_hidden_flag(text)?);
-        Some((why, "remove it, and set etcd's variables instead"))
+    [(ENVIRONMENT, state.get(ENVIRONMENT))].into_iter().chain(in_files).find_map(|(origin, text)| {
+        let why = format!("{origin} contains {}, which overrides the environment", find_hidden_flag(text)?);
+        Some((why, "remove the flag, and use etcd's environment variables instead"))
     })
 }
 
@@ -631,7 +636,8 @@ fn find_file_override(script: &str) -> Option<String> {
     })
 }
 
-/// Finds in a start script or container command line what may override the unit's variables: files that it reads, or own settings.
+/// Finds in a start script or container command line what may override the unit's variables: files that it reads, or
+/// settings of its own.
 fn find_own_settings(script: &str) -> Option<&str> {
     const OWN: [&str; 9] = [
         "docker run",
@@ -658,8 +664,8 @@ fn find_hidden_flag(text: &str) -> Option<&str> {
         lines.flat_map(|line| line.split(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'')));
     let mut words = words.flat_map(|word| [Some(word), word.split_once('=').map(|(_, value)| value)]).flatten();
     words.find(|word| {
-        let plain = word.trim_start_matches('-').split('=').next().unwrap_or_default();
-        let is_flag = plain == CONFIG_FILE || START_FLAGS.contains(&plain) || DISCOVERY_FLAGS.contains(&plain);
+        let bare = word.trim_start_matches('-').split('=').next().unwrap_or_default();
+        let is_flag = bare == CONFIG_FILE || START_FLAGS.contains(&bare) || DISCOVERY_FLAGS.contains(&bare);
         (word.starts_with('-') && is_flag) || word.starts_with("ETCD_CONFIG_FILE=")
     })
 }

@@ -19,32 +19,32 @@ use crate::rpc::{Cluster, ReadConsistency};
 use crate::wait::{WaitStatus, WaitTimedOut};
 
 crate::choice! {
-    /// The kind of damage to a member.
+    /// The kind of failure to simulate.
     pub enum Breakage {
-        /// Its data dir is an old copy, as after a virtual machine was reset to a snapshot.
+        /// The data directory is an outdated copy, as after a VM is reverted to a snapshot.
         StaleData = "stale-data",
-        /// Its data dir is lost, and it starts with `--initial-cluster-state=new`.
+        /// The data directory is lost, and the member starts with `--initial-cluster-state=new`.
         Wiped = "wiped",
-        /// The beginning of its database file is overwritten.
+        /// The beginning of the database file is overwritten.
         BadDisk = "bad-disk",
     }
 }
 
 /// The number of keys that are written after the old copy was made.
 const KEYS: usize = 100;
-/// The time that a restarted member may take to serve.
+/// The time that a restarted member may take to become healthy.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time that a damaged member may take to exit.
+/// The time that a broken member may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts to make a member stale. It recovers by itself if the leader changes while it is down.
 const ATTEMPTS: usize = 3;
 /// The number of bytes that are overwritten. They include both meta pages of the database at every page size.
-const DAMAGE: usize = 128 * 1024;
+const OVERWRITTEN_BYTES: usize = 128 * 1024;
 /// The timeout of a request to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Sandbox {
-    /// Damages a member so that its process exits, and waits for that.
+    /// Breaks a member's data so that its process exits, and waits for that.
     ///
     /// # Errors
     /// The other members would have no quorum, or the member kept running.
@@ -54,7 +54,7 @@ impl Sandbox {
         let untouched = || format!("{name} was not changed");
         let others =
             self.unless_cancelled(session.others_with_quorum(name)).await.map_err(with_state_left(untouched))?;
-        let half_way = || format!("{name} may be damaged; check its state with `sandbox list`");
+        let half_way = || format!("the data of {name} may already be corrupt; check its state with `sandbox list`");
         session.corrupt_member(name, breakage, &others).await.map_err(with_state_left(half_way))?;
         self.member(name)?.to_row()
     }
@@ -100,7 +100,7 @@ impl LockedSandbox<'_> {
         Ok(healthy)
     }
 
-    /// Replaces a member's data dir by an old copy.
+    /// Replaces a member's data directory by an old copy.
     ///
     /// The leader knows which log entries the member has confirmed, and asks it to commit them. The old copy lacks these entries.
     async fn make_stale(&mut self, name: &str, others: &[Endpoint]) -> Result<()> {
@@ -135,7 +135,7 @@ impl LockedSandbox<'_> {
             let key = format!("etcdsh-sandbox/{number}");
             other
                 .sandbox_client()
-                .put_key(&key, "written so that a copy is older", Instant::now() + REQUEST_TIMEOUT)
+                .put_key(&key, "written by etcdsh to make a copy of the data outdated", Instant::now() + REQUEST_TIMEOUT)
                 .await?;
         }
         let wanted = other.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;
@@ -146,7 +146,7 @@ impl LockedSandbox<'_> {
             Ok(if applied >= wanted {
                 WaitStatus::Ready(())
             } else {
-                WaitStatus::NotYet(format!("it has applied {applied} of {wanted}"))
+                WaitStatus::NotYet(format!("the member has applied {applied} of {wanted} Raft entries"))
             })
         };
         poll_until(self.sandbox, &format!("{name} has caught up"), SERVE_TIMEOUT, check).await
@@ -155,14 +155,14 @@ impl LockedSandbox<'_> {
 
 fn survived_error(name: &str, breakage: Breakage) -> SandboxError {
     let how = match breakage {
-        Breakage::StaleData => "its data dir is an old copy",
-        Breakage::Wiped => "its data dir was lost",
-        Breakage::BadDisk => "its database is damaged",
+        Breakage::StaleData => "its data directory is an outdated copy",
+        Breakage::Wiped => "its data directory was lost",
+        Breakage::BadDisk => "its database is corrupt",
     };
     SandboxError::MemberSurvived { member: name.to_owned(), how, seconds: EXIT_TIMEOUT.as_secs() }
 }
 
-/// Copies a data dir on a blocking thread: it may be large.
+/// Copies a data directory on a blocking thread: it may be large.
 async fn copy_data_dir(from: &std::path::Path, to: &std::path::Path) -> Result<()> {
     let (from, to): (PathBuf, PathBuf) = (from.to_owned(), to.to_owned());
     let copied = tokio::task::spawn_blocking(move || copy_dir(&from, &to)).await;
@@ -170,6 +170,6 @@ async fn copy_data_dir(from: &std::path::Path, to: &std::path::Path) -> Result<(
 }
 
 fn corrupt_database(db: &std::path::Path) -> Result<(), SandboxError> {
-    let write = || OpenOptions::new().write(true).open(db)?.write_all(&vec![0xa5; DAMAGE]);
-    write().map_err(io_error(format!("damage {}", db.display())))
+    let write = || OpenOptions::new().write(true).open(db)?.write_all(&vec![0xa5; OVERWRITTEN_BYTES]);
+    write().map_err(io_error(format!("overwrite {}", db.display())))
 }

@@ -20,7 +20,7 @@ pub enum SandboxError {
     #[error("there is no sandbox named {name:?}")]
     #[info(code = "sandbox_not_found", argument = "name")]
     #[help(if known.is_empty(), "start one with `sandbox start`")]
-    #[help("pass one as `--name`: {known}")]
+    #[help("pass an existing sandbox with `--name`: {known}")]
     NotFound { name: String, known: String },
     #[error("the sandbox {sandbox:?} has no member {member:?}; its members are {known}")]
     #[info(code = "member_not_found", argument = "member", member)]
@@ -28,11 +28,11 @@ pub enum SandboxError {
     MemberNotFound { sandbox: String, member: String, suggestion: Option<String>, known: String },
     #[error("no etcd{} was found{}", wanted.as_ref().map(|w| format!(" {w}")).unwrap_or_default(), format_found_versions(found))]
     #[info(code = "etcd_not_found", argument = "etcd")]
-    #[help("build it with `cargo xtask setup`, or set ETCDSH_ETCD_DIR to the folders that contain it")]
+    #[help("build etcd with `cargo xtask setup`, or set ETCDSH_ETCD_DIR to the directories that contain etcd binaries")]
     EtcdNotFound { wanted: Option<String>, found: Vec<String> },
     #[error("the argument etcd is empty")]
     #[info(code = "invalid_argument", argument = "etcd")]
-    #[help("pass a version such as 3.6 or the path of an etcd binary, or leave it out for the default")]
+    #[help("pass a version such as 3.6 or the path of an etcd binary, or omit the argument to use the default")]
     EtcdEmpty,
     #[error("{} cannot be used as etcd: {problem}", path.display())]
     #[info(code = "etcd_unusable", argument = "etcd")]
@@ -41,7 +41,7 @@ pub enum SandboxError {
     #[error("{member} exited{}; last lines of its log {}:\n{}", format_exit_code(*exit_code), log.display(), lines.join("\n"))]
     #[info(code = "sandbox_member_ended", member)]
     #[help(
-        "if its data is lost, replace the member with a new one: `member remove`, `member add`, `sandbox wipe`, `sandbox join`, \
+        "if the member's data is lost, replace the member by running, in this order: `member remove`, `member add`, `sandbox wipe`, `sandbox join`, \
          `member promote`"
     )]
     MemberExited { member: String, exit_code: Option<i64>, lines: Vec<String>, log: PathBuf },
@@ -52,16 +52,16 @@ pub enum SandboxError {
     #[info(code = "sandbox_state", argument = "member", member)]
     #[help("{help}")]
     WrongMemberState { member: String, state: &'static str, help: &'static str },
-    #[error("{member} already has a data dir: {}", path.display())]
+    #[error("{member} already has a data directory: {}", path.display())]
     #[info(code = "sandbox_state", argument = "member", member)]
-    #[help("archive it with `sandbox wipe`, then join again")]
+    #[help("archive the data directory with `sandbox wipe`, then join again")]
     DataDirExists { member: String, path: PathBuf },
-    #[error("without {member}, {healthy} of {voters} voters would be healthy; quorum needs {quorum}")]
+    #[error("without {member}, {healthy} of {voters} voters would be healthy, but a quorum needs {quorum}")]
     #[info(code = "no_quorum", argument = "member", member)]
-    #[help("start the other members, or a sandbox with more members")]
+    #[help("start the other members, or use a sandbox with more members")]
     NoQuorum { member: String, healthy: usize, voters: usize, quorum: usize },
-    /// Members cannot serve, because too few are running for a quorum.
-    #[error("{members} did not serve: {shortage}")]
+    /// Members cannot serve requests, because too few are running for a quorum.
+    #[error("{members} did not become healthy: {shortage}")]
     #[info(code = WaitTimedOut::CODE, retryable)]
     #[help(shortage.help_text())]
     NotServing { members: String, shortage: QuorumShortage, source: Error },
@@ -70,7 +70,7 @@ pub enum SandboxError {
     Interrupted { left: String },
     #[error("another command is changing the sandbox {name:?}")]
     #[info(code = "sandbox_busy", argument = "name", retryable)]
-    #[help("wait until that command has finished")]
+    #[help("wait until the other command has finished, then try again")]
     Busy { name: String },
     #[error("cannot {what}")]
     #[info(code = "sandbox_failed")]
@@ -80,7 +80,7 @@ pub enum SandboxError {
     Certificate { source: rcgen::Error },
     #[error("{} is not a valid sandbox state file", path.display())]
     #[info(code = "sandbox_failed")]
-    #[help("kill its processes by hand, and delete its folder")]
+    #[help("kill the sandbox's etcd processes manually, and delete its directory")]
     Unreadable { path: PathBuf, source: serde_json::Error },
 }
 
@@ -103,11 +103,11 @@ pub(super) fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -
     move |source| SandboxError::Io { what, source }
 }
 
-/// Adds the state that is left to the error of an interrupted call.
+/// Adds a description of the resulting state to the error of an interrupted call.
 pub(super) fn with_state_left(left: impl FnOnce() -> String) -> impl FnOnce(Error) -> Error {
     move |error| {
-        let plain = error.code() == CallInterrupted::CODE && error.outcome_text().is_none();
-        if plain { SandboxError::Interrupted { left: left() }.into() } else { error }
+        let lacks_outcome = error.code() == CallInterrupted::CODE && error.outcome_text().is_none();
+        if lacks_outcome { SandboxError::Interrupted { left: left() }.into() } else { error }
     }
 }
 

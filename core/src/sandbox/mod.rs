@@ -1,7 +1,7 @@
-//! Local test clusters of real etcd processes: to try something, to rehearse a runbook, and for tests.
+//! Local test clusters of real etcd processes: for experiments, for practicing a runbook, and for tests.
 //!
-//! The state of a sandbox is kept in its folder. So any later command finds its members, and the processes can outlive the
-//! command that started them. Callers use [`Sandbox`] and its members.
+//! The state of a sandbox is kept in its directory. So any later command finds its members, and the processes can
+//! outlive the command that started them. Callers use [`Sandbox`] and its members.
 
 mod breakage;
 mod error;
@@ -56,7 +56,7 @@ impl Sandbox {
     /// Returns a handle to a sandbox, which need not exist.
     pub fn with_name(dirs: &CallerDirs, name: &str) -> Result<Self> {
         if !is_valid_sandbox_name(name) {
-            let problem = format!("is {name:?}, which cannot be the name of a folder");
+            let problem = format!("is {name:?}, which is not a valid directory name");
             return Err(BadArgument::invalid("name", problem, "use letters, digits, '-', '_' and '.'").into());
         }
         let directory = dirs.sandbox_dir().join(name);
@@ -76,7 +76,7 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Starts a cluster and waits until all its members serve.
+    /// Starts a cluster and waits until all its members are healthy.
     ///
     /// # Errors
     /// The name is in use, no etcd was found, or a member exited. No process is left running then.
@@ -123,7 +123,7 @@ impl Sandbox {
         &self.directory
     }
 
-    /// Returns the path of a member's data dir, which need not exist.
+    /// Returns the path of a member's data directory, which need not exist.
     pub(crate) fn data_dir_of(&self, member: &str) -> PathBuf {
         state::data_dir(&self.directory, member)
     }
@@ -143,7 +143,8 @@ impl Sandbox {
         self.members()?.iter().map(MemberHandle::to_row).collect()
     }
 
-    /// Stops all members, and deletes the sandbox's folder unless `keep` is set. Does nothing if the sandbox does not exist.
+    /// Stops all members, and deletes the sandbox's directory unless `keep` is set. Does nothing if the sandbox does
+    /// not exist.
     ///
     /// # Errors
     /// A process could not be stopped, or a file could not be deleted.
@@ -170,10 +171,10 @@ impl Sandbox {
         Ok(rows)
     }
 
-    /// Restarts a member, or all members, with the same flags. Waits until they serve, unless `wait` is zero.
+    /// Restarts a member, or all members, with the same flags. Waits until they are healthy, unless `wait` is zero.
     ///
     /// # Errors
-    /// A member exited, or did not serve in time. It is left in that state.
+    /// A member exited, or did not become healthy in time. It is left in that state.
     pub async fn restart(&self, member: Option<&str>, wait: Duration) -> Result<Vec<MemberRow>> {
         let names = {
             let mut session = self.lock_and_load().await?;
@@ -246,7 +247,7 @@ impl WaitingCall for Sandbox {
     }
 }
 
-/// Writes data into each member's data dir before its first start.
+/// Writes data into each member's data directory before its first start.
 #[derive(Clone)]
 pub struct DataSeed(pub Arc<SeedFn>);
 
@@ -267,7 +268,7 @@ pub struct SeedTarget {
     pub initial_cluster: Vec<(String, String)>,
     pub token: String,
     pub peer_url: String,
-    /// The member's data dir, which does not exist yet.
+    /// The member's data directory, which does not exist yet.
     pub data_dir: PathBuf,
 }
 
@@ -287,7 +288,7 @@ pub struct SandboxOptions {
     pub only: BTreeMap<String, MemberOptions>,
     /// Start the processes in their own session. Otherwise Ctrl-C in the terminal stops them, which is right for a test.
     pub detached: bool,
-    /// The time that the members may take until they serve.
+    /// The time that the members may take to become healthy.
     pub wait: Duration,
     /// Data for the members before their first start. Without it they start empty.
     pub seed: Option<DataSeed>,
@@ -355,7 +356,7 @@ impl Deref for SandboxMemberName {
     }
 }
 
-/// Kills the processes of a sandbox when it is dropped. The sandbox's folder stays for inspection.
+/// Kills the processes of a sandbox when it is dropped. The sandbox's directory stays for inspection.
 #[derive(Debug)]
 pub struct SandboxGuard(Sandbox);
 
@@ -400,7 +401,7 @@ impl EphemeralSandbox {
     /// Deletes the sandboxes of killed calls, and chooses an unused name for a new one. Returns the names of the deleted ones too.
     ///
     /// # Errors
-    /// The folder of the sandboxes is not writable.
+    /// The directory of the sandboxes is not writable.
     pub(crate) async fn new(dirs: &CallerDirs) -> Result<(Self, Vec<String>)> {
         make_dir(&dirs.sandbox_dir())?;
         let deleted = delete_leftovers(dirs).await;

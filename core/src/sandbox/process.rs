@@ -98,7 +98,7 @@ impl ProcessHandle {
         let pid = Pid::from_raw(self.pid).filter(|_| !matches!(self.condition(), ProcessCondition::Ended(_)));
         match pid.map(|pid| kill_process(pid, signal)) {
             None | Some(Ok(()) | Err(rustix::io::Errno::SRCH)) => Ok(()),
-            Some(Err(error)) => Err(io_error(format!("signal the process {}", self.pid))(error.into())),
+            Some(Err(error)) => Err(io_error(format!("send a signal to process {}", self.pid))(error.into())),
         }
     }
 
@@ -163,7 +163,7 @@ pub(super) struct EtcdBinary {
 }
 
 impl EtcdBinary {
-    /// Tells whether its version begins with these numbers, such as 3.4.
+    /// Returns whether its version begins with these numbers, such as 3.4.
     pub(super) fn is_minor(&self, minor: &[u64]) -> bool {
         parse_version_numbers(&self.version).starts_with(minor)
     }
@@ -179,7 +179,7 @@ pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdB
         let path = dirs.absolute_path(path);
         return identify_binary(if path.is_dir() { path.join("etcd") } else { path });
     }
-    // The folders are sorted by preference, so the first binary of a version is kept.
+    // The directories are sorted by preference, so the first binary of a version is kept.
     let mut found: Vec<EtcdBinary> = Vec::new();
     for etcd in dirs.etcd.iter().flat_map(|directory| find_in_dir(directory)) {
         if !found.iter().any(|known| known.version == etcd.version) {
@@ -195,7 +195,7 @@ pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdB
         None => newest(PREFERRED).or(found.first()),
     };
     match chosen {
-        // The version in a folder's name is used only to choose; the binary reports the real one.
+        // The version in a directory's name is used only to choose; the binary reports the real one.
         Some(etcd) => identify_binary(etcd.path.clone()),
         None => Err(SandboxError::EtcdNotFound { wanted: wanted.map(str::to_owned), found: versions() }),
     }
@@ -224,17 +224,17 @@ fn identify_binary(path: PathBuf) -> Result<EtcdBinary, SandboxError> {
         .env_clear()
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| unusable(format!("it does not start: {error}")))?;
+        .map_err(|error| unusable(format!("the binary cannot be run: {error}")))?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next().and_then(|line| line.strip_prefix("etcd Version: ")) {
         Some(version) if !parse_version_numbers(version).is_empty() => {
             Ok(EtcdBinary { path, version: version.trim().to_owned() })
         }
-        _ => Err(unusable("it does not print an etcd version".to_owned())),
+        _ => Err(unusable("the binary does not print an etcd version".to_owned())),
     }
 }
 
-/// Parses the numbers of a version such as `3.6.16` or `3.7.0-rc.0`. Returns none for other texts.
+/// Parses the numbers of a version such as `3.6.16` or `3.7.0-rc.0`. Returns none for other strings.
 fn parse_version_numbers(version: &str) -> Vec<u64> {
     let plain = version.trim().trim_start_matches('v').split(['-', '+']).next().unwrap_or_default();
     plain.split('.').map(str::parse).collect::<Result<_, _>>().unwrap_or_default()
@@ -268,7 +268,7 @@ const FLAG_ERRORS: [&str; 2] = ["\" for flag -", "error verifying flags"];
 pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
     let lines = select_last_process(lines);
     let why = find_fatal_line(lines);
-    let shown = lines.get(..why.map_or(lines.len(), |place| place + 1)).unwrap_or_default();
+    let shown = lines.get(..why.map_or(lines.len(), |at| at + 1)).unwrap_or_default();
     shown.iter().skip(shown.len().saturating_sub(count)).map(|line| log_message(line)).collect()
 }
 
@@ -283,7 +283,7 @@ pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
     fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
 }
 
-/// Leaves out the lines of earlier processes, which do not tell why this one exited.
+/// Skips the lines of earlier processes, which do not tell why this one exited.
 fn select_last_process(lines: &[String]) -> &[String] {
     let start = lines.iter().rposition(|line| START_MESSAGES.iter().any(|mark| line.contains(mark)));
     lines.get(start.unwrap_or_default()..).unwrap_or_default()

@@ -32,10 +32,10 @@ impl Sandbox {
         let try_lock = async || {
             Ok(match SandboxLock::try_acquire(&self.directory)? {
                 Some(lock) => WaitStatus::Ready(lock),
-                None => WaitStatus::NotYet("another command is changing it".to_owned()),
+                None => WaitStatus::NotYet("another command is changing the sandbox".to_owned()),
             })
         };
-        let result = poll_until(self, "the sandbox is free", LOCK_TIMEOUT, try_lock).await;
+        let result = poll_until(self, "the sandbox is unlocked", LOCK_TIMEOUT, try_lock).await;
         result.map_err(|error| match error.code() {
             WaitTimedOut::CODE => SandboxError::Busy { name: self.name.clone() }.into(),
             _ => error,
@@ -44,7 +44,8 @@ impl Sandbox {
 
     /// Locks an existing sandbox and loads its state.
     pub(super) async fn lock_and_load(&self) -> Result<LockedSandbox<'_>> {
-        // The lock file is in the parent folder, which may not exist. Then the better error is that there is no such sandbox.
+        // The lock file is in the parent directory, which may not exist. Then the better error is that there is no such
+        // sandbox.
         self.load_state()?;
         LockedSandbox::new(self, self.acquire_lock().await?)
     }
@@ -139,7 +140,7 @@ impl<'a> LockedSandbox<'a> {
         self.signal_members(&[name.to_owned()], signal)?;
         let check = async || {
             let state = ProcessState::from(self.member(name)?.condition());
-            Ok(if state == to { WaitStatus::Ready(()) } else { WaitStatus::NotYet(format!("it is {state}")) })
+            Ok(if state == to { WaitStatus::Ready(()) } else { WaitStatus::NotYet(format!("the process is {state}")) })
         };
         poll_until(self.sandbox, &format!("the member is {to}"), SIGNAL_TIMEOUT, check).await
     }
@@ -152,11 +153,11 @@ impl<'a> LockedSandbox<'a> {
 
     /// Checks that a member does not run, so that its files can be changed.
     pub(super) fn check_stopped(&self, name: &str) -> Result<(), SandboxError> {
-        let help = "stop it first, with `sandbox stop` or `sandbox kill`";
+        let help = "stop the member first with `sandbox stop` or `sandbox kill`";
         self.check_state(name, &[ProcessState::Exited, ProcessState::Stopped], help)
     }
 
-    /// Archives a member's data dir under a new name, and returns it, or none if there was no data dir.
+    /// Archives a member's data directory under a new name, and returns it, or none if there was no data directory.
     pub(super) fn archive_data_dir(&self, name: &str) -> Result<Option<PathBuf>, SandboxError> {
         self.check_stopped(name)?;
         let dir = data_dir(&self.sandbox.directory, name);
@@ -189,7 +190,7 @@ impl<'a> LockedSandbox<'a> {
                 WaitStatus::NotYet(format!("still running: {}", up.join(", ")))
             })
         };
-        poll_until(self.sandbox, &format!("{} stopped", names.join(", ")), timeout, check).await?;
+        poll_until(self.sandbox, &format!("etcd has stopped on {}", names.join(", ")), timeout, check).await?;
         Ok(self.save_exit_codes(names)?)
     }
 
@@ -202,7 +203,7 @@ impl<'a> LockedSandbox<'a> {
 crate::choice! {
     /// The state of a member's process.
     pub enum ProcessState {
-        /// The process runs.
+        /// The process is running.
         Running = "running",
         /// The process is suspended.
         Paused = "paused",
@@ -231,11 +232,11 @@ crate::record! {
         sandbox: String,
         /// The member's name.
         name: String,
-        /// The state of its process.
+        /// The state of the member's process.
         state: ProcessState,
-        /// The process ID; null if it does not run.
+        /// The process ID; null if the member is not running.
         pid: Option<i64>,
-        /// The last exit code, if known; 128 plus the signal's number after a signal.
+        /// The last exit code, if known; 128 plus the signal number if a signal killed the process.
         exit_code: Option<i64>,
         /// The client URL.
         client_url: String,
@@ -243,11 +244,11 @@ crate::record! {
         peer_url: String,
         /// The etcd version.
         version: String,
-        /// The data dir.
+        /// The data directory.
         data_dir: PathBuf,
         /// The log file.
         log: PathBuf,
-        /// The log line that tells why it exited, or else the last line; null while it runs.
+        /// The log line with the cause of the exit, or else the last line; null while the member is running.
         last_log: Option<String>,
     }
 }
@@ -348,17 +349,17 @@ impl MemberHandle {
         self.change_member(async |session| session.stop_members(&name).await).await
     }
 
-    /// Restarts the member with the same flags, and waits until it serves, unless `wait` is zero.
+    /// Restarts the member with the same flags, and waits until it is healthy, unless `wait` is zero.
     ///
     /// # Errors
-    /// The process exited, or did not serve in time.
+    /// The process exited, or did not become healthy in time.
     pub async fn restart(&self, wait: Duration) -> Result<MemberRow> {
         self.sandbox.restart(Some(&self.name), wait).await?;
         self.to_row()
     }
 
-    /// Archives the data dir, so that the member starts empty. Returns the new path, or none if there was no data. Nothing is
-    /// deleted.
+    /// Archives the data directory, so that the member starts empty. Returns the new path, or none if there was no
+    /// data. Nothing is deleted.
     ///
     /// # Errors
     /// The member runs.

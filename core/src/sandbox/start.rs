@@ -1,4 +1,5 @@
-//! Starts a cluster or single members, and waits until they serve. If the start of a cluster fails, only the logs are left.
+//! Starts a cluster or single members, and waits until they are healthy. If the start of a cluster fails, only the logs
+//! are left.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -30,7 +31,7 @@ const ATTEMPTS: usize = 3;
 impl Sandbox {
     pub(crate) async fn start_cluster(&self, options: &SandboxOptions) -> Result<()> {
         if !(1..=9).contains(&options.members) {
-            return Err(BadArgument::invalid("members", "should be from 1 to 9", "3 is the usual number").into());
+            return Err(BadArgument::invalid("members", "should be from 1 to 9", "a typical cluster has 3 members").into());
         }
         make_dir(&self.dirs.sandbox_dir())?;
         for attempt in 1.. {
@@ -193,11 +194,11 @@ impl Drop for StartRollback<'_> {
 }
 
 impl Sandbox {
-    /// Starts a member with the start configuration that `member add` returned. The member may be new, or one that was removed
-    /// and added again. Waits until it serves, unless `wait` is zero.
+    /// Starts a member with the start configuration that `member add` returned. The member may be new, or one that was
+    /// removed and added again. Waits until it is healthy, unless `wait` is zero.
     ///
     /// # Errors
-    /// The member runs or has data; the configuration lacks it or has a URL on another machine; or its process exited.
+    /// The member runs or has data; the configuration lacks it or has a URL on another host; or its process exited.
     pub async fn join_member(&self, name: &str, initial_cluster: &str, wait: Duration) -> Result<MemberRow> {
         {
             let mut session = self.lock_and_load().await?;
@@ -253,7 +254,7 @@ impl LockedSandbox<'_> {
         let expected = self.state.local_url(2380);
         let invalid = || {
             let problem = format!("has the peer URL {url:?}, but a sandbox member needs one such as {expected}");
-            BadArgument::invalid(argument, problem, "add the member with such a URL")
+            BadArgument::invalid(argument, problem, "add the member with a peer URL on 127.0.0.1 that uses the sandbox's scheme")
         };
         let endpoint = Endpoint::parse(url, self.state.tls).map_err(|_| invalid())?;
         if endpoint.uses_tls() != self.state.tls || endpoint.host() != "127.0.0.1" {
@@ -266,7 +267,7 @@ impl LockedSandbox<'_> {
 /// Checks that a name can be part of a path.
 fn check_member_name(name: &str) -> Result<(), BadArgument> {
     let invalid =
-        || BadArgument::invalid("member", "cannot be the name of a file", "use letters, digits, '-', '_' and '.'");
+        || BadArgument::invalid("member", "is not a valid file name", "use letters, digits, '-', '_' and '.'");
     is_valid_sandbox_name(name).then_some(()).ok_or_else(invalid)
 }
 
@@ -276,7 +277,7 @@ fn find_peer_url<'c>(name: &str, initial_cluster: &'c str) -> Result<&'c str, Ba
     let own = entries().find(|(member, _)| *member == name).map(|(_, url)| url);
     own.ok_or_else(|| {
         let names: Vec<_> = entries().map(|(name, _)| name).collect();
-        let problem = format!("does not name {name}; it names {}", names.join(", "));
+        let problem = format!("does not include {name}; it lists {}", names.join(", "));
         BadArgument::invalid("initial_cluster", problem, "pass ETCD_INITIAL_CLUSTER from the output of `member add`")
     })
 }
@@ -291,7 +292,8 @@ impl Sandbox {
         session.stop_within(&[name.to_owned()], grace).await
     }
 
-    /// Starts a member and waits until its process is stable; it need not serve. `more_flags` are for this start only.
+    /// Starts a member and waits until its process is stable; it need not be healthy. `more_flags` are for this start
+    /// only.
     pub(crate) async fn start_member(
         &self,
         name: &str,
@@ -319,11 +321,11 @@ impl Sandbox {
             let member = self.find_member(&state, name)?;
             match (member.is_up(), since.elapsed() >= STABLE_TIME) {
                 (true, true) => Ok(WaitStatus::Ready(())),
-                (true, false) => Ok(WaitStatus::NotYet("it is running".to_owned())),
+                (true, false) => Ok(WaitStatus::NotYet("the process is running".to_owned())),
                 (false, _) => Err(self.exited_error(member).into()),
             }
         };
-        let stayed = poll_until(self, &format!("{name} stays running"), timeout.max(STABLE_TIME), check).await;
+        let stayed = poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await;
         self.save_exit_codes_after(stayed, &[name.to_owned()]).await
     }
 }
@@ -382,18 +384,18 @@ impl QuorumShortage {
     }
 
     fn describe_counts(&self) -> String {
-        format!("{} of {} members up, a quorum needs {}", self.up, self.all, quorum_size(self.all))
+        format!("{} of {} members are running, but a quorum needs {}", self.up, self.all, quorum_size(self.all))
     }
 
     pub(super) fn help_text(&self) -> String {
-        let resume = if self.paused { ", or resume paused ones with `sandbox resume`" } else { "" };
+        let resume = if self.paused { ", or resume paused members with `sandbox resume`" } else { "" };
         format!("start all members at once with `sandbox restart`{resume}")
     }
 }
 
 impl std::fmt::Display for QuorumShortage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}; not up: {}", self.describe_counts(), self.down.join(", "))
+        write!(f, "{}; not running: {}", self.describe_counts(), self.down.join(", "))
     }
 }
 
@@ -425,7 +427,7 @@ impl Sandbox {
             let status = || short.into_iter().chain(missing.iter().cloned()).collect::<Vec<_>>().join("; ");
             Ok(if missing.is_empty() { WaitStatus::Ready(()) } else { WaitStatus::NotYet(status()) })
         };
-        let waited = poll_until(self, &format!("{members} served"), timeout, check).await;
+        let waited = poll_until(self, &format!("{members} can serve requests"), timeout, check).await;
         waited.map_err(|error| match shortage {
             Some(shortage) if error.code() == WaitTimedOut::CODE => {
                 SandboxError::NotServing { members, shortage, source: error }.into()
@@ -434,12 +436,12 @@ impl Sandbox {
         })
     }
 
-    /// Waits until started members serve. The caller must not hold the sandbox's lock, so that other commands can start more
-    /// members meanwhile.
+    /// Waits until started members are healthy. The caller must not hold the sandbox's lock, so that other commands can
+    /// start more members meanwhile.
     pub(super) async fn wait_started(&self, names: &[String], timeout: Duration) -> Result<()> {
         let waited = self.wait_ready(names, timeout).await;
         let waited = self.save_exit_codes_after(waited, names).await;
-        waited.map_err(with_state_left(|| format!("{} started, but may not serve yet", members_were(names))))
+        waited.map_err(with_state_left(|| format!("{} started, but may not be healthy yet", members_were(names))))
     }
 
     /// Saves exit codes if a wait has failed. Only the process that started the members gets them.
@@ -453,7 +455,7 @@ impl Sandbox {
         waited
     }
 
-    /// Returns why a member does not serve, or none if it does.
+    /// Returns why a member is unhealthy, or none if it is healthy.
     async fn find_serving_problem(
         &self,
         cluster: &Cluster,

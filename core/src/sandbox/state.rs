@@ -61,7 +61,7 @@ pub(super) struct StoredMember {
 }
 
 impl SandboxState {
-    /// Reads the state of a sandbox, or returns none if the folder has no sandbox.
+    /// Reads the state of a sandbox, or returns none if the directory has no sandbox.
     pub(super) fn load(directory: &Path) -> Result<Option<Self>, SandboxError> {
         let path = directory.join(STATE_FILE);
         if !path.is_file() {
@@ -147,7 +147,7 @@ impl StoredMember {
         if let Some(ProcessCondition::Ended(code)) = self.condition() { code } else { self.exit_code }
     }
 
-    /// Tells whether the member has a running or paused process.
+    /// Returns whether the member has a running or paused process.
     pub(super) fn is_up(&self) -> bool {
         matches!(self.condition(), Some(ProcessCondition::Running | ProcessCondition::Paused))
     }
@@ -169,8 +169,8 @@ pub(super) fn log_path(directory: &Path, member: &str) -> PathBuf {
     directory.join("logs").join(format!("{member}.log"))
 }
 
-/// The lock on a sandbox, released on drop. Its file is next to the sandbox's folder, which may be created and deleted under the
-/// lock. The file's name begins with a dot, which no sandbox's name does.
+/// The lock on a sandbox, released on drop. Its file is next to the sandbox's directory, which may be created and
+/// deleted under the lock. The file's name begins with a dot, which no sandbox's name does.
 pub(super) struct SandboxLock(#[expect(dead_code, reason = "an open file holds its lock")] File);
 
 impl SandboxLock {
@@ -248,18 +248,18 @@ impl Sandbox {
     }
 }
 
-/// The path of the CA certificate in the sandbox's folder.
+/// The path of the CA certificate in the sandbox's directory.
 const CA_CERT: &str = "ca/ca.crt";
 const CA_KEY: &str = "ca/ca.key";
 /// The name of the client certificate.
 const CLIENT: &str = "client";
 
-/// Returns the path of a member's or the client's certificate in the sandbox's folder.
+/// Returns the path of a member's or the client's certificate in the sandbox's directory.
 fn cert_path(name: &str) -> String {
     format!("certs/{name}.crt")
 }
 
-/// Returns the path of a member's or the client's key in the sandbox's folder.
+/// Returns the path of a member's or the client's key in the sandbox's directory.
 fn key_path(name: &str) -> String {
     format!("certs/{name}.key")
 }
@@ -333,10 +333,10 @@ fn valid_for_ten_years(mut params: CertificateParams) -> CertificateParams {
 
 // The files of a sandbox. Only their owner may read them, because they include keys and passwords.
 
-/// Creates a folder and its parents.
+/// Creates a directory and its parents.
 pub(super) fn make_dir(path: &Path) -> Result<(), SandboxError> {
     let result = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    result.map_err(io_error(format!("create the folder {}", path.display())))
+    result.map_err(io_error(format!("create the directory {}", path.display())))
 }
 
 /// Writes a file atomically: a reader sees the old content or the new content, never a part.
@@ -361,7 +361,7 @@ pub(super) fn open_log(path: &Path) -> Result<File, SandboxError> {
     opened.map_err(io_error(format!("open the log {}", path.display())))
 }
 
-/// Deletes a file, or a folder with its content. A missing path is not an error.
+/// Deletes a file, or a directory with its content. A missing path is not an error.
 pub(super) fn delete_path(path: &Path) -> Result<(), SandboxError> {
     let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     match removed {
@@ -376,7 +376,7 @@ pub(super) fn rename_path(from: &Path, to: &Path) -> Result<(), SandboxError> {
     std::fs::rename(from, to).map_err(io_error(format!("move {} to {}", from.display(), to.display())))
 }
 
-/// Copies a folder with its content.
+/// Copies a directory with its content.
 pub(super) fn copy_dir(from: &Path, to: &Path) -> Result<(), SandboxError> {
     make_dir(to)?;
     let what = || format!("copy {}", from.display());

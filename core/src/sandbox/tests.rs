@@ -8,7 +8,7 @@ use crate::rpc::{Cluster, ReadConsistency};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the folders for a test: its own folder for sandboxes, and the etcd binaries of `cargo xtask setup`.
+/// Returns the directories for a test: its own directory for sandboxes, and the etcd binaries of `cargo xtask setup`.
 fn dirs(home: &Path) -> CallerDirs {
     #[expect(clippy::disallowed_methods, reason = "a test is its own front end")]
     let mut dirs = CallerDirs::from_env(home.to_owned(), |name| std::env::var(name).ok());
@@ -28,7 +28,7 @@ async fn serves(sandbox: &Sandbox, member: &str) -> bool {
     let cluster = Cluster::new(sandbox.profile().unwrap()).unwrap();
     let url = sandbox.member(member).unwrap().client_url().to_owned();
     let node = cluster.node(&crate::endpoint::Endpoint::parse(&url, false).unwrap()).unwrap();
-    // On a busy machine the server may need more than half a second to check a password.
+    // On a busy host the server may need more than half a second to check a password.
     node.probe_read(ReadConsistency::Linearizable, Instant::now() + Duration::from_secs(3)).await.is_ok()
 }
 
@@ -83,7 +83,7 @@ async fn members_can_be_killed_paused_resumed_restarted_and_stopped() {
 #[case("3.7", Breakage::StaleData, 2, "is out of range [lastIndex(")]
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-async fn damaged_member_exits_and_logs_the_cause(
+async fn broken_member_exits_and_logs_the_cause(
     #[case] etcd: &str,
     #[case] breakage: Breakage,
     #[case] exit_code: i64,

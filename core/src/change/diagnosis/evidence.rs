@@ -1,4 +1,4 @@
-//! Rules of evidence: what the silence of a member proves, and what it does not.
+//! Decides whether a member that does not respond is down, or only unreachable from this host.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,38 +17,40 @@ use crate::wait::{MAX_PAUSE, sleep};
 const NO_ROUTE_CODES: [&str; 4] = [codes::UNREACHABLE, codes::DNS, codes::CONNECT_TIMEOUT, codes::WRONG_MEMBER];
 /// Time in which members notice that a process has ended. They dial it again every 100 ms.
 const LINK_LOSS_DELAY: Duration = Duration::from_millis(300);
-/// Time in which a member that runs has answered a heartbeat of the leader.
+/// Time in which a running member responds to a heartbeat from the leader.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
-/// Time limit for reading the links.
+/// Time limit for reading the peer connections (links) from the metrics.
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MemberView {
-    /// Returns whether it has answered at a URL that it advertises.
+    /// Returns whether the member has responded at a URL that it advertises.
     pub(crate) fn is_reached_directly(&self) -> bool {
         let mut advertised = self.member.client_urls.iter().filter_map(|url| Endpoint::parse(url, false).ok());
         self.known_status().is_some() && advertised.any(|url| Some(&url) == self.endpoint.as_ref())
     }
 
-    /// Returns whether its status is unknown because of a failure with one of these codes.
+    /// Returns whether the member's status is unknown because of a failure with one of these codes.
     pub(crate) fn has_failed_with(&self, codes: &[&str]) -> bool {
         matches!(&self.status, Some(Err(failure)) if codes.contains(&failure.code))
     }
 }
 
 impl ClusterView {
-    /// Returns what shows that a silent member runs. Its host knows better than the other members.
+    /// Returns the evidence that an unresponsive member is running. The process state on its host takes precedence over
+    /// the other members.
     fn find_evidence(&self, member: &MemberView) -> PeerEvidence {
         let is_stopped = self.process_state(&member.member.name) == Some(HostProcessState::Stopped);
         if is_stopped || member.known_status().is_some() { PeerEvidence::None } else { member.evidence }
     }
 
-    /// Returns whether a member is silent, although nothing shows that it has failed.
+    /// Returns whether a member does not respond, although nothing shows that it has failed.
     pub(crate) fn is_not_reached(&self, member: &MemberView) -> bool {
         self.find_evidence(member) != PeerEvidence::None
             && (member.has_failed_with(&NO_ROUTE_CODES) || member.has_failed_with(&NO_ANSWER_CODES))
     }
 
-    /// Returns whether a member's machine neither accepts nor refuses connections, as one without power. ssh would only wait for it.
+    /// Returns whether a member's host neither accepts nor refuses connections, as after a power failure. ssh would
+    /// only time out.
     pub(crate) fn is_host_unresponsive(&self, member: &MemberView) -> bool {
         let no_route = std::io::Error::from(rustix::io::Errno::HOSTUNREACH).to_string();
         let is_unresponsive =
@@ -56,24 +58,24 @@ impl ClusterView {
         member.first_failure().is_some_and(is_unresponsive) && !self.is_not_reached(member)
     }
 
-    /// Returns the names of the members that are not reached from here.
+    /// Returns the names of the members that are unreachable from this host.
     pub(crate) fn list_not_reached(&self) -> Vec<String> {
         self.members.iter().filter(|m| self.is_not_reached(m)).map(|m| m.member.display_name()).collect()
     }
 
-    /// Returns the number of voters that are known to work, whether or not this machine reaches them.
+    /// Returns the number of voters that are known to work, whether or not this host reaches them.
     pub(crate) fn working_voters(&self) -> usize {
         let count = |evidence| self.voters().filter(|m| self.find_evidence(m) == evidence).count();
         let known = self.healthy_voters() + count(PeerEvidence::Linked);
         known.max(self.quorum_size().min(known + count(PeerEvidence::Possible)))
     }
 
-    /// Returns whether the cluster has a quorum, also if this machine reaches fewer voters than that.
+    /// Returns whether the cluster has a quorum, even if this host reaches fewer voters than that.
     pub(crate) fn accepts_writes(&self) -> bool {
         self.confirmed && self.working_voters() >= self.quorum_size()
     }
 
-    /// Returns whether a member runs with its data, and only lacks the others for a quorum.
+    /// Returns whether a member is running with its data, and is only waiting for the others to form a quorum.
     pub(crate) fn is_waiting_for_quorum(&self, member: &MemberView) -> bool {
         member.known_status().is_some()
             && self.healthy_voters() == 0
@@ -81,7 +83,7 @@ impl ClusterView {
     }
 }
 
-/// Finds out whether silent members run. While all members answer, nothing is asked.
+/// Finds out whether unresponsive members are running. No request is sent if all members respond.
 pub(crate) async fn add_peer_evidence(cluster: &Arc<Cluster>, view: &mut ClusterView) {
     if !view.members.iter().any(|member| is_in_doubt(view, member)) {
         return;
@@ -95,13 +97,13 @@ pub(crate) async fn add_peer_evidence(cluster: &Arc<Cluster>, view: &mut Cluster
     weigh_links(view, links.as_deref());
 }
 
-/// Returns the voters that prove a quorum: nobody answers a linearizable request without one.
+/// Returns the voters that prove a quorum: a linearizable request cannot succeed without one.
 fn list_witnesses(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
     let has_leader = |m: &MemberView| m.known_status().is_some_and(|status| status.leader.is_some());
     view.voters().filter(move |m| view.confirmed && has_leader(m) && m.first_failure().is_none())
 }
 
-/// Returns whether the voters that answer are too few for a quorum.
+/// Returns whether the voters that respond are too few for a quorum.
 fn needs_unresponsive_voters(view: &ClusterView) -> bool {
     view.voters().filter_map(MemberView::known_status).count() < view.quorum_size()
 }
@@ -111,9 +113,9 @@ fn is_in_doubt(view: &ClusterView, member: &MemberView) -> bool {
     (may_vote || member.has_failed_with(&NO_ROUTE_CODES)) && list_witnesses(view).next().is_some()
 }
 
-/// Sets the evidence of silent members, from the links of a member of the quorum if they are known.
+/// Sets the evidence of unresponsive members, from the links of a member of the quorum if they are known.
 pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
-    // Behind a balancer, the links may be those of a member that is cut off.
+    // Behind a load balancer, the links may be those of a partitioned member.
     let links =
         links.filter(|links| view.voters().filter(|m| links.contains(&m.member.id)).count() >= view.quorum_size());
     let is_indirect = needs_unresponsive_voters(view) || !view.members.iter().any(MemberView::is_reached_directly);
@@ -132,13 +134,14 @@ pub(crate) fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
             && let Some(Err(failure)) = &mut member.status
         {
             (failure.code, failure.message) =
-                ("unreachable", format!("the quorum has no link to it; {}", failure.message));
+                ("unreachable", format!("the member is not connected to the quorum; {}", failure.message));
         }
     }
 }
 
-/// Reads both ends of the open links of one member, at best the leader. A link to a machine without power stays open for minutes, so one
-/// of the leader counts only if answers to its heartbeats arrive. Followers send each other nothing that their metrics count.
+/// Reads both ends of the open links of one member, preferably the leader. A link to a host that lost power stays open
+/// for minutes, so a link of the leader counts only if responses to its heartbeats arrive. Followers send each other
+/// nothing that their metrics count.
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
     let leader = view.find_leader().map(|leader| leader.member.id);
     let witness = list_witnesses(view).min_by_key(|m| Some(m.member.id) != leader)?;

@@ -1,5 +1,6 @@
-//! Facts about a cluster, and how they are gathered: one or two looks at all members at once, and what their machines and this one tell.
-//! A member that does not answer costs time only in the first look. A check finds nothing in a fact that was not gathered.
+//! Facts about a cluster, and how they are gathered: one or two samples of all members in parallel, plus data from
+//! their hosts and from this one. An unresponsive member delays only the first sample. A check reports nothing if its
+//! facts were not gathered.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,38 +34,40 @@ pub(crate) type Fact<T> = std::result::Result<T, String>;
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ClusterFacts {
-    /// The first look.
+    /// The first sample.
     pub(crate) view: ClusterView,
-    /// The second look; none if it took too long.
+    /// The second sample; none if it took too long.
     pub(crate) later: Option<ClusterView>,
-    /// The time between them; zero if only one look was wanted.
+    /// The time between them; zero if only one sample was wanted.
     pub(crate) window: Duration,
-    /// The members of the first look, in its order.
+    /// The members of the first sample, in its order.
     pub(crate) members: Vec<MemberFacts>,
     pub(crate) now: UtcTimestamp,
-    /// The certificates of the caller, the own one first.
+    /// The certificates of the caller, the leaf first.
     pub(crate) own_certificates: Vec<CertificateFacts>,
-    /// The authorities that the caller trusts.
+    /// The CAs that the caller trusts.
     pub(crate) authorities: Vec<CertificateFacts>,
     /// True if the caller expects another name than the host of an endpoint.
     pub(crate) has_server_name: bool,
     /// True if the profile configures the members' hosts.
     pub(crate) has_hosts: bool,
-    /// Whether users are asked for; none if no member told.
+    /// Whether authentication is enabled; none if no member reported it.
     pub(crate) is_auth_enabled: Option<bool>,
-    /// Earlier looks of this machine, the oldest first.
+    /// The samples of earlier runs on this host, the oldest first.
+    #[serde(rename = "visits")]
     pub(crate) visits: Vec<DoctorSample>,
-    /// Changes of the leader that runs of this machine made: their times.
+    /// The times of the leader changes that were caused from this host.
     pub(crate) own_elections: Vec<i64>,
-    /// Raft terms that this machine has seen, with their times, the oldest first.
+    /// Raft terms that this host has seen, with their times, the oldest first.
     pub(crate) terms: Vec<(i64, i64)>,
     pub(crate) backups: BackupFacts,
     /// What prevents the upgrade to the next minor version.
     pub(crate) upgrade_obstacles: Vec<String>,
     /// The endpoints in the settings, each with its failure.
     pub(crate) endpoints: Vec<(Endpoint, Option<MemberFailure>)>,
-    /// The last revision that this machine has noted, with its time.
-    pub(crate) noted_revision: Option<(UtcTimestamp, Revision)>,
+    /// The last revision in the local history, with its time.
+    #[serde(rename = "noted_revision")]
+    pub(crate) last_seen_revision: Option<(UtcTimestamp, Revision)>,
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -73,7 +76,7 @@ pub(crate) enum BackupFacts {
     #[serde(rename = "no_folder")]
     NoLocation,
     Unreadable(String),
-    /// The sound backups of this cluster in the folder, the newest first.
+    /// The valid backups of this cluster in the backup location, the newest first.
     Listed {
         #[serde(rename = "folder")]
         location: String,
@@ -93,12 +96,12 @@ pub(crate) struct ValidBackup {
     pub(crate) revision: Revision,
 }
 
-/// The times to which the changes from `backup follow` can restore a cluster.
+/// The points in time to which the change log of `backup follow` can restore a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RecoveryWindow {
     /// The first and last time of each span, oldest first. Between two of them is a gap.
     pub(crate) spans: Vec<(UtcTimestamp, UtcTimestamp)>,
-    /// The follower was ended on purpose.
+    /// `backup follow` was stopped on purpose.
     pub(crate) was_stopped: bool,
     /// The time of the listing.
     pub(crate) listed: UtcTimestamp,
@@ -111,12 +114,13 @@ impl BackupFacts {
 }
 
 impl RecoveryWindow {
-    /// Returns the newest span. One that ends in the future is from a wrong clock, and must not hide a follower that has stopped.
+    /// Returns the newest span. One that ends in the future is from a wrong clock, and must not hide that
+    /// `backup follow` has stopped.
     pub(crate) fn find_current_span(&self) -> Option<(UtcTimestamp, UtcTimestamp)> {
         self.spans.iter().rfind(|(_, to)| to.0 <= self.listed.0.saturating_add(60_000_000_000)).copied()
     }
 
-    /// Returns true if the last restorable second is at most a minute old.
+    /// Returns true if the recovery window ends at most a minute ago.
     pub(crate) fn is_current(&self) -> bool {
         self.find_current_span().is_some_and(|(_, to)| self.listed.0 - to.0 <= 60_000_000_000)
     }
@@ -126,7 +130,7 @@ impl RecoveryWindow {
         self.spans.iter().zip(self.spans.iter().skip(1)).map(|(before, after)| (before.1, after.0)).collect()
     }
 
-    /// Describes a time by its whole seconds, in UTC. The first is rounded up, so that `--at` accepts both.
+    /// Describes a span in whole seconds, in UTC. The start is rounded up, so that `--at` accepts both ends.
     pub(crate) fn describe_span((from, to): (UtcTimestamp, UtcTimestamp)) -> String {
         let convert = chrono::DateTime::from_timestamp_nanos;
         let (first, last) = (convert(from.0.saturating_add(999_999_999)), convert(to.0));
@@ -140,18 +144,18 @@ impl RecoveryWindow {
 impl std::fmt::Display for RecoveryWindow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
-            return f.write_str("not restorable to any second: no base has changes after it");
+            return f.write_str("no recovery window: no base snapshot is followed by a change log");
         };
-        write!(f, "restorable {}, ", Self::describe_span((first.0, last.1)))?;
+        write!(f, "recovery window {}, ", Self::describe_span((first.0, last.1)))?;
         match self.list_gaps().as_slice() {
-            [] => f.write_str("no gap"),
+            [] => f.write_str("no gaps"),
             [gap] => write!(f, "with a gap {}", Self::describe_span(*gap)),
             gaps @ [.., gap] => write!(f, "with {} gaps, the last {}", gaps.len(), Self::describe_span(*gap)),
         }
     }
 }
 
-/// The answer at a peer URL.
+/// The result of connecting to a peer URL.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PeerPort {
@@ -161,7 +165,7 @@ pub(crate) enum PeerPort {
     Plain,
     /// A server with the other scheme, so this is its URL.
     OtherScheme(Endpoint),
-    /// Nobody, but a server answers at this other address of the member.
+    /// Nothing is listening at the URL, but a server responds at this other address of the member.
     Moved(Endpoint),
     Failed(MemberFailure),
 }
@@ -169,7 +173,7 @@ pub(crate) enum PeerPort {
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct MemberFacts {
     pub(crate) id: MemberId,
-    /// Its metrics in both looks.
+    /// Its metrics in both samples.
     pub(crate) metrics: [Fact<MemberMetrics>; 2],
     /// Its settings, as far as they are known.
     pub(crate) settings: Fact<Vec<StartSetting>>,
@@ -181,20 +185,20 @@ pub(crate) struct MemberFacts {
     pub(crate) peer_port: Option<PeerPort>,
     /// True if the profile names the address of its metrics.
     pub(crate) has_metrics_address: bool,
-    /// The range of its clock's offset from this machine's, in seconds.
+    /// The range of its clock's offset from this host's, in seconds.
     pub(crate) clock_offset: Option<(f64, f64)>,
-    /// Its member list in both looks.
+    /// Its member list in both samples.
     pub(crate) lists: [Option<Vec<MemberId>>; 2],
-    /// Its machine; none without `hosts`.
+    /// Its host; none without `hosts`.
     pub(crate) machine: Option<Fact<MachineFacts>>,
-    /// The reason in its log why it does not serve.
+    /// The reason in its log why it is unhealthy.
     pub(crate) outage: Option<String>,
     /// The path of its manifest, if that is parked.
     pub(crate) parked_manifest: Option<String>,
 }
 
 impl MemberFacts {
-    /// Returns facts about a member that tells nothing.
+    /// Returns facts about a member of which nothing is known.
     pub(crate) fn unknown(id: MemberId, why: &str) -> Self {
         MemberFacts {
             id,
@@ -223,13 +227,13 @@ impl MemberFacts {
         self.metrics.iter().rev().find_map(|metrics| metrics.as_ref().ok())
     }
 
-    /// Returns the metrics of both looks, if they are of the same process.
+    /// Returns the metrics of both samples, if they are of the same process.
     pub(crate) fn both_metrics(&self) -> Option<(&MemberMetrics, &MemberMetrics)> {
         let [Ok(first), Ok(later)] = &self.metrics else { return None };
         later.is_same_process(first).then_some((first, later))
     }
 
-    /// Returns by how much a counter has grown between the looks.
+    /// Returns by how much a counter has grown between the two samples.
     pub(crate) fn growth(&self, name: &str) -> Option<f64> {
         self.both_metrics().and_then(|(first, later)| later.growth(first, name))
     }
@@ -253,7 +257,7 @@ impl ClusterFacts {
             view: view.clone(),
             later: None,
             window: Duration::ZERO,
-            members: view.members.iter().map(|m| MemberFacts::unknown(m.member.id, "it was not asked")).collect(),
+            members: view.members.iter().map(|m| MemberFacts::unknown(m.member.id, "the member was not queried")).collect(),
             now: UtcTimestamp::now(),
             own_certificates: Vec::new(),
             authorities: Vec::new(),
@@ -266,7 +270,7 @@ impl ClusterFacts {
             backups: BackupFacts::NoLocation,
             upgrade_obstacles: Vec::new(),
             endpoints: Vec::new(),
-            noted_revision: None,
+            last_seen_revision: None,
         }
     }
 
@@ -274,7 +278,7 @@ impl ClusterFacts {
         self.view.members.iter().zip(&self.members)
     }
 
-    /// Returns a member in the second look.
+    /// Returns a member in the second sample.
     pub(crate) fn find_later(&self, id: MemberId) -> Option<&MemberView> {
         self.later.as_ref().and_then(|later| later.get(id))
     }
@@ -283,19 +287,20 @@ impl ClusterFacts {
         self.later.as_ref().unwrap_or(&self.view)
     }
 
-    /// Returns whether a member serves in both looks.
+    /// Returns whether a member is healthy in both samples.
     pub(crate) fn is_serving(&self, member: &MemberView) -> bool {
         member.is_serving() && self.find_later(member.member.id).is_none_or(MemberView::is_serving)
     }
 
-    /// Returns the size of the database of a member and its quota. Servers before 3.6 tell the quota only in their metrics.
+    /// Returns the size of the database of a member and its quota. Servers before 3.6 report the quota only in their
+    /// metrics.
     pub(crate) fn size_and_quota(&self, member: &MemberView, facts: &MemberFacts) -> Option<(i64, i64)> {
         let of_metrics = facts.newest_metrics().and_then(|metrics| metrics.value("etcd_server_quota_backend_bytes"));
         let (size, quota) = member.size_and_quota(of_metrics.map(to_integer))?;
         (quota > 0 && quota != NO_QUOTA).then_some((size, quota))
     }
 
-    /// Returns whether a member runs: it serves, or only its certificate keeps this machine from asking it.
+    /// Returns whether a member is running: it is healthy, or this host only rejects its certificate.
     pub(crate) fn is_running(&self, member: &MemberView) -> bool {
         self.is_serving(member) || has_refused_certificate(member)
     }
@@ -307,35 +312,36 @@ impl ClusterFacts {
     }
 }
 
-/// Returns whether the certificate of a member is the reason why it was not asked. The member itself may be well.
+/// Returns whether the certificate of a member is the reason why it could not be queried. The member itself may be
+/// healthy.
 pub(crate) fn has_refused_certificate(member: &MemberView) -> bool {
     let codes = [codes::TLS_EXPIRED, codes::TLS_NAME];
     member.first_failure().is_some_and(|failure| codes.contains(&failure.code))
 }
 
-/// Converts a number of the metrics. Larger ones than fit do not occur.
+/// Converts a metric value. Values outside the range of `i64` do not occur.
 #[expect(clippy::cast_possible_truncation, reason = "the conversion saturates")]
 pub(crate) fn to_integer(number: f64) -> i64 {
     number.round() as i64
 }
 
-/// Time limit of the second look. A member that does not answer by then is known from the first one.
-const SECOND_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for the commands on a member's machine, and that for a member that hangs or is not reached.
+/// Time limit of the second sample. A member that does not respond by then is known from the first one.
+const SECOND_SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for the commands on a member's host, and the shorter one for a member that hangs or is unreachable.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
-const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for a peer port, and that for a member which has already let a request wait.
+const UNRESPONSIVE_HOST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for a peer port, and the shorter one for a member that has already timed out.
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
-const SILENT_PORT_TIMEOUT: Duration = Duration::from_secs(1);
+const UNRESPONSIVE_PORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks the hosts of the members that are not reached, which know whether they run.
+/// Queries the hosts of unreachable members, to find out whether their processes are running.
 ///
 /// # Errors
 /// The host settings in the profile are invalid.
 pub(crate) async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
     let names: Vec<_> = view.members.iter().filter(|m| view.is_not_reached(m)).map(|m| m.member.name.clone()).collect();
     if !names.is_empty()
-        && let Ok(hosts) = timeout(SILENT_HOST_TIMEOUT, observe_hosts(ctx, &names)).await
+        && let Ok(hosts) = timeout(UNRESPONSIVE_HOST_TIMEOUT, observe_hosts(ctx, &names)).await
     {
         view.hosting = hosts?;
     }
@@ -349,28 +355,28 @@ pub(crate) async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> R
     }
     let cluster = ctx.require_cluster()?;
     let mut facts = ClusterFacts { has_hosts: cluster.profile().hosts.is_some(), ..ClusterFacts::from_view(view) };
-    let looks = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
+    let samplings = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         if member.known_status().is_some() {
             known.settings = read_flags(cluster, member).await;
         }
         known.peer_port = read_peer_port(cluster, view, member, known).await;
     });
-    join_all(looks).await;
+    join_all(samplings).await;
     Ok(facts)
 }
 
-/// Gathers what [`gather_ports`] does, and what the configured hosts tell.
+/// Gathers what [`gather_ports`] does, and the facts from the configured hosts.
 pub(crate) async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     let cluster = ctx.require_cluster()?;
     let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, view, member)));
     let (facts, hosts) = join(gather_ports(ctx, view), hosts).await;
     let mut facts = facts?;
-    facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_answers(known, host));
+    facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_facts(known, host));
     add_quotas(ctx, &mut facts).await;
     Ok(ClusterFacts { is_auth_enabled: ask_auth(cluster, view).await, ..facts })
 }
 
-/// Asks whether authentication is enabled, which takes a quorum.
+/// Asks whether authentication is enabled, which requires a quorum.
 async fn ask_auth(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<bool> {
     let ask = |node: Arc<Node>| {
         let deadline = cluster.call_deadline();
@@ -379,7 +385,7 @@ async fn ask_auth(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<bool> {
     if view.accepts_writes() { cluster.read_any(cluster.call_deadline(), ask).await.ok() } else { None }
 }
 
-/// Adds the metrics of the members that tell their quota only there, as before 3.6.
+/// Adds the metrics of the members that report their quota only there, as before 3.6.
 pub(crate) async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) {
     if let Some(replay) = ctx.replay() {
         *facts = replay.gather_facts(&facts.view);
@@ -395,7 +401,7 @@ pub(crate) async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) 
     join_all(reads).await;
 }
 
-/// Gathers all facts. The backups are read between the looks, so that none is newer than the second.
+/// Gathers all facts. The backups are read between the two samples, so that none is newer than the second.
 ///
 /// # Errors
 /// No member responds, or the call was interrupted.
@@ -409,19 +415,19 @@ pub(crate) async fn gather_facts(
     let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
-    let (backups, noted_revision) = (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
+    let (backups, last_seen_revision) = (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
     let first_metrics = Instant::now();
-    let firsts = join_all(view.members.iter().map(|member| look_first(ctx, cluster, &view, member)));
-    let (mut looks, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;
+    let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
+    let (mut samplings, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;
     let (what, status) =
-        ("the members are asked again".to_owned(), "what lasts only a moment does not count".to_owned());
+        ("the second sample is due".to_owned(), "members are sampled twice to rule out transient problems".to_owned());
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
     sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
-    let (second, window) = (Arc::new(cluster.with_timeout(SECOND_LOOK_TIMEOUT)), first_metrics.elapsed());
-    let again = join_all(view.members.iter().zip(&mut looks).map(async |(member, look)| {
-        look_again(&second, member, look).await;
-        // A member that hangs lets both this and the second look wait, so they overlap.
-        look.facts.peer_port = read_peer_port(cluster, &view, member, &look.facts).await;
+    let (second, window) = (Arc::new(cluster.with_timeout(SECOND_SAMPLE_TIMEOUT)), first_metrics.elapsed());
+    let again = join_all(view.members.iter().zip(&mut samplings).map(async |(member, sampling)| {
+        take_second_sample(&second, member, sampling).await;
+        // A member that hangs delays both this probe and the second sample, so they run concurrently.
+        sampling.facts.peer_port = read_peer_port(cluster, &view, member, &sampling.facts).await;
     }));
     let (later, _) = join(observe_cluster(&second, ObserveDepth::Reads), again).await;
     let later = later.ok().filter(|later| later.cluster_id == view.cluster_id);
@@ -433,7 +439,7 @@ pub(crate) async fn gather_facts(
     };
     Ok(ClusterFacts {
         window,
-        members: looks.into_iter().map(|look| look.facts).collect(),
+        members: samplings.into_iter().map(|sampling| sampling.facts).collect(),
         now,
         own_certificates: read("cert", &profile.tls.cert),
         authorities: read("cacert", &profile.tls.cacert),
@@ -444,7 +450,7 @@ pub(crate) async fn gather_facts(
         own_elections: list_own_elections(state, &view),
         terms: list_terms(ctx.caller_dirs(), newest),
         backups,
-        noted_revision,
+        last_seen_revision,
         endpoints: seeds.into_iter().map(|(endpoint, answer)| (endpoint, find_seed_failure(&view, answer))).collect(),
         upgrade_obstacles: Vec::new(),
         later,
@@ -452,7 +458,7 @@ pub(crate) async fn gather_facts(
     })
 }
 
-/// Asks an endpoint of the settings for its cluster.
+/// Asks a configured endpoint for its cluster ID.
 async fn ask_seed(cluster: &Cluster, endpoint: &Endpoint) -> (Endpoint, Result<ClusterId>) {
     let ask = async { Ok(cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id) };
     (endpoint.clone(), ask.await)
@@ -462,7 +468,7 @@ fn find_seed_failure(view: &ClusterView, answer: Result<ClusterId>) -> Option<Me
     match answer {
         Ok(id) if id == view.cluster_id => None,
         Ok(id) => {
-            Some(MemberFailure::without_request(codes::CLUSTER_MISMATCH, &format!("it runs as another cluster, {id}")))
+            Some(MemberFailure::without_request(codes::CLUSTER_MISMATCH, &format!("the endpoint belongs to another cluster, {id}")))
         }
         Err(error) => Some(error.into()),
     }
@@ -474,7 +480,7 @@ fn newest_counters(view: &ClusterView, now: UtcTimestamp) -> (i64, i64, i64) {
     (now.0, view.newest_revision().map_or(0, |revision| revision.0), terms.max().unwrap_or(0))
 }
 
-/// Lists the times at which runs of this machine made a member go down or the leader change.
+/// Lists the times at which changes from this host stopped a member or moved the leadership.
 fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
     let is_disturbing = |step: &StepRecord| {
         serde_json::from_value::<ChangeAction>(step.action.clone()).is_ok_and(|it| it.traits().may_change_leader())
@@ -484,34 +490,34 @@ fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
     steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()
 }
 
-/// Reads the certificates of the endpoints in the settings, for a cluster whose members cannot be asked.
+/// Reads the certificates of the endpoints in the settings, for a cluster whose members cannot be queried.
 pub(crate) async fn read_endpoints(cluster: &Cluster) -> Vec<(Endpoint, PresentedCertificates)> {
     let reads = cluster.seed_endpoints().iter().filter(|endpoint| endpoint.uses_tls());
     let reads = reads.map(async |endpoint| Some((endpoint.clone(), cluster.read_certificates(endpoint).await.ok()?)));
     join_all(reads).await.into_iter().flatten().collect()
 }
 
-/// A member during the looks.
-struct MemberLook {
+/// The state of a member between the two samples.
+struct MemberSampling {
     facts: MemberFacts,
     /// The client for its metrics.
     node: Option<Arc<Node>>,
 }
 
-async fn look_first(
+async fn take_first_sample(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     member: &MemberView,
-) -> MemberLook {
+) -> MemberSampling {
     let id = member.member.id;
-    // A member that hangs has already cost its time.
+    // A member that hangs has already timed out once.
     let is_asked = matches!(view.assess_member(member), MemberVerdict::Healthy | MemberVerdict::Degraded);
     let port = read_port(cluster, client_port(cluster, member).filter(|_| is_asked));
     let host = read_host(ctx, cluster, view, member);
-    let is_answering = member.known_status().is_some();
-    let node = metrics_node(cluster, member).filter(|_| is_answering || has_own_metrics(cluster, member));
-    let mut facts = MemberFacts::unknown(id, "it does not answer");
+    let is_responding = member.known_status().is_some();
+    let node = metrics_node(cluster, member).filter(|_| is_responding || has_own_metrics(cluster, member));
+    let mut facts = MemberFacts::unknown(id, "the member does not respond");
     let pages = async {
         let Some(node) = &node else { return };
         let (metrics, settings, list) = futures_util::join!(
@@ -520,32 +526,32 @@ async fn look_first(
             read_list(cluster, member),
         );
         facts.clock_offset = metrics.as_ref().ok().and_then(|(_, clock)| *clock);
-        facts.metrics = [metrics.map(|(metrics, _)| metrics), Err("there was no second look".to_owned())];
+        facts.metrics = [metrics.map(|(metrics, _)| metrics), Err("no second sample was taken".to_owned())];
         facts.settings = settings;
         facts.lists = [list, None];
     };
     let (client_port, host, ()) = futures_util::join!(port, host, pages);
     (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
-    add_host_answers(&mut facts, host);
+    add_host_facts(&mut facts, host);
     if matches!(facts.machine, Some(Ok(_))) {
         add_process_facts(ctx, view, member, &mut facts).await;
     }
-    MemberLook { facts, node }
+    MemberSampling { facts, node }
 }
 
-async fn look_again(cluster: &Arc<Cluster>, member: &MemberView, look: &mut MemberLook) {
-    let (Some(node), [Ok(_), _]) = (&look.node, &look.facts.metrics) else { return };
+async fn take_second_sample(cluster: &Arc<Cluster>, member: &MemberView, sampling: &mut MemberSampling) {
+    let (Some(node), [Ok(_), _]) = (&sampling.node, &sampling.facts.metrics) else { return };
     let (metrics, list) = join(read_metrics(node, member, cluster.call_deadline()), read_list(cluster, member)).await;
     if let Ok((_, Some(later))) = &metrics {
-        let first = look.facts.clock_offset.unwrap_or(*later);
-        look.facts.clock_offset = Some((first.0.max(later.0), first.1.min(later.1)));
+        let first = sampling.facts.clock_offset.unwrap_or(*later);
+        sampling.facts.clock_offset = Some((first.0.max(later.0), first.1.min(later.1)));
     }
-    let ([_, second_metrics], [_, second_list]) = (&mut look.facts.metrics, &mut look.facts.lists);
+    let ([_, second_metrics], [_, second_list]) = (&mut sampling.facts.metrics, &mut sampling.facts.lists);
     *second_metrics = metrics.map(|(metrics, _)| metrics);
     *second_list = list;
 }
 
-/// Returns whether the profile names an address for the metrics. It may answer although the member does not.
+/// Returns whether the profile names an address for the metrics. It may respond although the member does not.
 fn has_own_metrics(cluster: &Cluster, member: &MemberView) -> bool {
     cluster.profile().metrics.contains_key(&member.member.name)
 }
@@ -556,7 +562,7 @@ pub(super) fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Optio
     cluster.page_node(own.or(member.endpoint.as_ref())?).ok()
 }
 
-/// The metrics of a member, and the range of its clock's offset from this machine's.
+/// The metrics of a member, and the range of its clock's offset from this host's.
 type MetricsAndClock = (MemberMetrics, Option<(f64, f64)>);
 
 async fn read_metrics(node: &Node, member: &MemberView, deadline: Instant) -> Fact<MetricsAndClock> {
@@ -564,17 +570,18 @@ async fn read_metrics(node: &Node, member: &MemberView, deadline: Instant) -> Fa
     let page = node.read_http_page("/metrics", deadline).await.map_err(|error| error.to_single_line())?;
     let offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
     let metrics = MemberMetrics::parse(&page.text);
-    // A balancer leads each connection to another member.
+    // A load balancer may route each connection to a different member.
     match metrics.samples("etcd_server_id").first().and_then(|id| id.label("server_id").parse::<MemberId>().ok()) {
-        Some(id) if id != member.member.id => Err(format!("{} has the metrics of member {id}", node.endpoint())),
+        Some(id) if id != member.member.id => Err(format!("{} returns the metrics of another member, {id}", node.endpoint())),
         _ if metrics.value("etcd_server_proposals_pending").is_none() => {
-            Err(format!("{} has no metrics of etcd", node.endpoint()))
+            Err(format!("{} returns no etcd metrics", node.endpoint()))
         }
         _ => Ok((metrics, offset)),
     }
 }
 
-/// Returns the possible offsets of a clock. The server answered between the two local times, and dropped the fraction of its second.
+/// Returns the possible offsets of a clock. The server responded between the two local times, and dropped the fraction
+/// of its second.
 #[expect(clippy::cast_precision_loss, reason = "microseconds are enough")]
 fn clock_range(server_seconds: i64, asked: UtcTimestamp, answered: UtcTimestamp) -> (f64, f64) {
     let (server, seconds) = (server_seconds as f64, |time: UtcTimestamp| time.0 as f64 / 1e9);
@@ -587,14 +594,14 @@ async fn read_flags(cluster: &Arc<Cluster>, member: &MemberView) -> Fact<Vec<Sta
     struct DebugVariables {
         cmdline: Vec<String>,
     }
-    let endpoint = member.endpoint.as_ref().ok_or("it has no client URL")?;
+    let endpoint = member.endpoint.as_ref().ok_or("the member has no client URL")?;
     let node = cluster.page_node(endpoint).map_err(|error| error.to_single_line())?;
     let page =
         node.read_http_page("/debug/vars", cluster.call_deadline()).await.map_err(|error| error.to_single_line())?;
     let variables: DebugVariables = serde_json::from_str(&page.text).map_err(|error| error.to_string())?;
     let flags = parse_command_line(variables.cmdline.join("\0").as_bytes());
     let is_other = flags.iter().rfind(|flag| flag.name == "name").is_some_and(|name| name.value != member.member.name);
-    if is_other { Err(format!("{endpoint} has the flags of another member")) } else { Ok(flags) }
+    if is_other { Err(format!("{endpoint} returns the flags of another member")) } else { Ok(flags) }
 }
 
 async fn read_list(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Vec<MemberId>> {
@@ -621,10 +628,10 @@ async fn read_port(cluster: &Arc<Cluster>, endpoint: Option<Endpoint>) -> Option
 
 /// Connects to a peer URL once.
 pub(super) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unresponsive: bool) -> PeerPort {
-    let limit = if is_unresponsive { SILENT_PORT_TIMEOUT } else { PORT_TIMEOUT };
+    let limit = if is_unresponsive { UNRESPONSIVE_PORT_TIMEOUT } else { PORT_TIMEOUT };
     match timeout(limit, cluster.read_certificates(url)).await {
         Err(_) => {
-            PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} does not answer in time")))
+            PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} did not respond in time")))
         }
         Ok(Err(error)) if error.code() != codes::TLS_TO_PLAIN_PORT => PeerPort::Failed(error.into()),
         Ok(read) if read.is_ok() != url.uses_tls() => PeerPort::OtherScheme(url.with_tls(read.is_ok())),
@@ -632,14 +639,14 @@ pub(super) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unrespo
     }
 }
 
-/// Parses the peer URLs that mean the same here as on their member's machine.
+/// Parses the peer URLs that mean the same here as on their member's host.
 pub(super) fn parse_peer_urls(member: &MemberView, urls: &[impl AsRef<str>]) -> Vec<Endpoint> {
     let is_here = member.endpoint.as_ref().is_some_and(Endpoint::is_loopback);
     let urls = urls.iter().filter_map(|url| Endpoint::parse(url.as_ref(), false).ok());
     urls.filter(|url| url.socket_path().is_none() && (is_here || !url.is_loopback())).collect()
 }
 
-/// Returns the best answer at the peer URLs of a member, because other members try them all.
+/// Returns the best result among the peer URLs of a member, because other members try them all.
 async fn read_peer_port(
     cluster: &Cluster,
     view: &ClusterView,
@@ -682,7 +689,8 @@ fn find_other_address(
     (!is_listed).then_some(other)
 }
 
-/// Adds what a member's host knows against its process: why it does not serve, and a parked manifest. A host gets as long as one request.
+/// Adds the problems that a member's host reports: why the member is unhealthy, and a parked manifest. The request
+/// timeout applies.
 pub(crate) async fn add_process_facts(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -710,13 +718,13 @@ pub(crate) async fn add_process_facts(
         Ok::<_, crate::Error>(())
     };
     if let Ok(Err(error)) = timeout(profile.timeout, read).await {
-        known.outage = (!has_leader).then(|| format!("its log cannot be read: {}", error.to_single_line()));
+        known.outage = (!has_leader).then(|| format!("cannot read the member's log: {}", error.to_single_line()));
     }
 }
 
-type HostAnswers = (Fact<Vec<StartSetting>>, Fact<MachineFacts>);
+type HostFacts = (Fact<Vec<StartSetting>>, Fact<MachineFacts>);
 
-fn add_host_answers(facts: &mut MemberFacts, answers: Option<HostAnswers>) {
+fn add_host_facts(facts: &mut MemberFacts, answers: Option<HostFacts>) {
     let Some((settings, machine)) = answers else { return };
     facts.machine = Some(machine);
     // The settings on the host include variables and files.
@@ -725,25 +733,25 @@ fn add_host_answers(facts: &mut MemberFacts, answers: Option<HostAnswers>) {
     }
 }
 
-/// Asks the machine of a member, if the profile configures it.
+/// Queries the host of a member, if the profile configures it.
 async fn read_host(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     member: &MemberView,
-) -> Option<HostAnswers> {
+) -> Option<HostFacts> {
     let name = Some(&member.member.name).filter(|name| !name.is_empty())?;
     let host = match MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), name) {
         Ok(host) => host?,
         Err(error) => return Some((Err(error.to_single_line()), Err(error.to_single_line()))),
     };
     if view.is_host_unresponsive(member) {
-        let why = format!("{} does not answer", host.machine_name());
+        let why = format!("{} is unreachable", host.machine_name());
         return Some((Err(why.clone()), Err(why)));
     }
     let is_unresponsive = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
-    let limit = if is_unresponsive { SILENT_HOST_TIMEOUT } else { HOST_TIMEOUT };
-    let describe_timeout = || format!("{} did not answer within {} s", host.machine_name(), limit.as_secs());
+    let limit = if is_unresponsive { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT };
+    let describe_timeout = || format!("{} did not respond within {} s", host.machine_name(), limit.as_secs());
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));
     let (settings, machine) = join(settings, machine).await;

@@ -13,7 +13,7 @@ use crate::releases::ReleaseSeverity;
 use crate::rpc::AlarmKind;
 use crate::value::{Record, Value};
 
-/// Code of a finding. Of equally grave findings, those with a lower rank are listed first.
+/// Code of a finding. Among findings of equal severity, those with a lower rank are listed first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FindingCode {
     pub(super) rank: u16,
@@ -31,7 +31,7 @@ macro_rules! finding_codes {
 }
 pub(super) use finding_codes;
 
-/// The words of all subjects. Cards are constants, so they are joined at compile time.
+/// The codes of all subjects. Operation specs are constants, so the codes are concatenated at compile time.
 #[expect(clippy::indexing_slicing, reason = "a wrong index fails the build")]
 const WORDS: ([&str; 256], usize) = {
     let (mut words, mut count, mut subjects) = ([""; 256], 0, SUBJECTS);
@@ -93,20 +93,20 @@ record! {
         /// Severity: error, warning or info.
         #[role(Verdict)]
         severity: ReleaseSeverity,
-        /// Affected member; null if it concerns the whole cluster.
+        /// Affected member; null if the finding concerns the whole cluster.
         member: Option<String>,
-        /// What was found, with its numbers.
+        /// Description of the problem.
         #[serde(serialize_with = "crate::value::serialize_message")]
         message: String,
-        /// What to do.
+        /// Recommended action.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
         /// Stable code, for `--ignore` and for scripts.
         code: FindingCode,
-        /// The numbers of the message, as values.
+        /// The figures in the message, as structured values.
         #[role(Detail)]
         evidence: Value,
-        /// Source of the rule, as a URL.
+        /// URL of the source that the check is based on.
         #[role(Detail)]
         source: Option<String>,
     }
@@ -117,27 +117,27 @@ record! {
 pub(crate) struct ClusterFinding {
     pub(crate) severity: ReleaseSeverity,
     pub(crate) code: FindingCode,
-    /// The member; none if it concerns the whole cluster.
+    /// The member; none if the finding concerns the whole cluster.
     pub(crate) member: Option<String>,
-    /// A sentence about the member, which begins with `it`, or one about the cluster.
+    /// A sentence about the member or the cluster. It omits the member's name, so that equal findings can be merged.
     pub(crate) message: String,
     pub(crate) remedy: String,
     pub(crate) evidence: Record,
     pub(crate) source: Option<&'static str>,
     /// The ID of the member, or of the removed member whose alarm this is.
     pub(crate) member_id: Option<MemberId>,
-    /// The code with which it refuses the plans that would turn it into an outage, and these plans.
+    /// The refusal code, and the plans that are refused because they would turn this problem into an outage.
     pub(crate) refusal: Option<(RefusalCode, RefusedPlans)>,
 }
 
 /// The plans that a finding about a member refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefusedPlans {
-    /// Those that restart it.
+    /// Plans that restart this member.
     OwnRestart,
-    /// Those that add a member.
+    /// Plans that add a member.
     Joins,
-    /// Those that restart or add any member, which then needs new links.
+    /// Plans that restart or add any member, which then has to open new peer connections.
     NewLinks,
 }
 
@@ -190,9 +190,9 @@ impl ClusterFinding {
     }
 }
 
-/// Sorts the findings, the gravest first, and joins those that all members share.
+/// Sorts the findings, the most severe first, and merges those that all members share.
 pub(crate) fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRow> {
-    let mut joined: Vec<ClusterFinding> = Vec::new();
+    let mut merged: Vec<ClusterFinding> = Vec::new();
     for finding in &findings {
         let is_same = |other: &&ClusterFinding| {
             (other.code, other.severity, &other.remedy) == (finding.code, finding.severity, &finding.remedy)
@@ -200,28 +200,28 @@ pub(crate) fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<D
         };
         let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
         if finding.member.is_none() || members < 2 || alike.len() < members {
-            joined.push(finding.clone());
+            merged.push(finding.clone());
         } else if alike.first().is_some_and(|first| std::ptr::eq(*first, finding)) {
-            joined.push(join_findings(finding, &alike));
+            merged.push(merge_findings(finding, &alike));
         }
     }
-    joined.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
-    joined.into_iter().map(ClusterFinding::into_row).collect()
+    merged.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
+    merged.into_iter().map(ClusterFinding::into_row).collect()
 }
 
-fn join_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFinding {
+fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFinding {
     let member = first.member.as_deref().unwrap_or_default();
     let message = if alike.iter().all(|other| other.message == first.message) {
         format!("all {} members: {}", alike.len(), first.message)
     } else {
-        format!("all {} members; {member} for example: {}", alike.len(), first.message)
+        format!("all {} members, for example {member}: {}", alike.len(), first.message)
     };
     let evidence =
         alike.iter().filter_map(|other| Some((other.member.clone()?, Value::Record(other.evidence.clone()))));
     ClusterFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
 }
 
-/// Adds its condition to each command in a remedy that another fault would refuse now.
+/// Appends a precondition to each command in a remedy that would currently be refused because of another fault.
 pub(crate) fn add_conditions(view: &ClusterView, remedy: &str) -> String {
     let (mut completed, mut parts) = (String::new(), remedy.split('`').peekable());
     while let Some(text) = parts.next() {
@@ -251,11 +251,11 @@ fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
             (affects_members || is_command(&["alarm disarm", "compact", "downgrade cancel"])) && !view.accepts_writes(),
             "there is a quorum",
         ),
-        (affects_members && view.downgrade_target().is_some(), "the downgrade is over"),
-        (stops_each && !view.voters().all(MemberView::is_serving), "all voters serve this machine"),
+        (affects_members && view.downgrade_target().is_some(), "the downgrade has ended"),
+        (stops_each && !view.voters().all(MemberView::is_serving), "all voters are healthy and reachable"),
         (
             needs_others && list_others().filter(|m| m.is_serving()).count() < view.quorum_size(),
-            "the other voters serve this machine",
+            "the other voters are healthy and reachable",
         ),
         (
             (stops_each || replaces || removes)
@@ -265,9 +265,9 @@ fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
         ),
         (
             replaces && list_others().count() < view.voters().count() && view.learners().next().is_some(),
-            "no learner is left",
+            "the cluster has no learners",
         ),
-        (is_command(&["space recover"]) && view.learners().any(is_full), "no learner is left"),
+        (is_command(&["space recover"]) && view.learners().any(is_full), "the cluster has no learners"),
     ];
     conditions.into_iter().find_map(|(applies, condition)| applies.then_some(condition))
 }
@@ -288,8 +288,8 @@ mod tests {
             rows.collect::<Vec<_>>()
         };
         let same =
-            rows(vec![build_finding("a", warning, "it has no TLS"), build_finding("b", warning, "it has no TLS")]);
-        assert_eq!(same, [(warning, None, "all 2 members: it has no TLS".to_owned())]);
+            rows(vec![build_finding("a", warning, "TLS is disabled"), build_finding("b", warning, "TLS is disabled")]);
+        assert_eq!(same, [(warning, None, "all 2 members: TLS is disabled".to_owned())]);
         let apart = rows(vec![build_finding("a", warning, "x"), build_finding("b", error, "y")]);
         assert_eq!(apart.iter().map(|row| row.1.as_deref()).collect::<Vec<_>>(), [Some("b"), Some("a")]);
     }

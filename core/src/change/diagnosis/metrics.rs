@@ -36,7 +36,7 @@ const FAMILIES: &[&str] = &[
 /// The histogram of the probes that a member sends to the others.
 pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 
-/// Endings of the samples of a histogram.
+/// Name suffixes of the samples of a histogram.
 const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
 
 #[derive(Debug, Clone, PartialEq)]
@@ -63,7 +63,7 @@ impl From<Vec<String>> for MemberMetrics {
     }
 }
 
-/// A recording has the lines of the page.
+/// A recording stores the metrics as lines in the text format.
 impl From<MemberMetrics> for Vec<String> {
     fn from(metrics: MemberMetrics) -> Self {
         let format_line = |name: &str, sample: &MetricSample| {
@@ -87,7 +87,7 @@ impl MemberMetrics {
         MemberMetrics(samples)
     }
 
-    /// Adds an open link to a member, for a replay in which that one has started.
+    /// Adds an open link to a member, for a replay in which that member has started.
     pub(crate) fn add_link(&mut self, to: crate::id::MemberId) {
         let link = MetricSample { labels: vec![("Remote".to_owned(), to.to_string())], value: 1.0 };
         self.0.entry("etcd_network_active_peers".to_owned()).or_default().push(link);
@@ -195,10 +195,10 @@ fn parse_labels(mut rest: &str) -> Option<(Vec<(String, String)>, &str)> {
     }
 }
 
-/// Durations, counted in buckets. A bucket has all observations up to its border.
+/// Durations, counted in buckets. A bucket has all observations up to its upper bound.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct LatencyHistogram {
-    /// Border in seconds, and count.
+    /// Upper bound in seconds, and count.
     buckets: Vec<(f64, f64)>,
 }
 
@@ -207,7 +207,7 @@ impl LatencyHistogram {
         LatencyHistogram { buckets }
     }
 
-    /// Returns the buckets with a finite border, for storing.
+    /// Returns the buckets with a finite bound, for storing.
     pub(crate) fn list_buckets(&self) -> &[(f64, f64)] {
         &self.buckets
     }
@@ -218,35 +218,35 @@ impl LatencyHistogram {
 
     /// Returns the observations since an earlier state of the same counter.
     pub(crate) fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
-        let count_before = |border: f64| {
-            earlier.buckets.iter().find(|(known, _)| known.to_bits() == border.to_bits()).map_or(0.0, |(_, n)| *n)
+        let count_before = |bound: f64| {
+            earlier.buckets.iter().find(|(known, _)| known.to_bits() == bound.to_bits()).map_or(0.0, |(_, n)| *n)
         };
         LatencyHistogram {
-            buckets: self.buckets.iter().map(|(border, n)| (*border, n - count_before(*border))).collect(),
+            buckets: self.buckets.iter().map(|(bound, n)| (*bound, n - count_before(*bound))).collect(),
         }
     }
 
-    /// Returns the border that half of the observations do not exceed, in seconds.
-    pub(crate) fn median_border(&self) -> Option<f64> {
+    /// Returns the bound that half of the observations do not exceed, in seconds.
+    pub(crate) fn median_bound(&self) -> Option<f64> {
         let half = self.count() / 2.0;
-        self.buckets.iter().find(|(_, count)| half > 0.0 && *count >= half).map(|(border, _)| *border)
+        self.buckets.iter().find(|(_, count)| half > 0.0 && *count >= half).map(|(bound, _)| *bound)
     }
 
-    /// Returns the number of observations over a border.
+    /// Returns the number of observations above a bound.
     pub(crate) fn count_above(&self, seconds: f64) -> f64 {
-        // The borders are decimal numbers, so they are compared with some tolerance.
-        let at = self.buckets.iter().find(|(border, _)| *border >= seconds * 0.999).map_or(0.0, |(_, count)| *count);
+        // The bounds are decimal numbers, so they are compared with some tolerance.
+        let at = self.buckets.iter().find(|(bound, _)| *bound >= seconds * 0.999).map_or(0.0, |(_, count)| *count);
         self.count() - at
     }
 
-    /// Returns the range of the observations over a border, in seconds. The upper end is infinite for the last bucket.
+    /// Returns the range of the observations above a bound, in seconds. The upper end is infinite for the last bucket.
     pub(crate) fn range_above(&self, seconds: f64) -> Option<(f64, f64)> {
         let (mut below, mut lower, mut range) = (0.0, 0.0, None);
-        for (border, count) in &self.buckets {
-            if *count > below && *border > seconds * 1.001 {
-                range = Some((range.map_or(lower, |(from, _)| from), *border));
+        for (bound, count) in &self.buckets {
+            if *count > below && *bound > seconds * 1.001 {
+                range = Some((range.map_or(lower, |(from, _)| from), *bound));
             }
-            (below, lower) = (*count, *border);
+            (below, lower) = (*count, *bound);
         }
         range
     }
@@ -283,7 +283,7 @@ nonsense
     fn slow_observations_have_a_range_of_buckets() {
         let histogram = MemberMetrics::parse(PAGE).histogram("etcd_disk_wal_fsync_duration_seconds").unwrap();
         assert_eq!((histogram.count(), histogram.count_above(0.256), histogram.count_above(0.512)), (16.0, 14.0, 0.0));
-        assert_eq!(histogram.median_border(), Some(0.512));
+        assert_eq!(histogram.median_bound(), Some(0.512));
         assert_eq!((histogram.range_above(0.256), histogram.range_above(0.512)), (Some((0.256, 0.512)), None));
         let earlier = LatencyHistogram::restore(vec![(0.256, 2.0), (0.512, 10.0), (f64::INFINITY, 10.0)]);
         assert_eq!(histogram.since(&earlier).count(), 6.0);

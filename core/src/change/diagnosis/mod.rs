@@ -1,5 +1,6 @@
-//! The one place that judges a cluster. `facts` gathers, and the pure functions in `checks` make findings. Commands differ only in how
-//! many facts they gather, and in how they show the findings: `doctor` as rows, changes as `refusals`, `health` as the verdicts here.
+//! Diagnosis of a cluster. `facts` gathers the data, and the pure functions in `checks` turn it into findings. Commands
+//! differ only in how many facts they gather, and in how they show the findings: `doctor` as rows, changes as
+//! `refusals`, `health` as the verdicts here.
 
 pub(crate) mod checks;
 pub(crate) mod evidence;
@@ -16,7 +17,7 @@ pub use finding::{DoctorRow, FindingCode};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use finding::ClusterFinding;
 
-/// Returns the verdict of a member, with what the whole cluster knows against it.
+/// Returns the verdict of a member, taking cluster-wide alarms and data differences into account.
 fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
     // An alarm of a removed member blocks the whole cluster.
     let is_affected = view.orphaned_alarms().next().is_some()
@@ -28,7 +29,8 @@ fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
     }
 }
 
-/// Returns the same, with what its host knows: a member whose manifest is parked may be stopped at any time.
+/// Returns the verdict of a member, also taking its host into account: a member whose manifest is parked may be stopped
+/// at any time.
 pub(crate) fn assess_with_findings(
     view: &ClusterView,
     member: &MemberView,
@@ -43,13 +45,13 @@ pub(crate) fn assess_with_findings(
     }
 }
 
-/// Describes the failed request to a member, and what it does not prove.
+/// Describes the failed request to a member, and any evidence that the member is running nevertheless.
 pub(crate) fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<String> {
     let why = &member.first_failure()?.message;
     Some(match member.evidence {
         _ if !view.is_not_reached(member) => why.clone(),
-        PeerEvidence::Linked => format!("not reached from here, but linked to the quorum: {why}"),
-        _ => format!("not reached from here; the cluster has a quorum: {why}"),
+        PeerEvidence::Linked => format!("unreachable from this host, but connected to the quorum: {why}"),
+        _ => format!("unreachable from this host, but the cluster has a quorum: {why}"),
     })
 }
 
@@ -72,5 +74,5 @@ pub(crate) fn describe_problem(view: &ClusterView, member: &MemberView, findings
     };
     let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));
     let parts: Vec<_> = describe_failure(view, member).into_iter().chain(causes).collect();
-    Some(if parts.is_empty() { "it has no leader".to_owned() } else { parts.join("; ") })
+    Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
 }

@@ -1,4 +1,5 @@
-//! The findings as refusals of a plan. The guards count voters; these know what breaks at the next start of a member.
+//! Turns findings into refusals of a plan. The guards only count voters; findings show what would break when a member
+//! next starts.
 
 use super::checks::run_checks;
 use super::facts::{ClusterFacts, PeerPort};
@@ -13,7 +14,7 @@ use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
 
-/// Adds to a plan what the findings have against it. Only plans that start or move a member cost requests.
+/// Adds the refusals that follow from findings. Requests are sent only for plans that start or move a member.
 pub(crate) async fn add_refusals(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -23,7 +24,7 @@ pub(crate) async fn add_refusals(
     let mut refusals = Vec::new();
     let is_start =
         |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
-    // Without a quorum, the guards refuse all that is more than a start.
+    // Without a quorum, the guards refuse everything except starting members.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx, view).await?;
         refusals.extend(refuse_by_findings(&facts, plan));
@@ -41,7 +42,7 @@ pub(crate) async fn add_refusals(
     Ok(())
 }
 
-/// Returns the actions of a plan that are left to do.
+/// Returns the actions of a plan that have not been applied yet.
 fn list_actions<'p>(view: &'p ClusterView, plan: &'p ChangePlan) -> impl Iterator<Item = &'p ChangeAction> {
     plan.steps.iter().map(|step| &step.action).filter(|action| view.find_reason_to_skip(action).is_none())
 }
@@ -62,11 +63,11 @@ fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans:
     list_actions(view, plan).any(|action| match (action, plans) {
         (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
         (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
-        // A member that is down has no link to lose.
+        // A member that is down has no peer connections to lose.
         (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::NewLinks) => {
             view.get(*id).is_some_and(|restarted| view.assess_member(restarted) != MemberVerdict::Down)
         }
-        // A replacement at another address leaves the fault behind.
+        // A replacement at another address does not inherit the fault.
         (ChangeAction::AddMember(AddMember { peer_urls, .. }), RefusedPlans::Joins | RefusedPlans::NewLinks) => {
             !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
         }
@@ -74,13 +75,15 @@ fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans:
     })
 }
 
-/// Refuses to remove a member that may be well. If too few voters are reached for a quorum, the guards do.
+/// Refuses to remove a member that may be healthy. If too few voters are reachable for a quorum, the guards refuse
+/// instead.
 fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
     let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
     (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
 }
 
-/// Predicts what the guards leave to the server, whose --max-learners may come from a variable or a file.
+/// Predicts whether the server would reject another learner. The guards cannot tell, because --max-learners may come
+/// from a variable or a file.
 fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<StepRefusal> {
     let (view, [only]) = (&facts.view, plan.steps.as_slice()) else { return None };
     let answer = only.action.check_accepted(view).err()?;
@@ -89,21 +92,22 @@ fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<Ste
     (is_full && depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
 }
 
-/// Connects to the new peer URLs of a member. Silence is only a warning, because a member may be updated before it moves.
+/// Connects to the new peer URLs of a member. A missing response is only a warning, because a member may be updated
+/// before it moves.
 async fn try_new_urls(ctx: &CallContext<'_>, member: &MemberView, urls: &[String]) -> Result<Option<StepRefusal>> {
     let name = member.member.display_name();
     for url in parse_peer_urls(member, urls) {
         match probe_peer_url(ctx.require_cluster()?, &url, false).await {
-            PeerPort::OtherScheme(spoken) => {
+            PeerPort::OtherScheme(actual) => {
                 return Ok(Some(StepRefusal {
                     code: RefusalCode::PeerSchemeDiffers,
-                    message: format!("the port of {url} answers only as {spoken}"),
-                    remedy: format!("let {name} listen at the new URL first"),
+                    message: format!("the port of {url} accepts connections only as {actual}"),
+                    remedy: format!("configure {name} to listen at the new URL first"),
                 }));
             }
             PeerPort::Failed(_) => {
                 let message = format!(
-                    "nobody answers this machine at {url}: {name} has to listen there before any other member restarts"
+                    "{url} is unreachable from this host; {name} must listen at that URL before any other member restarts"
                 );
                 ctx.send_event(&OperationEvent::Warning { message });
             }

@@ -1,5 +1,5 @@
-//! Visits: the few counters that `doctor` keeps of each run, so that the next one can compare hours and days. They lie beside the revision
-//! samples, one JSON object a line.
+//! The few counters that `doctor` stores for each run, so that later runs can compare over hours and days. They are
+//! stored next to the revision samples, one JSON object per line.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use crate::line_file::LineFile;
 use crate::units::format_rfc3339;
 use crate::value::{Value, parse_time};
 
-/// The format of a line.
+/// The format version of a line.
 const SAMPLE_FORMAT: u32 = 1;
-/// The shortest time between two stored visits.
+/// The shortest time between two stored samples.
 const SAMPLE_INTERVAL_NS: i64 = 3_600_000_000_000;
-/// The number of stored visits, which is over a week.
+/// The number of stored samples, which cover more than a week.
 const MAX_SAMPLES: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub(crate) struct SampledMember {
     pub(crate) db_in_use: i64,
     /// The start of its process in seconds since 1970.
     pub(crate) started: Option<f64>,
-    /// Durations of writes to its WAL: border in seconds, and count.
+    /// Durations of writes to its WAL: upper bound in seconds, and count.
     #[serde(default)]
     pub(crate) fsync: Vec<(f64, f64)>,
     /// Durations of writes to its database.
@@ -55,7 +55,8 @@ impl SampledMember {
         let is_same = self.started.is_some() && self.started == metrics.value("process_start_time_seconds");
         let buckets = if is_fsync { &self.fsync } else { &self.commit };
         let total = buckets.iter().map(|(_, count)| *count).fold(0.0, f64::max);
-        // JSON has no infinity, so the last bucket is left out. What it alone holds is rare, and counts as new.
+        // JSON has no infinity, so the last bucket is omitted. Observations that fall only into it are rare, and count
+        // as new.
         (is_same && !buckets.is_empty())
             .then(|| LatencyHistogram::restore(buckets.iter().copied().chain([(f64::INFINITY, total)]).collect()))
     }
@@ -66,26 +67,27 @@ pub(crate) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// The name of the histogram of writes to the database.
 pub(crate) const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
 
-fn visits_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+fn locate_samples_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.visits.jsonl"))
 }
 
-/// Reads the earlier visits to a cluster, the oldest first. Those of a cluster that was recreated under the same ID do not count, nor those
-/// of a wrong clock.
+/// Reads the samples of earlier runs, the oldest first. Samples from before the cluster was recreated with the same ID
+/// are skipped, as are those with a time in the future.
 pub(crate) fn read_doctor_samples(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64, i64)) -> Vec<DoctorSample> {
     let (time, revision, term) = now;
-    let is_earlier = |visit: &DoctorSample| {
-        visit.form <= SAMPLE_FORMAT && visit.time < time && visit.revision <= revision && visit.term <= term
+    let is_earlier = |sample: &DoctorSample| {
+        sample.form <= SAMPLE_FORMAT && sample.time < time && sample.revision <= revision && sample.term <= term
     };
-    visits_file(dirs, cluster).read_lines(|line| serde_json::from_str(line).ok().filter(is_earlier))
+    locate_samples_file(dirs, cluster).read_lines(|line| serde_json::from_str(line).ok().filter(is_earlier))
 }
 
-/// Stores the counters of this visit, unless the last one is recent. Write errors are ignored, because the findings do not depend on it.
+/// Stores the counters of this run, unless the last sample is recent. Write errors are ignored, because the findings do
+/// not depend on it.
 pub(crate) fn record_doctor_sample(dirs: &CallerDirs, facts: &ClusterFacts) {
     let is_recent = facts.visits.last().is_some_and(|last| facts.now.0 - last.time < SAMPLE_INTERVAL_NS);
-    let Some(visit) = build_doctor_sample(facts).filter(|_| !is_recent) else { return };
-    let Ok(line) = serde_json::to_string(&visit) else { return };
-    let file = visits_file(dirs, facts.view.cluster_id);
+    let Some(sample) = build_doctor_sample(facts).filter(|_| !is_recent) else { return };
+    let Ok(line) = serde_json::to_string(&sample) else { return };
+    let file = locate_samples_file(dirs, facts.view.cluster_id);
     if facts.visits.len() >= MAX_SAMPLES {
         file.keep_last(MAX_SAMPLES / 2);
     }
@@ -96,16 +98,16 @@ fn build_doctor_sample(facts: &ClusterFacts) -> Option<DoctorSample> {
     let view = facts.newest_view();
     let term = view.members.iter().filter_map(MemberView::known_status).map(|status| status.raft_term).max()?;
     let revision = view.newest_revision()?.0;
-    let members = facts.each_member().filter_map(|(member, facts)| visit_member(member, facts)).collect();
+    let members = facts.each_member().filter_map(|(member, facts)| sample_member(member, facts)).collect();
     Some(DoctorSample { form: SAMPLE_FORMAT, time: facts.now.0, revision, term, members })
 }
 
-fn visit_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, SampledMember)> {
+fn sample_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, SampledMember)> {
     let db_in_use = member.known_status()?.db_in_use;
     let metrics = facts.newest_metrics();
     let list_buckets = |name: &str| {
         let histogram = metrics.and_then(|metrics| metrics.histogram(name)).unwrap_or_default();
-        histogram.list_buckets().iter().copied().filter(|(border, _)| border.is_finite()).collect()
+        histogram.list_buckets().iter().copied().filter(|(bound, _)| bound.is_finite()).collect()
     };
     let started = metrics.and_then(|metrics| metrics.value("process_start_time_seconds"));
     let round_trips = metrics.map(MemberMetrics::list_round_trips).unwrap_or_default();

@@ -120,7 +120,7 @@ fn healthy() -> ClusterFacts {
         upgrade_obstacles: Vec::new(),
         backups: list_backups(&[(2 * HOUR, 990)]),
         endpoints: Vec::new(),
-        noted_revision: None,
+        last_seen_revision: None,
     }
 }
 
@@ -134,7 +134,7 @@ fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
     BackupFacts::Listed { location: "/b".to_owned(), valid: all.iter().map(build).collect(), restorable: None }
 }
 
-/// Adds restorable spans by the ages of their ends.
+/// Adds spans of the recovery window by the ages of their ends.
 fn set_spans(facts: &mut ClusterFacts, ages: &[(i64, i64)]) {
     let spans = ages.iter().map(|(from, to)| (UtcTimestamp(now().0 - from), UtcTimestamp(now().0 - to))).collect();
     let BackupFacts::Listed { restorable, .. } = &mut facts.backups else { panic!("no backups") };
@@ -153,7 +153,7 @@ fn healthy_cluster_has_no_finding() {
     assert_eq!(codes(&healthy()), []);
 }
 
-/// Changes a member in both looks.
+/// Changes a member in both samples.
 fn change_member(facts: &mut ClusterFacts, id: u64, change: impl Fn(&mut MemberView)) {
     for view in [Some(&mut facts.view), facts.later.as_mut()].into_iter().flatten() {
         view.members.iter_mut().filter(|member| member.member.id == MemberId(id)).for_each(&change);
@@ -189,7 +189,7 @@ fn raise_alarm(facts: &mut ClusterFacts, id: u64, kind: AlarmKind) {
     }
 }
 
-fn visit(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
+fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
     let member =
         SampledMember { db_in_use, started: None, fsync: Vec::new(), commit: Vec::new(), round_trips: BTreeMap::new() };
     let members = [("2".to_owned(), member)].into();
@@ -231,7 +231,7 @@ type Fault = fn(&mut ClusterFacts);
 #[case::server_cert_expiring(Error, FindingCode::SERVER_CERT_EXPIRING, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 5)));
 })]
-#[case::server_cert_ends_later(Warning, FindingCode::SERVER_CERT_EXPIRING, |f: &mut ClusterFacts| {
+#[case::server_cert_expires_later(Warning, FindingCode::SERVER_CERT_EXPIRING, |f: &mut ClusterFacts| {
     f.members[1].client_port = Some(Ok(presented("10.0.0.2", 20)));
 })]
 #[case::peer_cert_expired(Error, FindingCode::PEER_CERT_EXPIRING, |f: &mut ClusterFacts| {
@@ -243,7 +243,7 @@ type Fault = fn(&mut ClusterFacts);
     f.members[1].client_port = Some(Ok(presented("a.b", 400)));
 })]
 #[case::authority_expiring(Error, FindingCode::AUTHORITY_EXPIRING, |f: &mut ClusterFacts| {
-    // A self-signed certificate is its own authority.
+    // A self-signed certificate is its own CA.
     f.authorities = presented("ca", 20).chain;
 })]
 #[case::alarm_raised(Error, FindingCode::ALARM_RAISED, |f: &mut ClusterFacts| raise_alarm(f, 2, AlarmKind::NoSpace))]
@@ -254,7 +254,7 @@ type Fault = fn(&mut ClusterFacts);
 })]
 #[case::db_full_soon(Warning, FindingCode::DB_FULL_SOON, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_in_use = GIB);
-    visit(f, 26, GIB - 210 * (1 << 20));
+    add_earlier_run(f, 26, GIB - 210 * (1 << 20));
 })]
 #[case::db_fragmented(Info, FindingCode::DB_FRAGMENTED, |f: &mut ClusterFacts| {
     change_status(f, 2, |s| (s.db_size, s.db_in_use) = (200 << 20, 100 << 20));
@@ -360,7 +360,7 @@ type Fault = fn(&mut ClusterFacts);
     let many = [("etcd_debugging_mvcc_watcher_total", 20_000.0)];
     set_metrics(f, &many, &many);
 })]
-#[case::store_began_anew(Error, FindingCode::REVISION_LOST, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1001)]))]
+#[case::store_was_reset(Error, FindingCode::REVISION_LOST, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1001)]))]
 #[case::loss_overtaken(Error, FindingCode::REVISION_LOST, |f: &mut ClusterFacts| f.backups = list_backups(&[(HOUR, 1), (DAY, 6)]))]
 #[case::host_unreadable(Warning, FindingCode::HOST_UNREADABLE, |f: &mut ClusterFacts| f.members[1].machine = Some(Err(String::new())))]
 #[case::upgrade_unfinished(Info, FindingCode::UPGRADE_UNFINISHED, |f: &mut ClusterFacts| {
@@ -399,7 +399,7 @@ fn every_code_is_documented() {
 }
 
 #[test]
-fn visits_of_10ea7a7_are_read() {
+fn samples_of_10ea7a7_are_read() {
     let mut dirs = crate::caller_dirs::CallerDirs::from_env("/".into(), |_| None);
     dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/10ea7a7/state").into();
     let visits = super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));

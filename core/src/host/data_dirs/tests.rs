@@ -133,7 +133,7 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-async fn unreachable_machine_is_not_an_existing_path() {
+async fn unreachable_host_is_not_an_existing_path() {
     use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let ssh = home.path().join("ssh");

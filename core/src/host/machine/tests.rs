@@ -1,4 +1,4 @@
-//! Commands on this machine, and over a fake ssh.
+//! Commands on this host, and over a fake ssh.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn connection_is_kept_if_the_socket_path_is_short_enough() {
 async fn commands_are_limited_in_time_and_output() {
     let here = machine(None, "/none");
     let run = async |words: &[&str]| here.run_action(words).await.map(|done| done.stdout_text());
-    // Only the command that always times out gets a short limit: the others may be slow on a busy machine.
+    // Only the command that always times out gets a short limit: the others may be slow on a busy host.
     let short = HostMachine { timeout: Duration::from_millis(300), ..machine(None, "/none") };
     assert_eq!(run(&["echo", "a"]).await.unwrap(), "a\n");
     let read = here.run_action_with_input(&["cat"], b"given").await.unwrap();
@@ -49,9 +49,9 @@ async fn commands_are_limited_in_time_and_output() {
             HostError::CommandTimedOut { .. },
             HostError::OutputTooLarge { limit: MAX_OUTPUT_BYTES, .. },
             HostError::CommandFailed { code: 2, said, .. },
-            HostError::CommandFailed { code: 1, said: silent, .. },
+            HostError::CommandFailed { code: 1, said: no_output, .. },
             HostError::ProgramNotFound { program },
-        ] if said.contains("/none") && !silent.is_empty() && program == "no-such-program"
+        ] if said.contains("/none") && !no_output.is_empty() && program == "no-such-program"
     );
     assert!(is_expected, "{errors:?}");
 }
@@ -98,7 +98,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     };
     let given_up = std::time::Instant::now();
     while runs() {
-        assert!(given_up.elapsed() < Duration::from_secs(1), "it is still running");
+        assert!(given_up.elapsed() < Duration::from_secs(1), "the process is still running");
         crate::wait::sleep(Duration::from_millis(10)).await;
     }
 }

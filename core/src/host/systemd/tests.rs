@@ -15,9 +15,9 @@ fn parse_settings(arguments: &str, properties: &str, files: &[&str]) -> EtcdSett
     unit.parse_settings().map_dirs(|dir| unit.host_path(dir))
 }
 
-/// Returns the name, the data dir and the WAL dir.
+/// Returns the name, the data directory and the WAL directory.
 fn name_and_dirs(settings: &EtcdSettings) -> [Option<&str>; 3] {
-    [settings.plain_value("name"), settings.find_dir("data-dir"), settings.find_dir("wal-dir")]
+    [settings.literal_value("name"), settings.find_dir("data-dir"), settings.find_dir("wal-dir")]
 }
 
 #[test]

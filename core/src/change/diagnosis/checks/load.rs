@@ -25,7 +25,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
             check_proposals(facts, member, known),
             check_requests(facts, known),
             check_open_files(known),
-            check_processors(facts, known),
+            check_cpu_usage(facts, known),
             check_values(known),
             check_watchers(known),
         ];
@@ -33,22 +33,23 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     }
 }
 
-/// Returns how much a counter grew between the looks, if it did.
+/// Returns how much a counter grew between the two samples, if it did.
 fn count_new(known: &MemberFacts, name: &str) -> Option<i64> {
     known.growth(name).map(to_integer).filter(|count| *count > 0)
 }
 
-/// Number of late heartbeats in one look from which they are a warning. A busy moment delays one to each follower.
-const MANY_LATE_HEARTBEATS: i64 = 5;
+/// Number of late heartbeats between the two samples that is a warning. A brief load spike delays one heartbeat to each
+/// follower.
+const LATE_HEARTBEATS_WARNING: i64 = 5;
 
 fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let late = count_new(known, "etcd_server_heartbeat_send_failures_total")?;
-    let severity = if late >= MANY_LATE_HEARTBEATS { Warning } else { Info };
+    let severity = if late >= LATE_HEARTBEATS_WARNING { Warning } else { Info };
     let message = format!(
-        "heartbeats that it sent late within {:.0} s: {late}. More of them can cost it the leadership",
+        "heartbeats sent late within {:.0} s: {late}; frequent delays can trigger a leader election",
         facts.window.as_secs_f64()
     );
-    let remedy = "give it a faster disk or more processors, as far as other findings name them";
+    let remedy = "check the other findings for a slow disk or high CPU usage, and give the member a faster disk or more CPUs";
     Some(ClusterFinding::new(severity, FindingCode::HEARTBEATS_LATE, message, remedy).with_evidence("late", late))
 }
 
@@ -65,7 +66,7 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
     let remedy = "find the clients that read large ranges, and check the disk of this member";
     if let Some(least) = least.filter(|least| *least >= warning) {
         let severity = if least >= error { Error } else { Warning };
-        let message = format!("{least} entries wait to be applied; from {error} on it refuses requests");
+        let message = format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
         return Some(
             ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
         );
@@ -83,22 +84,22 @@ fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
     });
     let find_index =
         |view: Option<&MemberView>| view.and_then(MemberView::known_status).map(|status| status.raft_applied_index);
-    let stands_still = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
+    let is_stalled = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
     let message = match (failed, pending.map(to_integer)) {
         (Some(failed), _) => format!("writes that failed within {:.0} s: {failed}", facts.window.as_secs_f64()),
-        (None, Some(pending @ 1..)) if stands_still => {
-            format!("writes that wait, while none is carried out: {pending}")
+        (None, Some(pending @ 1..)) if is_stalled => {
+            format!("no writes are being applied; pending writes: {pending}")
         }
         _ => return None,
     };
-    let remedy = "`quorum` shows whether enough voters serve";
+    let remedy = "`quorum` shows whether enough voters are healthy";
     Some(ClusterFinding::new(Warning, FindingCode::PROPOSALS_FAILING, message, remedy))
 }
 
 /// Codes of failures that the server causes, as in etcd's own alerts.
 const FAILURE_CODES: [&str; 7] =
     ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
-/// Number of requests that a share needs.
+/// Number of requests that is needed for a meaningful ratio.
 const MIN_REQUESTS: f64 = 100.0;
 
 fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
@@ -131,14 +132,14 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
     );
     let remedy = match code {
         "ResourceExhausted" => "free space with `space recover`, or slow down the clients",
-        "Unavailable" => "`quorum` shows whether enough voters serve",
-        _ => "the log of this member names the cause",
+        "Unavailable" => "`quorum` shows whether enough voters are healthy",
+        _ => "check the member's log for the cause",
     };
     let finding = ClusterFinding::new(severity, FindingCode::REQUESTS_FAILING, message, remedy);
     Some(finding.with_evidence("method", method).with_evidence("grpc_code", code).with_evidence("share", share))
 }
 
-/// Files that etcd keeps back for itself.
+/// File descriptors that etcd reserves for internal use.
 const RESERVED_FILES: f64 = 150.0;
 
 fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
@@ -151,20 +152,20 @@ fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
         _ => return None,
     };
     let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
-    let message = format!("it has {open} open files of {limit}; from about {usable} on, new clients wait for ever");
-    let remedy = "raise its limit of open files, LimitNOFILE in a systemd unit, then run `rolling-restart`";
+    let message = format!("the member uses {open} of {limit} file descriptors; at about {usable}, new client connections hang");
+    let remedy = "raise the open file limit (LimitNOFILE in a systemd unit), then run `rolling-restart`";
     let finding = ClusterFinding::new(severity, FindingCode::CLIENTS_NEAR_LIMIT, message, remedy);
     Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
 }
 
-fn check_processors(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+fn check_cpu_usage(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
     let (_, later) = known.both_metrics()?;
-    // Servers before 3.6 do not tell how many they have.
-    let processors = later.value("go_sched_gomaxprocs_threads")?;
+    // Servers before 3.6 do not report their number of CPUs.
+    let cpus = later.value("go_sched_gomaxprocs_threads")?;
     let used = known.growth("process_cpu_seconds_total")? / facts.window.as_secs_f64().max(0.1);
-    (used >= processors * 0.8).then(|| {
-        let message = format!("it uses {used:.1} of its {processors} processors");
-        let remedy = "find the clients that read large ranges, or give it more processors";
+    (used >= cpus * 0.8).then(|| {
+        let message = format!("the member uses {used:.1} of its {cpus} CPUs");
+        let remedy = "find the clients that read large ranges, or give the member more CPUs";
         ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used)
     })
 }
@@ -179,13 +180,13 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
     let puts = metrics.value("etcd_mvcc_put_total").filter(|puts| *puts >= MIN_REQUESTS);
     let mean = metrics.value("etcd_debugging_mvcc_total_put_size_in_bytes").zip(puts).map(|(size, puts)| size / puts);
     let message = match mean {
-        Some(mean) if mean > 102_400.0 => format!("a write has {} kB on average", to_integer(mean / 1000.0)),
+        Some(mean) if mean > 102_400.0 => format!("the average write size is {} kB", to_integer(mean / 1000.0)),
         _ if refused > 0 => {
-            format!("writes refused as invalid since its start, mostly because a value is too large: {refused}")
+            format!("writes rejected as invalid since the member started, usually because a value is too large: {refused}")
         }
         _ => return None,
     };
-    let remedy = "`usage` names the largest keys; keep large data elsewhere";
+    let remedy = "`usage` shows the largest keys; store large data outside etcd";
     Some(ClusterFinding::new(Info, FindingCode::VALUES_LARGE, message, remedy))
 }
 
@@ -196,11 +197,11 @@ fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
         Some(to_integer(first.value(name)?.min(later.value(name)?)))
     });
     let message = match slow {
-        Some(slow @ 1..) => format!("{slow} of {watchers} watchers are behind"),
-        _ if watchers >= 10_000 => format!("it serves {watchers} watchers, which take much memory"),
+        Some(slow @ 1..) => format!("{slow} of {watchers} watchers are lagging behind"),
+        _ if watchers >= 10_000 => format!("the member has {watchers} watchers, which use a lot of memory"),
         _ => return None,
     };
-    let remedy = "find the clients that watch; `lease list` shows leases without keys";
+    let remedy = "find the clients that create the watchers; `lease list` shows leases without keys";
     Some(
         ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)
             .with_evidence("watchers", watchers),

@@ -45,49 +45,50 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     };
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     if facts.later.is_none() || facts.members.iter().any(is_incomplete) {
-        add("what lasts only a moment: the second look got no answer in time".to_owned(), "run it again");
+        add("transient problems could not be ruled out: the second sample timed out".to_owned(), "run the command again");
     }
-    // A member that does not answer has a finding of its own.
-    let answering: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
+    // A member that does not respond has a finding of its own.
+    let responding: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
     if let Some(missing) =
-        describe_problems(&answering, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
+        describe_problems(&responding, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
     {
-        let remedy = "name the address of the metrics as `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
-        add(format!("disk, links and load of {missing}"), remedy);
+        let remedy = "set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
+        add(format!("disk, peer connections and load were not checked for {missing}"), remedy);
     }
     let lacks_settings = |known: &'_ MemberFacts| known.settings.is_err();
     if !facts.has_hosts {
-        let and_settings = if answering.iter().any(|(_, known)| lacks_settings(known)) { ", settings" } else { "" };
+        let and_settings = if responding.iter().any(|(_, known)| lacks_settings(known)) { ", settings" } else { "" };
         let message =
-            format!("free disk space, memory{and_settings}: the profile does not say how to reach the machines");
+            format!("free disk space{and_settings} and memory were not checked: the profile configures no hosts");
         add(message, "configure `hosts` in the profile");
     }
-    let remedy = "run it on a machine that reaches these ports, such as one of the members";
-    if let Some(missing) = describe_problems(&answering, |known| known.client_port.as_ref()?.as_ref().err()) {
-        add(format!("the certificates of the client ports of {missing}"), remedy);
+    let remedy = "run the command on a host that can reach these ports, such as the host of a member";
+    if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {
+        add(format!("server certificates were not checked for {missing}"), remedy);
     }
-    let closed = describe_problems(&answering, |known| match &known.peer_port {
+    let closed = describe_problems(&responding, |known| match &known.peer_port {
         Some(PeerPort::Failed(failure)) => Some(&failure.message),
         _ => None,
     });
     if let Some(missing) = closed {
-        add(format!("the peer ports of {missing}"), remedy);
+        add(format!("peer ports were not checked for {missing}"), remedy);
     }
-    let quiet: Vec<_> = answering.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
+    let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
         let names = quiet.iter().map(|(member, _)| member.member.display_name()).collect::<Vec<_>>().join(", ");
-        let message = format!("the disk speed of {names}: there were too few writes");
-        add(message, "run it while clients write, or with a longer `--sample`, such as 1min");
+        let message = format!("disk latency was not checked for {names}: there were too few writes");
+        add(message, "run the command while clients are writing, or with a longer `--sample`, such as 1min");
     }
     if matches!(facts.backups, BackupFacts::NoLocation) {
         add(
-            "the age of the backups: no folder is known".to_owned(),
-            "name it as `backups` in the profile, or pass `--backups`",
+            "the age of the backups was not checked: no backup location is known".to_owned(),
+            "set `backups` in the profile, or pass `--backups`",
         );
     }
 }
 
-/// Reports what the profile names and cannot be read. Somebody relies on it, so it is more than a note.
+/// Reports metrics URLs and hosts in the profile that cannot be read. The operator relies on them, so this is a
+/// warning.
 fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let runs = member.known_status().is_some() || facts.view.is_not_reached(member);
@@ -95,15 +96,15 @@ fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             && known.has_metrics_address
             && runs
         {
-            let message = format!("its metrics cannot be read: {why}");
-            let remedy = "compare `metrics` in the profile with its --listen-metrics-urls";
+            let message = format!("cannot read the member's metrics: {why}");
+            let remedy = "compare `metrics` in the profile with the member's --listen-metrics-urls";
             found.push(
                 ClusterFinding::new(Warning, FindingCode::METRICS_UNREADABLE, message, remedy).for_member(member),
             );
         }
         if let Some(Err(why)) = &known.machine {
-            let message = format!("its host cannot be read: {why}");
-            let remedy = "check that this user can log in to the machine, and its entry under `hosts` in the profile";
+            let message = format!("cannot inspect the member's host: {why}");
+            let remedy = "check that you can log in to the host, and that its entry under `hosts` in the profile is correct";
             found.push(ClusterFinding::new(Warning, FindingCode::HOST_UNREADABLE, message, remedy).for_member(member));
         }
     }

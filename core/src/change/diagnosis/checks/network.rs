@@ -1,4 +1,4 @@
-//! The ways to and between members: endpoints, peer URLs, certificates, links, elections and clocks.
+//! Network checks: endpoints, peer URLs, certificates, peer connections, elections and clocks.
 
 use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::change::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
@@ -37,7 +37,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     check_network(facts, found);
 }
 
-/// The peer URL of a member that was given none.
+/// The peer URL that etcd uses by default.
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -48,48 +48,48 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     }
 }
 
-/// Judges a cluster of which nobody answers. That says something about its quorum only if all members were asked.
+/// Diagnoses a cluster in which no endpoint responds. That implies a lost quorum only if all members were queried.
 pub(crate) fn diagnose_no_response(why: &str, has_asked_all: bool) -> ClusterFinding {
     if has_asked_all {
-        let remedy = "start the members; `profile show` names the endpoints that were asked";
-        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member answers: {why}"), remedy);
+        let remedy = "start the members; `profile show` lists the endpoints that were tried";
+        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
     }
-    let message = format!("the endpoint does not answer, which says nothing about other members: {why}");
-    let remedy = "check that etcd runs there, and pass the client URLs of all members with `--endpoints`";
+    let message = format!("the endpoint does not respond, and the state of the other members is unknown: {why}");
+    let remedy = "check that etcd is running at the endpoint, and pass the client URLs of all members with `--endpoints`";
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
 }
 
 fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let has_good_one = facts.endpoints.iter().any(|(_, failure)| failure.is_none());
-    let has_answer = facts.view.members.iter().any(|member| member.known_status().is_some());
+    let has_response = facts.view.members.iter().any(|member| member.known_status().is_some());
     for (endpoint, failure) in &facts.endpoints {
         let Some(failure) = failure else { continue };
         // A member that fails has a finding of its own.
         let owner = facts.view.members.iter().find(|member| member.endpoint.as_ref() == Some(endpoint));
-        let is_told =
+        let is_reported =
             owner.is_some_and(|m| m.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(m)));
         if failure.code == codes::CLUSTER_MISMATCH && owner.is_none() {
-            let message = format!("what clients write to {endpoint} is not in this cluster: {}", failure.message);
-            let remedy = "stop etcd there, or take the endpoint from all clients; `change list` shows whether a replacement was interrupted";
+            let message = format!("writes to {endpoint} do not reach this cluster: {}", failure.message);
+            let remedy = "stop etcd at that endpoint, or remove the endpoint from all clients; `change list` shows whether a replacement was interrupted";
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
-        } else if NO_ANSWER_CODES.contains(&failure.code) && has_answer && !is_told {
-            let message = format!("an endpoint of these settings does not answer: {}", failure.message);
-            let remedy = "name the client URLs of all members as endpoints; `member list` shows them";
+        } else if NO_ANSWER_CODES.contains(&failure.code) && has_response && !is_reported {
+            let message = format!("a configured endpoint does not respond: {}", failure.message);
+            let remedy = "use the client URLs of all members as endpoints; `member list` shows them";
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
             found.push(finding.with_evidence("endpoint", endpoint.to_string()));
         }
     }
 }
 
-/// The advice for members that this machine does not reach.
-pub(crate) const REACH_ALL: &str = "to check or change members, pass an address of each with `--endpoints`, or use a machine that reaches their client URLs";
+/// The remedy for members that are unreachable from this host.
+pub(crate) const REACH_ALL: &str = "to check or change members, pass a URL for each member with `--endpoints`, or run the command on a host that can reach their client URLs";
 
 fn check_reach(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let names = facts.view.list_not_reached().join(", ");
-    // Where most members answer at their own URLs, clients expect that of all.
+    // If most members respond at their advertised URLs, clients expect all of them to.
     let direct = facts.view.voters().filter(|member| member.is_reached_directly()).count();
     let severity = if direct >= facts.view.quorum_size() { Warning } else { Info };
-    let message = format!("not reached from here: {names}; the cluster has a quorum");
+    let message = format!("the cluster has a quorum, but this host cannot reach {names}");
     (!names.is_empty()).then(|| ClusterFinding::new(severity, FindingCode::MEMBER_NOT_REACHED, message, REACH_ALL))
 }
 
@@ -99,32 +99,32 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         PeerPort::OtherScheme(url) => {
             let scheme = if url.uses_tls() { "https" } else { "http" };
             let message =
-                format!("it advertises {listed}, but its peer port speaks {scheme}: after a restart nobody reaches it");
+                format!("the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it");
             let remedy = if facts.view.accepts_writes() {
                 format!(
-                    "advertise what it speaks, with `member update {name} --peer-urls {url}{}`",
+                    "advertise the scheme that the port uses with `member update {name} --peer-urls {url}{}`",
                     allow_scheme(facts, member, url)
                 )
             } else {
-                format!("start it with --listen-peer-urls for {listed}")
+                format!("start the member with --listen-peer-urls that match {listed}")
             };
             let finding = ClusterFinding::new(Error, FindingCode::PEER_SCHEME_DIFFERS, message, remedy);
             return Some(finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks));
         }
         PeerPort::Moved(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
-        PeerPort::Failed(failure) if failure.code == codes::UNREACHABLE && should_answer(facts, member, known) => {
+        PeerPort::Failed(failure) if failure.code == codes::UNREACHABLE && should_be_reachable(facts, member, known) => {
             (Warning, "URL".to_owned())
         }
         _ => return None,
     };
-    let message = format!("it runs, but nobody answers at its peer URL {listed}, which new members would get");
-    let remedy = format!("advertise the address at which it listens, with `member update {name} --peer-urls {url}`");
+    let message = format!("the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to");
+    let remedy = format!("advertise the URL that the member listens on with `member update {name} --peer-urls {url}`");
     let finding = ClusterFinding::new(severity, FindingCode::PEER_URL_UNREACHABLE, message, remedy);
     Some(finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins))
 }
 
-/// Returns whether a peer port should be open to this machine. Often only members may connect to it.
-fn should_answer(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> bool {
+/// Returns whether a peer port should be open to this host. Often only members may connect to it.
+fn should_be_reachable(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> bool {
     let listed = member.member.peer_urls.join(",");
     let is_meant = listed == DEFAULT_PEER_URL || known.setting(&["initial-advertise-peer-urls"]) == Some(&listed);
     let is_open = |other: &MemberFacts| matches!(other.peer_port, Some(PeerPort::Tls(_) | PeerPort::Plain));
@@ -153,25 +153,26 @@ fn check_certificates(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         }
     }
     found.extend(check_own_certificate(facts));
-    check_authorities(facts, found);
+    check_cas(facts, found);
 }
 
-/// Checks the certificates of endpoints that this machine refuses, so that nothing else can be asked.
+/// Checks the certificates of endpoints that this host rejects, which prevents all other checks.
 pub(crate) fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<ClusterFinding> {
-    let judge = |(endpoint, presented): &(Endpoint, PresentedCertificates)| {
+    let assess = |(endpoint, presented): &(Endpoint, PresentedCertificates)| {
         let leaf = presented.chain.first()?;
         let (severity, end) = assess_validity(leaf, UtcTimestamp::now())?;
         let message = format!("the certificate of {endpoint} {end}");
         let finding = ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER);
-        Some(add_end(finding, leaf))
+        Some(add_expiry(finding, leaf))
     };
-    presented.iter().filter_map(judge).collect()
+    presented.iter().filter_map(assess).collect()
 }
 
 const RENEW_SERVER: &str =
-    "put the renewed certificate in the place of the old one: etcd reads it at the next connection";
+    "replace the certificate file with a renewed one; etcd reloads it for the next connection";
 
-/// Returns how severe the end of a certificate is, and a description. Certificates with a short life are renewed shortly before their end.
+/// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
+/// before they expire.
 fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(ReleaseSeverity, String)> {
     let (from, until) = (certificate.not_before.0, certificate.not_after.0);
     let (lifetime, left) = (until.saturating_sub(from), until.saturating_sub(now.0));
@@ -180,7 +181,7 @@ fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<
         return Some((Error, format!("is not valid before {}", format_minutes(from))));
     }
     if left <= 0 {
-        return Some((Error, format!("has expired on {}", format_minutes(until))));
+        return Some((Error, format!("expired on {}", format_minutes(until))));
     }
     let severity = if left <= error {
         Error
@@ -189,10 +190,10 @@ fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<
     } else {
         return None;
     };
-    Some((severity, format!("ends in {}, on {}", ElapsedTime(left).to_words(), format_minutes(until))))
+    Some((severity, format!("expires in {}, on {}", ElapsedTime(left).to_words(), format_minutes(until))))
 }
 
-fn add_end(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFinding {
+fn add_expiry(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFinding {
     let subject = escape_word(&certificate.subject);
     finding
         .with_evidence("not_after", crate::value::Value::Time(certificate.not_after.0))
@@ -202,16 +203,16 @@ fn add_end(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFi
 fn check_client_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
     let leaf = presented.chain.first()?;
     let (severity, end) = assess_validity(leaf, facts.now)?;
-    let message = format!("the certificate of its client port {end}");
-    Some(add_end(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER), leaf))
+    let message = format!("the server certificate {end}");
+    Some(add_expiry(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER), leaf))
 }
 
 fn check_peer_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
     let leaf = presented.chain.first()?;
     let (severity, end) = assess_validity(leaf, facts.now)?;
-    let message = format!("the certificate of its peer port {end}");
-    let remedy = "renew the file in its --peer-cert-file, and restart no member before that: open links go on, but new ones are refused";
-    let finding = add_end(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
+    let message = format!("the peer certificate {end}");
+    let remedy = "renew the certificate in --peer-cert-file before restarting any member: with an invalid certificate, open peer connections keep working, but new ones are rejected";
+    let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
     let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
     Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })
 }
@@ -224,7 +225,7 @@ fn find_other_name(urls: &[String], certificate: &CertificateFacts) -> Option<St
 
 fn describe_names(certificate: &CertificateFacts) -> String {
     let names: Vec<String> = certificate.names.iter().map(|name| escape_word(name)).collect();
-    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+    if names.is_empty() { "no name".to_owned() } else { names.join(", ") }
 }
 
 fn check_client_name(
@@ -232,16 +233,16 @@ fn check_client_name(
     member: &MemberView,
     presented: &PresentedCertificates,
 ) -> Option<ClusterFinding> {
-    // Behind a balancer, the certificate may be that of another member.
+    // Behind a load balancer, the certificate may be that of another member.
     let is_own = member.is_reached_directly() || facts.view.list_not_reached().is_empty();
     let leaf = presented.chain.first().filter(|_| is_own && !facts.has_server_name)?;
     let host = find_other_name(&member.member.client_urls, leaf)?;
     let message = format!(
-        "clients expect {}, but the certificate of its client port is for {}",
+        "clients expect the name {}, but the server certificate is valid for {}",
         escape_word(&host),
         describe_names(leaf)
     );
-    let remedy = "issue a certificate with that name, or correct --advertise-client-urls";
+    let remedy = "issue a certificate for the expected name, or correct --advertise-client-urls";
     Some(ClusterFinding::new(Warning, FindingCode::CERT_NAME_MISMATCH, message, remedy).with_evidence("expected", host))
 }
 
@@ -249,12 +250,12 @@ fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Op
     let leaf = presented.chain.first()?;
     let host = find_other_name(&member.member.peer_urls, leaf)?;
     let message = format!(
-        "other members expect {}, but the certificate of its peer port is for {}; the next restart breaks the links",
+        "other members expect the name {}, but the peer certificate is valid for {}; peer connections will fail after the next restart",
         escape_word(&host),
         describe_names(leaf)
     );
     let remedy = format!(
-        "issue a certificate with that name, or correct the URL with `member update {} --peer-urls URL`",
+        "issue a certificate for the expected name, or correct the URL with `member update {} --peer-urls URL`",
         member.member.command_name()
     );
     let finding = ClusterFinding::new(Error, FindingCode::CERT_NAME_MISMATCH, message, remedy);
@@ -264,12 +265,12 @@ fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Op
 fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let own = facts.own_certificates.first()?;
     let (severity, end) = assess_validity(own, facts.now)?;
-    let message = format!("the client certificate of these settings {end}");
-    let remedy = "renew the file that `profile show` names as cert";
-    Some(add_end(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
+    let message = format!("the configured client certificate {end}");
+    let remedy = "renew the client certificate; `profile show` lists its file as cert";
+    Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
 }
 
-/// Lists the authorities that signed a certificate that was seen. A bundle may have old ones that nobody needs.
+/// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used.
 pub(crate) fn list_used_authorities(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     let ports = facts
         .members
@@ -281,11 +282,11 @@ pub(crate) fn list_used_authorities(facts: &ClusterFacts) -> Vec<&CertificateFac
     sent.chain(&facts.authorities).filter(|authority| issuers.contains(&authority.subject.as_str())).collect()
 }
 
-fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut seen: Vec<&str> = Vec::new();
     for authority in list_used_authorities(facts) {
         let left = authority.not_after.0.saturating_sub(facts.now.0);
-        // The same authority may have been renewed under its name.
+        // The CA may have been renewed under the same name.
         let is_renewed = facts.authorities.iter().any(|other| {
             other.subject == authority.subject && other.not_after.0.saturating_sub(facts.now.0) > 365 * DAY
         });
@@ -295,9 +296,9 @@ fn check_authorities(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         seen.push(&authority.subject);
         let severity = if left <= 30 * DAY { Error } else { Warning };
         let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
-        let message = format!("the authority {subject}, which signed certificates in use, ends on {end}");
-        let remedy = "add the new authority to the trusted file of every member, then run `rolling-restart`: etcd reads this file only at its start";
-        found.push(add_end(ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy), authority));
+        let message = format!("the CA {subject}, which signed certificates that are in use, expires on {end}");
+        let remedy = "add the new CA to the trusted CA file of every member, then run `rolling-restart`; etcd reads this file only at startup";
+        found.push(add_expiry(ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy), authority));
     }
 }
 
@@ -325,13 +326,13 @@ fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &
             links.iter().any(|link| link.label("Remote").parse() == Ok(id) && link.value > 0.0)
         })
     };
-    let is_young = |other: &MemberView| {
+    let has_just_started = |other: &MemberView| {
         let other =
             facts.members.iter().find(|facts| facts.id == other.member.id).and_then(MemberFacts::newest_metrics);
         other.and_then(|metrics| metrics.uptime(facts.now_seconds())).is_some_and(|uptime| uptime < CONNECTING_TIME)
     };
     let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
-    others.filter(|other| facts.is_running(other) && !is_young(other) && !has_link(other.member.id)).collect()
+    others.filter(|other| facts.is_running(other) && !has_just_started(other) && !has_link(other.member.id)).collect()
 }
 
 fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -351,11 +352,11 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let (cause, remedy) = match cause {
             Some(name) => (
                 format!("; the peer certificate of {name} is not valid"),
-                "renew the certificate, as the finding about it says",
+                "renew the peer certificate; see the finding about that certificate",
             ),
-            None => (String::new(), "open the peer port between them; the logs of both name the cause"),
+            None => (String::new(), "make sure that the members can reach each other's peer ports; their logs show the cause"),
         };
-        let message = format!("it has no link to {names}{cause}");
+        let message = format!("the member has no peer connection to {names}{cause}");
         found.push(ClusterFinding::new(severity, FindingCode::PEER_LINK_DOWN, message, remedy).for_member(member));
     }
 }
@@ -378,7 +379,7 @@ fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluste
     (mean > limit).then(|| {
         let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
         let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
-        let remedy = "measure the network between the two with ping; if it is that slow, give all members an --election-timeout of 10 round trips";
+        let remedy = "measure the latency between the two members with ping; if it is this high, set --election-timeout on all members to 10 times the round-trip time";
         ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy).with_evidence("milliseconds", mean)
     })
 }
@@ -386,19 +387,20 @@ fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluste
 /// Number of probes that a mean needs. Members send four a minute, and more while a link is down.
 const MIN_PROBES: f64 = 60.0;
 
-/// Returns the longest mean round trip time in milliseconds, and the name of the other member. A member that was away once had a few very
-/// long ones, which raise the mean for hours. So it counts only up to what half of them took, and up to the mean since the last visit.
+/// Returns the longest mean round trip time in milliseconds, and the name of the other member. A single outage causes a
+/// few very long round trips, which raise the mean for hours. So the result is capped at the median, and at the mean
+/// since the last run.
 pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
     let metrics = known.newest_metrics()?;
     metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
-    let visited = facts.visits.last().and_then(|visit| visit.members.get(&known.id.to_string()));
-    let visited = visited.filter(|visited| visited.started == metrics.value("process_start_time_seconds"));
+    let previous = facts.visits.last().and_then(|run| run.members.get(&known.id.to_string()));
+    let previous = previous.filter(|previous| previous.started == metrics.value("process_start_time_seconds"));
     let measure_mean = |(to, (sum, count)): (String, (f64, f64))| {
         let other = facts.view.get(to.parse().ok()?).filter(|other| count >= MIN_PROBES && facts.is_running(other))?;
-        let before = visited.and_then(|visited| visited.round_trips.get(&to)).filter(|before| before.1 < count);
+        let before = previous.and_then(|previous| previous.round_trips.get(&to)).filter(|before| before.1 < count);
         let recent = before.map_or(f64::INFINITY, |before| (sum - before.0) / (count - before.1));
         let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == to);
-        let median = to_other.and_then(|durations| durations.median_border()).unwrap_or(f64::INFINITY);
+        let median = to_other.and_then(|durations| durations.median_bound()).unwrap_or(f64::INFINITY);
         Some((median.min(recent).min(sum / count) * 1000.0, other.member.display_name()))
     };
     metrics.list_round_trips().into_iter().filter_map(measure_mean).max_by(|(a, _), (b, _)| a.total_cmp(b))
@@ -410,10 +412,11 @@ const QUARTER: i64 = 900_000_000_000;
 /// The counter of the leaders that a member has seen since its start.
 const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 
-/// Counts elections by the raft term. Those that this machine caused, by a restart or a transfer of the leadership, do not count.
+/// Counts elections by the Raft term. Those that this host caused, by a restart or a transfer of the leadership, do not
+/// count.
 fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let now = facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|s| s.raft_term).max()?;
-    // In etcd 3.4, members without a quorum raise the term every second or two, without any leader.
+    // In etcd 3.4, members without a quorum raise the term about once per election timeout, without any leader.
     let changes = facts.members.iter().filter_map(|known| known.newest_metrics()?.value(LEADER_CHANGES));
     let most = changes.map(to_integer).max().unwrap_or(i64::MAX);
     let count = |(time, term): &(i64, i64)| {
@@ -425,7 +428,7 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let from_terms = facts.terms.iter().find_map(count);
     let (elections, span) = from_terms.or_else(|| count_from_start(facts))?;
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
-    let remedy = "look for slow disks, slow networks and busy processors among the other findings; `change list` shows planned restarts";
+    let remedy = "check the other findings for slow disks, slow networks and high CPU usage; `change list` shows planned restarts";
     Some(
         ClusterFinding::new(Warning, FindingCode::LEADER_UNSTABLE, message, remedy)
             .with_evidence("elections", elections),
@@ -436,7 +439,7 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
 fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
     let counts = facts.members.iter().filter_map(MemberFacts::newest_metrics).filter_map(|metrics| {
         let uptime = to_integer(metrics.uptime(facts.now_seconds())? * 1e9);
-        // It sees one when it starts.
+        // Every member counts one leader change at startup.
         let seen = to_integer(metrics.value(LEADER_CHANGES)?) - 1;
         let own = facts.own_elections.iter().filter(|at| **at >= facts.now.0 - uptime).count();
         Some((seen - i64::try_from(own).unwrap_or(i64::MAX), uptime))
@@ -447,7 +450,7 @@ fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
 
 fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let known: Vec<_> = facts.each_member().filter_map(|(m, known)| Some((m, known.clock_offset?))).collect();
-    // Only what lies surely outside counts: the distance of the range from zero.
+    // The offset is known only as a range, so its smallest possible magnitude is used.
     let measure_distance = |(from, to): (f64, f64)| if from > 0.0 { from } else { to.min(0.0) };
     let off: Vec<_> =
         known.iter().map(|(m, range)| (*m, measure_distance(*range))).filter(|(_, by)| by.abs() > 1.0).collect();
@@ -455,17 +458,17 @@ fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let direction = if by > 0.0 { "ahead of" } else { "behind" };
         (if by.abs() > 60.0 { Warning } else { Info }, ElapsedTime(to_integer(by.abs() * 1e9)).to_words(), direction)
     };
-    let remedy = "run chrony or another NTP client there; certificates depend on the time";
+    let remedy = "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
     if !off.is_empty() && off.len() == known.len() && known.len() > 1 {
         let Some((_, by)) = off.first() else { return };
         let (severity, span, direction) = describe(-by);
-        let message = format!("the clock of this machine is {span} {direction} those of all members");
+        let message = format!("the local clock is {span} {direction} the clocks of all members");
         found.push(ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy));
         return;
     }
     for (member, by) in off {
         let (severity, span, direction) = describe(by);
-        let message = format!("its clock is {span} {direction} that of this machine");
+        let message = format!("the member's clock is {span} {direction} the local clock");
         let finding = ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy);
         found.push(finding.for_member(member).with_evidence("seconds", by));
     }

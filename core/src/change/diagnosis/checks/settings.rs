@@ -102,9 +102,10 @@ fn describe_difference(
 
 fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let message = if known.has_switch(&["unsafe-no-fsync"]) {
-        "it runs with --unsafe-no-fsync: a power cut destroys its data".to_owned()
+        "the member runs with --unsafe-no-fsync; a power failure can destroy its data".to_owned()
     } else {
-        // Under load, one flush carries many entries. A member that catches up may have flushed them before the first look.
+        // Under load, one flush carries many entries. A member that catches up may have flushed them before the first
+        // sample.
         let (first, later) = known.both_metrics()?;
         let flushes = later.histogram(FSYNC)?.since(&first.histogram(FSYNC)?).count();
         let applied = known.growth("etcd_server_proposals_applied_total")?;
@@ -114,17 +115,17 @@ fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
         }
         let applied = to_integer(applied);
         format!(
-            "it never flushed its WAL for {applied} entries, as with --unsafe-no-fsync: a power cut destroys its data"
+            "the member applied {applied} entries without syncing its WAL, which suggests --unsafe-no-fsync; a power failure can destroy its data"
         )
     };
-    let remedy = "start it without --unsafe-no-fsync, one member at a time with `rolling-restart`";
+    let remedy = "remove --unsafe-no-fsync, and restart one member at a time with `rolling-restart`";
     Some(ClusterFinding::new(Error, FindingCode::FSYNC_OFF, message, remedy))
 }
 
 fn check_new_cluster(known: &MemberFacts) -> Option<ClusterFinding> {
     known.has_switch(&["force-new-cluster"]).then(|| {
-        let message = "it runs with --force-new-cluster: its next start makes it a cluster of its own";
-        let remedy = "remove the flag before anything restarts this member; the running process shows it until then";
+        let message = "the member runs with --force-new-cluster; at its next start, it will form a new single-member cluster";
+        let remedy = "remove --force-new-cluster before the member restarts; this finding remains until that restart";
         ClusterFinding::new(Error, FindingCode::FORCE_NEW_CLUSTER, message, remedy)
             .refuse_plans(RefusalCode::ForceNewCluster, RefusedPlans::OwnRestart)
     })
@@ -140,14 +141,14 @@ fn check_sizes(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     let request = known.setting(&["max-request-bytes"]).and_then(|text| text.parse::<i64>().ok());
     let message = match (quota, request.filter(|size| *size > MAX_REQUEST)) {
         (Some(quota), _) => {
-            format!("its quota is {}; etcd recommends at most {}", ByteSize(quota), ByteSize(MAX_QUOTA))
+            format!("the database quota is {}; etcd recommends at most {}", ByteSize(quota), ByteSize(MAX_QUOTA))
         }
         (None, Some(size)) => {
-            format!("it takes requests of {}; etcd recommends at most {}", ByteSize(size), ByteSize(MAX_REQUEST))
+            format!("the maximum request size is {}; etcd recommends at most {}", ByteSize(size), ByteSize(MAX_REQUEST))
         }
         (None, None) => return None,
     };
-    let remedy = "keep large data elsewhere, and set the recommended value";
+    let remedy = "store large data outside etcd, and lower the setting to the recommended maximum";
     Some(ClusterFinding::new(Info, FindingCode::SETTINGS_UNFIT, message, remedy))
 }
 
@@ -157,7 +158,7 @@ fn check_election_timeout(facts: &ClusterFacts, known: &MemberFacts) -> Option<C
     // A slow network alone has its own finding.
     (timeout < round_trip * 10.0 && round_trip <= 150.0 && round_trip <= timeout / 10.0).then(|| {
         let message = format!(
-            "its election timeout of {timeout} ms is under 10 round trips to {other}, which take {} ms",
+            "the election timeout of {timeout} ms is less than 10 times the round-trip time to {other}, which is {} ms",
             to_integer(round_trip)
         );
         let remedy = "start all members with a larger --election-timeout";
@@ -175,16 +176,16 @@ fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFa
     let url = remote_url(&member.member.client_urls, |_| true).filter(|_| facts.is_auth_enabled == Some(false))?;
     let asks = match &known.client_port {
         Some(Ok(presented)) => presented.asks_for_certificate,
-        // Without TLS it cannot ask for a certificate.
+        // Without TLS the server cannot ask for a certificate.
         None if member.known_status().is_some() && url.starts_with("http:") => false,
         _ => return None,
     };
     (!asks).then(|| {
         let message = format!(
-            "everybody who reaches {} can read and change all data: it asks for neither a user nor a certificate",
+            "anyone who can reach {} can read and change all data: the member requires neither authentication nor a client certificate",
             escape_word(url)
         );
-        let remedy = "start it with --client-cert-auth and --trusted-ca-file, or enable authentication";
+        let remedy = "start the member with --client-cert-auth and --trusted-ca-file, or enable authentication";
         ClusterFinding::new(Warning, FindingCode::CLIENT_PORT_OPEN, message, remedy)
     })
 }
@@ -192,9 +193,9 @@ fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFa
 fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
     let urls: Vec<String> = member.member.client_urls.iter().chain(&member.member.peer_urls).cloned().collect();
     let url = remote_url(&urls, |endpoint| !endpoint.uses_tls())?;
-    let message = format!("it uses {} without TLS, so others on the network can read the data", escape_word(url));
+    let message = format!("the member uses {} without TLS, so others on the network can read the data", escape_word(url));
     let remedy =
-        "let all members listen with TLS first, and change their URLs last: see From http to https in docs/changes.md";
+        "enable TLS listeners on all members first, then change their URLs; see \"From http to https\" in docs/changes.md";
     Some(ClusterFinding::new(Warning, FindingCode::TRAFFIC_UNENCRYPTED, message, remedy))
 }
 
@@ -214,32 +215,32 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_next_upgrade(facts));
 }
 
-/// Describes the faults of a release in one finding, because one upgrade removes them all.
+/// Describes the known bugs of a release in one finding, because one upgrade fixes them all.
 fn describe_bugs(version: Version, bugs: &[&'static ReleaseBug]) -> Option<ClusterFinding> {
-    let repairable: Vec<_> = bugs.iter().filter(|bug| bug.severity != Info).collect();
-    let gravest = repairable.iter().min_by_key(|bug| bug.severity)?;
-    let more = match repairable.len() - 1 {
+    let relevant: Vec<_> = bugs.iter().filter(|bug| bug.severity != Info).collect();
+    let most_severe = relevant.iter().min_by_key(|bug| bug.severity)?;
+    let more = match relevant.len() - 1 {
         0 => String::new(),
-        1 => "; and one more fault".to_owned(),
-        more => format!("; and {more} more faults"),
+        1 => "; this release has one more known bug".to_owned(),
+        more => format!("; this release has {more} more known bugs"),
     };
-    let message = format!("it runs {version}, in which {}{more}", gravest.description);
-    let target = repairable.iter().filter_map(|bug| bug.first_fix_for(version)).max();
+    let message = format!("the member runs etcd {version}, in which {}{more}", most_severe.description);
+    let target = relevant.iter().filter_map(|bug| bug.first_fix_for(version)).max();
     let remedy = match target {
-        Some(target) => format!("upgrade it to {target} or a later release of the same minor version"),
-        None => "upgrade the cluster to the next minor version; `cluster upgrade-check VERSION` shows what it needs"
+        Some(target) => format!("upgrade the member to {target} or a later release of the same minor version"),
+        None => "upgrade the cluster to the next minor version; `cluster upgrade-check VERSION` shows the prerequisites"
             .to_owned(),
     };
-    let codes: Vec<Value> = repairable.iter().map(|bug| bug.code.into()).collect();
-    let finding = ClusterFinding::new(gravest.severity, FindingCode::VERSION_FAULTY, message, remedy);
+    let codes: Vec<Value> = relevant.iter().map(|bug| bug.code.into()).collect();
+    let finding = ClusterFinding::new(most_severe.severity, FindingCode::VERSION_FAULTY, message, remedy);
     let finding = finding.with_evidence("faults", Value::List(codes));
-    Some(ClusterFinding { source: Some(gravest.source), ..finding })
+    Some(ClusterFinding { source: Some(most_severe.source), ..finding })
 }
 
 fn check_support(version: Version) -> Option<ClusterFinding> {
     let end = find_end_of_support(version)?;
     let message =
-        format!("it runs {version}; etcd {}.{} gets no more repairs since {}", version.major, version.minor, end.since);
+        format!("the member runs etcd {version}; support for etcd {}.{} ended in {}", version.major, version.minor, end.since);
     let remedy = format!("plan the upgrade with `cluster upgrade-check {}.{}`", version.major, version.minor + 1);
     let finding = ClusterFinding::new(Warning, FindingCode::VERSION_UNSUPPORTED, message, remedy);
     Some(ClusterFinding { source: Some(end.source), ..finding })
@@ -255,7 +256,7 @@ fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let severity = if is_minor { Warning } else { Info };
     let message = format!("{} runs {}, and {} runs {}", oldest.1, oldest.0, newest.1, newest.0);
     let remedy = if is_minor {
-        format!("finish the upgrade; `cluster upgrade-check {}.{}` shows what it needs", newest.0.major, newest.0.minor)
+        format!("finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites", newest.0.major, newest.0.minor)
     } else {
         "upgrade the other members to the same release".to_owned()
     };
@@ -264,7 +265,7 @@ fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
 
 fn check_downgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let message = format!("a downgrade to {} is not finished", escape_word(facts.view.downgrade_target()?));
-    let remedy = "`downgrade status` shows what is left; finish it, or cancel it with `downgrade cancel`";
+    let remedy = "finish the downgrade (`downgrade status` shows the remaining steps), or cancel it with `downgrade cancel`";
     Some(ClusterFinding::new(Warning, FindingCode::DOWNGRADE_IN_PROGRESS, message, remedy))
 }
 
@@ -274,8 +275,8 @@ fn check_storage(member: &MemberView, version: Version) -> Option<ClusterFinding
     let storage = status.storage_version.as_deref().and_then(Version::parse);
     let is_behind = storage.is_none_or(|storage| storage.first_of_minor() < version.first_of_minor());
     (is_behind && version >= FIRST_WITH_STORAGE_VERSION).then(|| {
-        let message = format!("it runs {version}, but its data does not have that format yet");
-        let remedy = "wait: it changes with the next raft snapshot, when all members run the new version";
+        let message = format!("the member runs etcd {version}, but its storage version has not been upgraded yet");
+        let remedy = "wait until all members run the new version; the storage version is then upgraded with the next Raft snapshot";
         ClusterFinding::new(Info, FindingCode::UPGRADE_UNFINISHED, message, remedy)
     })
 }
@@ -286,7 +287,7 @@ fn check_next_upgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
     let (count, first) = (facts.upgrade_obstacles.len(), facts.upgrade_obstacles.first()?);
     let message =
-        format!("findings that prevent an upgrade to {}.{}: {count}. The first: {}", next.major, next.minor, first);
-    let remedy = format!("`cluster upgrade-check {}.{}` shows all", next.major, next.minor);
+        format!("an upgrade to {}.{} is blocked (finding 1 of {count}): {}", next.major, next.minor, first);
+    let remedy = format!("`cluster upgrade-check {}.{}` lists all blocking findings", next.major, next.minor);
     Some(ClusterFinding::new(Info, FindingCode::UPGRADE_BLOCKED, message, remedy))
 }

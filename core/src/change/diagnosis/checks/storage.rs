@@ -1,4 +1,4 @@
-//! The data and its room: differences between members, backups, alarms, the quota, the history and the disks.
+//! Storage checks: data differences between members, backups, alarms, the quota, the history and the disks.
 
 use crate::change::actions::check_space::is_nearly_full;
 use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts, MemberFacts, ValidBackup, to_integer};
@@ -47,7 +47,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
     for member in facts.view.members.iter().filter(|member| facts.view.has_different_data(member.member.id)) {
-        let message = "its data differs from the other members'";
+        let message = "the member's data differs from that of the other members";
         found.push(ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member));
     }
     found.extend(check_lists(facts));
@@ -55,18 +55,18 @@ fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 const REPLACE_MINORITY: &str =
-    "find the minority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
+    "find the member that differs from the majority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
 
 fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
     let second = find_different_data(later)?;
-    // A member that was only read between two writes does not differ again.
+    // A difference that was caused by a write between two reads disappears in the second sample.
     let is_lasting = !find_lasting_difference(&facts.view, later).is_empty();
     let name_member = |id: &MemberId| later.get(*id).map_or_else(|| id.to_string(), |m| m.member.display_name());
     is_lasting.then(|| {
         let each = second.iter().map(|(id, revision)| format!("{} is at revision {revision}", name_member(id)));
         let message = format!(
-            "members have different data: {}, though all have applied the same entry",
+            "members have different data: {}, although all have applied the same Raft entry",
             each.collect::<Vec<_>>().join(", ")
         );
         let finding = ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY);
@@ -78,9 +78,9 @@ fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let list = |view: &ClusterView, look: usize| -> Vec<(String, Vec<MemberId>)> {
+    let list = |view: &ClusterView, sample: usize| -> Vec<(String, Vec<MemberId>)> {
         let each = view.members.iter().zip(&facts.members);
-        each.filter_map(|(member, facts)| Some((member.member.display_name(), facts.lists.get(look)?.clone()?)))
+        each.filter_map(|(member, facts)| Some((member.member.display_name(), facts.lists.get(sample)?.clone()?)))
             .collect()
     };
     let find_difference = |lists: &[(String, Vec<MemberId>)]| {
@@ -91,12 +91,12 @@ fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let lists = list(&facts.view, 1);
     let (name, own, others) = find_difference(&lists)?;
     let (first, _) = lists.first()?;
-    let message = format!("the member lists differ: {name} knows {own} members, and {first} knows {others}");
-    let remedy = "compare them with `member list` on each endpoint, and remove members that are gone with `member remove MEMBER`";
+    let message = format!("the member lists differ: {name} lists {own} members, and {first} lists {others}");
+    let remedy = "compare the output of `member list` on each endpoint, and remove members that no longer exist with `member remove MEMBER`";
     Some(ClusterFinding::new(Error, FindingCode::MEMBER_LISTS_DIFFER, message, remedy))
 }
 
-/// Reports which checks of etcd itself are off. From 3.6 on it tells that.
+/// Reports which of etcd's own corruption checks are disabled. etcd exposes this since 3.6.
 fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let is_off = |gate: &str| {
         facts.members.iter().filter_map(MemberFacts::newest_metrics).any(|metrics| {
@@ -106,7 +106,7 @@ fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
     };
     let off: Vec<&str> = ["CompactHashCheck", "InitialCorruptCheck"].into_iter().filter(|gate| is_off(gate)).collect();
     (!off.is_empty()).then(|| {
-        let message = format!("etcd does not compare its members' data by itself: {} is off", off.join(", "));
+        let message = format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
         let gates = off.iter().map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
         let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
         ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy)
@@ -118,14 +118,14 @@ const HOUR: i64 = 3_600_000_000_000;
 fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_lost_revisions(facts));
     if let BackupFacts::Unreadable(why) = &facts.backups {
-        let message = format!("the backups are out of reach: {why}");
-        let remedy = "check that the disk is mounted and the folder is readable, or correct `backups` in the profile";
+        let message = format!("cannot read the backup location: {why}");
+        let remedy = "check that the disk is mounted and the backup location is readable, or correct `backups` in the profile";
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
     }
-    let BackupFacts::Listed { location: directory, valid: sound, .. } = &facts.backups else { return };
-    let remedy = format!("run `backup run {}`, and let a timer repeat it", quote_argument(directory));
-    let Some(ValidBackup { time, revision, .. }) = sound.first() else {
-        let message = format!("{directory} has no sound backup of this cluster");
+    let BackupFacts::Listed { location: directory, valid, .. } = &facts.backups else { return };
+    let remedy = format!("run `backup run {}`, and schedule it to run regularly", quote_argument(directory));
+    let Some(ValidBackup { time, revision, .. }) = valid.first() else {
+        let message = format!("{directory} has no valid backup of this cluster");
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_OLD, message, remedy));
         return;
     };
@@ -139,18 +139,18 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     };
     let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - revision.0).max(0));
     let message =
-        format!("the newest sound backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
+        format!("the newest valid backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
     let finding = ClusterFinding::new(severity, FindingCode::BACKUP_OLD, message, remedy);
     found.push(finding.with_evidence("age", Value::Elapsed(age)).with_evidence("missing_revisions", missing));
 }
 
-/// Checks the changes from `backup follow`.
+/// Checks the change log of `backup follow`.
 fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Listed { location: directory, restorable: Some(times), .. } = &facts.backups else { return };
     if !times.is_current() {
-        let cause = if times.was_stopped { "was stopped" } else { "sends no changes" };
-        let message = format!("the follower of the backups {cause}; {times}");
-        let remedy = format!("run `backup follow {}`, or read its log if it runs", quote_argument(directory));
+        let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
+        let message = format!("continuous backup {cause}; {times}");
+        let remedy = format!("run `backup follow {}`, or check its log if it is already running", quote_argument(directory));
         let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
         found.push(
             ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
@@ -158,31 +158,32 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     }
     if let Some((_, end)) = times.list_gaps().last() {
         let severity = if times.listed.0 - end.0 > 24 * HOUR { Info } else { Warning };
-        let remedy = "the follower's log has the reason. Keep it running, and compact the cluster's history later";
-        let message = format!("some seconds cannot be restored; {times}");
+        let remedy = "check the log of the continuous backup for the cause; keep it running, and retain more history when compacting the cluster";
+        let message = format!("some points in time cannot be restored; {times}");
         found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, message, remedy));
     }
 }
 
-/// Checks that the revision has never gone back. A member that starts without its data dir begins at 1, with the same cluster ID.
+/// Checks that the revision has never gone back. A member that starts without its data directory begins at 1, with the
+/// same cluster ID.
 fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    // Without a quorum, the members that answer may just be behind.
+    // Without a quorum, the members that respond may just be behind.
     let view = facts.later.iter().chain([&facts.view]).find(|view| view.accepts_writes())?;
     let current = view.newest_revision()?;
-    if let BackupFacts::Listed { valid: sound, .. } = &facts.backups
-        && let Some((newest, highest)) = sound.first().zip(sound.iter().max_by_key(|backup| backup.revision))
+    if let BackupFacts::Listed { valid, .. } = &facts.backups
+        && let Some((newest, highest)) = valid.first().zip(valid.iter().max_by_key(|backup| backup.revision))
         && highest.revision > current.min(newest.revision)
     {
         let (path, had, later) = (quote_argument(&highest.path), highest.revision, current.min(newest.revision));
         let message =
-            format!("the cluster has lost data: {path} has revision {had}, and afterwards it had only {later}");
+            format!("the cluster has lost data: {path} has revision {had}, but the cluster was later at revision {later}");
         let remedy = if facts.has_hosts {
             format!(
-                "check that the members have their own data dirs; if these are lost, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which drops what was written since"
+                "check that the members use their original data directories; if those are lost, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
             )
         } else {
             format!(
-                "check that the members have their own data dirs; if these are lost, `snapshot restore plan {path}` shows how to restore the backup"
+                "check that the members use their original data directories; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
             )
         };
         let finding = ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
@@ -193,11 +194,11 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
                 .with_evidence("revision_before", had.0),
         );
     }
-    // Clusters with etcd's default settings share one ID, so a note alone is no proof.
-    let (time, had) = facts.noted_revision.filter(|(_, noted)| *noted > current)?;
+    // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
+    let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
     let time = format_minutes(time.0);
-    let message = format!("a cluster with this ID had revision {had} on {time}, and this one has only {current}");
-    let remedy = "check that the members have their own data dirs; if the cluster is meant to be new, the next change ends this finding";
+    let message = format!("a cluster with this ID was at revision {had} on {time}, but the current revision is only {current}");
+    let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after the next change that etcdsh makes";
     let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
 }
@@ -218,8 +219,8 @@ fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 /// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their quota.
 fn quota_option(facts: &ClusterFacts) -> String {
     let is_unresponsive = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
-    let silent = facts.each_member().filter(|(member, _)| is_unresponsive(member));
-    match silent
+    let without_quota = facts.each_member().filter(|(member, _)| is_unresponsive(member));
+    match without_quota
         .map(|(member, known)| Some(facts.size_and_quota(member, known)?.1))
         .min_by_key(|quota| quota.unwrap_or(i64::MAX))
     {
@@ -229,10 +230,10 @@ fn quota_option(facts: &ClusterFacts) -> String {
     }
 }
 
-/// Suggests what frees space: nothing that etcd can do, if the current values fill the database.
+/// Suggests how to free space. Compaction does not help if the current values fill the database.
 fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
     if facts.view.inputs.live.is_some_and(|live| live >= quota / 10 * 7) {
-        return "delete keys, of which `usage` shows the largest, or raise --quota-backend-bytes on all members"
+        return "delete keys (`usage` shows the largest), or raise --quota-backend-bytes on all members"
             .to_owned();
     }
     format!(
@@ -245,12 +246,12 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
     let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
         let (id, word) = (alarm.member_id, kind.to_uppercase());
-        let message = format!("the alarm {word} of {id}, which is not a member, stops all writes");
+        let message = format!("a {word} alarm blocks all writes; it was raised by {id}, which is no longer a member");
         let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
         let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota))
         {
             Some((_, quota)) => suggest_space(facts, quota),
-            None => format!("disarm it with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
+            None => format!("disarm the alarm with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
         };
         let finding = ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, remedy);
         return ClusterFinding { member_id: Some(id), ..finding };
@@ -260,25 +261,25 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
         // Freed space does not disarm the alarm.
         (AlarmKind::NoSpace, Some((size, quota))) if size < quota / 10 * 9 => (
             format!(
-                "its alarm NOSPACE stops all writes, though it uses only {} of {}",
+                "a NOSPACE alarm blocks all writes, although the database uses only {} of {}",
                 ByteSize(size),
                 ByteSize(quota)
             ),
-            format!("disarm it with `alarm disarm {name}{}`", quota_option(facts)),
+            format!("disarm the alarm with `alarm disarm {name}{}`", quota_option(facts)),
         ),
         (AlarmKind::NoSpace, Some((size, quota))) => (
-            format!("its alarm NOSPACE stops all writes: it uses {} of {}", ByteSize(size), ByteSize(quota)),
+            format!("a NOSPACE alarm blocks all writes: the database uses {} of {}", ByteSize(size), ByteSize(quota)),
             suggest_space(facts, quota),
         ),
         (AlarmKind::NoSpace, None) => {
-            ("its alarm NOSPACE stops all writes".to_owned(), "free space with `space recover`".to_owned())
+            ("a NOSPACE alarm blocks all writes".to_owned(), "free space with `space recover`".to_owned())
         }
         _ => (
-            format!("its alarm {} stops all writes: its data differs from the other members'", kind.to_uppercase()),
+            format!("a {} alarm blocks all writes: the member's data differs from that of the other members", kind.to_uppercase()),
             if facts.view.voters().any(|other| other.member.id != alarm.member_id && other.known_status().is_some()) {
-                format!("confirm it with `hash`, then run `member replace {name}`")
+                format!("confirm the difference with `hash`, then run `member replace {name}`")
             } else {
-                "keep its data, because no other voter answers; `backup list` shows what can be restored".to_owned()
+                "keep the member's data, because no other voter responds; `backup list` shows what can be restored".to_owned()
             },
         ),
     };
@@ -297,7 +298,7 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     };
     let free = member.known_status().map_or(0, |status| (status.db_size - status.db_in_use).max(0));
     let remedy = if ShareOfWhole::of(free, size)?.0 >= 0.3 {
-        "release the free part with `defrag`".to_owned()
+        "reclaim the free space with `defrag`".to_owned()
     } else {
         suggest_space(facts, quota)
     };
@@ -305,10 +306,10 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
         .view
         .inputs
         .live
-        .map(|live| format!(" and up to {} are old revisions", ByteSize((size - free - live).max(0))))
+        .map(|live| format!(", up to {} in old revisions", ByteSize((size - free - live).max(0))))
         .unwrap_or_default();
     let message = format!(
-        "its database uses {} of its quota of {}, of which {} is free inside{old}; at the quota all writes stop",
+        "the database uses {} of its {} quota ({} in free pages{old}); all writes stop when the quota is reached",
         ByteSize(size),
         ByteSize(quota),
         ByteSize(free)
@@ -322,15 +323,15 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     let (_, quota) = facts.size_and_quota(member, known)?;
     let in_use = member.known_status()?.db_in_use;
     let id = member.member.id.to_string();
-    let has_member = |visit: &&DoctorSample| visit.members.contains_key(&id);
-    let is_older = |visit: &DoctorSample, hours: i64| facts.now.0 - visit.time >= hours * HOUR;
-    // Over a day, compactions and busy hours even out. Over weeks, a growth that began lately would.
+    let has_member = |run: &&DoctorSample| run.members.contains_key(&id);
+    let is_older = |run: &DoctorSample, hours: i64| facts.now.0 - run.time >= hours * HOUR;
+    // Over a day, compactions and busy hours even out. Over weeks, recent growth would be averaged away too.
     let mut visits = facts.visits.iter().filter(has_member);
-    let of_yesterday = visits.clone().rfind(|visit| is_older(visit, 23));
-    let earlier = of_yesterday.or_else(|| visits.find(|visit| is_older(visit, 1)))?;
+    let of_yesterday = visits.clone().rfind(|run| is_older(run, 23));
+    let earlier = of_yesterday.or_else(|| visits.find(|run| is_older(run, 1)))?;
     let (time, before) = (earlier.time, earlier.members.get(&id)?);
     let (grown, took) = (in_use - before.db_in_use, facts.now.0 - time);
-    // A hundredth of the quota is less than what a compaction moves.
+    // A hundredth of the quota is within the variation that compactions cause.
     if grown < quota / 100 {
         return None;
     }
@@ -345,13 +346,13 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     };
     let (grown_size, took) = (ByteSize(grown), ElapsedTime(took).to_words());
     let message =
-        format!("its data grew by {grown_size} in {took}, so it reaches its quota in {}", ElapsedTime(left).to_words());
-    let remedy = format!("`usage` shows what grows; free space with `space recover{}`", quota_option(facts));
+        format!("the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}", ElapsedTime(left).to_words());
+    let remedy = format!("`usage` shows which keys take up the space; free space with `space recover{}`", quota_option(facts));
     let finding = ClusterFinding::new(severity, FindingCode::DB_FULL_SOON, message, remedy);
     Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
 }
 
-/// Reports a file that is mostly free. That alone harms nobody, because etcd uses the free part again.
+/// Reports a file that is mostly free. That alone is harmless, because etcd reuses free pages.
 fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let status = member.known_status()?;
     let free = (status.db_size - status.db_in_use).max(0);
@@ -360,8 +361,8 @@ fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFac
     if !is_fragmented || check_quota(facts, member, known).is_some() {
         return None;
     }
-    let message = format!("{} of its {} are free inside the file", ByteSize(free), ByteSize(status.db_size));
-    let remedy = "to release them, run `defrag`";
+    let message = format!("the database is fragmented: {} of {} is free space", ByteSize(free), ByteSize(status.db_size));
+    let remedy = "reclaim the free space with `defrag`";
     Some(
         ClusterFinding::new(Info, FindingCode::DB_FRAGMENTED, message, remedy)
             .with_evidence("db_free", Value::Size(free)),
@@ -403,11 +404,12 @@ fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     }
 }
 
-/// Borders in seconds, for an error, a warning and a note. They are borders of buckets, because nothing in between is known.
+/// Thresholds in seconds for the severities error, warning and info. They are bucket bounds, because the histogram has
+/// no finer resolution.
 const FSYNC_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 0.512), (Warning, 0.128), (Info, 0.016)];
 const COMMIT_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 1.024), (Warning, 0.256), (Info, 0.032)];
 
-/// Number of writes between the looks that shows a disk which is slow once in 7 writes.
+/// Number of writes between the two samples that is enough to detect a disk on which 1 in 7 writes is slow.
 const MIN_WRITES_IN_WINDOW: f64 = 20.0;
 /// Number of writes that is needed over a longer time.
 const MIN_WRITES_IN_TOTAL: f64 = 200.0;
@@ -416,11 +418,11 @@ const MIN_WRITES_IN_TOTAL: f64 = 200.0;
 struct ObservedWrites {
     durations: LatencyHistogram,
     period: String,
-    /// True if one bad night may dominate them.
+    /// True if these are totals since startup, which a single past incident may dominate.
     is_total: bool,
 }
 
-/// Chooses the shortest period with enough writes: between the looks, since an earlier visit, or since the start.
+/// Chooses the shortest period with enough writes: between the two samples, since an earlier run, or since startup.
 fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
     let name = if is_fsync { FSYNC } else { COMMIT };
     if let Some((first, later)) = known.both_metrics() {
@@ -433,48 +435,48 @@ fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
     let metrics = known.newest_metrics()?;
     let total = metrics.histogram(name)?;
     let id = known.id.to_string();
-    for visit in facts.visits.iter().rev() {
-        let before = visit.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
+    for run in facts.visits.iter().rev() {
+        let before = run.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
         let Some(durations) = before.map(|before| total.since(&before)) else { continue };
         if durations.count() >= MIN_WRITES_IN_TOTAL {
-            let period = format!("in the last {}", ElapsedTime(facts.now.0 - visit.time).to_words());
+            let period = format!("in the last {}", ElapsedTime(facts.now.0 - run.time).to_words());
             return Some(ObservedWrites { durations, period, is_total: false });
         }
     }
     let uptime = metrics.uptime(facts.now_seconds())?;
     let period =
-        format!("since its start {} ago", ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words());
+        format!("since the member started {} ago", ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words());
     (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_total: true })
 }
 
-/// Returns whether too few writes were seen to judge the disk of a member.
+/// Returns whether too few writes were seen to assess the disk of a member.
 pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> bool {
     known.newest_metrics().is_some() && observe_writes(facts, known, true).is_none()
 }
 
-/// Writes of which too many were slow: the severity, the border in seconds, and whether they went to the WAL.
+/// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
 type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
 
 fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
-    let judge = |is_fsync, limits: [(ReleaseSeverity, f64); 3]| {
+    let assess = |is_fsync, limits: [(ReleaseSeverity, f64); 3]| {
         let writes = observe_writes(facts, known, is_fsync)?;
-        let (severity, border) = limits.into_iter().find(|(_, border)| {
-            let slow = writes.durations.count_above(*border);
+        let (severity, threshold) = limits.into_iter().find(|(_, threshold)| {
+            let slow = writes.durations.count_above(*threshold);
             slow >= 3.0 && slow >= writes.durations.count() * 0.05
         })?;
-        // Totals include one bad night until the member restarts, so they are no error.
+        // Totals include past incidents until the member restarts, so they are at most a warning.
         let severity = if writes.is_total { severity.max(Warning) } else { severity };
-        Some((severity, border, writes, is_fsync))
+        Some((severity, threshold, writes, is_fsync))
     };
-    let found = [judge(true, FSYNC_LIMITS), judge(false, COMMIT_LIMITS)];
+    let found = [assess(true, FSYNC_LIMITS), assess(false, COMMIT_LIMITS)];
     found.into_iter().flatten().min_by_key(|(severity, ..)| *severity)
 }
 
 fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let (severity, border, writes, is_fsync) = find_slow_writes(facts, known)?;
-    let (slow, all) = (to_integer(writes.durations.count_above(border)), to_integer(writes.durations.count()));
+    let (severity, threshold, writes, is_fsync) = find_slow_writes(facts, known)?;
+    let (slow, all) = (to_integer(writes.durations.count_above(threshold)), to_integer(writes.durations.count()));
     let target = if is_fsync { "WAL" } else { "database" };
-    let range = describe_range(writes.durations.range_above(border)?);
+    let range = describe_range(writes.durations.range_above(threshold)?);
     let leads = facts.newest_view().find_leader().is_some_and(|leader| leader.member.id == member.member.id);
     // Another member with a slow disk is no better leader.
     let is_fast = |other: &&MemberView| {
@@ -483,13 +485,13 @@ fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     };
     let remedy = match facts.newest_view().choose_transferee().filter(|_| leads).filter(is_fast) {
         Some(next) => format!(
-            "transfer leadership with `leader move {}`; then give etcd a faster disk of its own",
+            "transfer leadership with `leader move {}`; then move etcd to a faster, dedicated disk",
             next.member.command_name()
         ),
-        None => "give etcd a faster disk of its own, such as an SSD without other users".to_owned(),
+        None => "move etcd to a faster, dedicated disk, such as an SSD".to_owned(),
     };
-    let effect = if leads { "; it is the leader, so every write of the cluster waits for it" } else { "" };
-    let message = format!("{slow} of {all} writes to its {target} took {range} {}{effect}", writes.period);
+    let effect = if leads { "; the member is the leader, so this delays every write in the cluster" } else { "" };
+    let message = format!("{slow} of {all} writes to the {target} took {range} {}{effect}", writes.period);
     let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy);
     Some(finding.with_evidence("slow_writes", slow).with_evidence("writes", all))
 }
@@ -507,27 +509,27 @@ fn describe_range((from, to): (f64, f64)) -> String {
 /// Space that the largest recommended database takes together with a copy of it.
 const MAX_NEEDED: i64 = 16 << 30;
 
-/// Checks for room for a copy of the database, which a defragmentation writes.
+/// Checks that there is space for a copy of the database, which a defragmentation writes.
 fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let db_size = member.known_status().map_or(0, |status| status.db_size);
-    // The copy is written into the data dir, whose disk comes first. The WAL may have a small one of its own.
-    let without_room = machine.disks.first().filter(|disk| disk.available < db_size);
+    // The copy is written into the data directory, whose disk comes first. The WAL may have a small one of its own.
+    let without_space = machine.disks.first().filter(|disk| disk.available < db_size);
     // On a large disk, a small share is still enough for any etcd.
     let is_low = |disk: &&DiskFacts| {
         disk.available < MAX_NEEDED && ShareOfWhole::of(disk.available, disk.size).is_some_and(|share| share.0 < 0.15)
     };
-    let (disk, severity, effect) = match without_room {
-        Some(disk) => (disk, Error, ", less than a defragmentation copies"),
+    let (disk, severity, effect) = match without_space {
+        Some(disk) => (disk, Error, ", less than a defragmentation needs"),
         None => (machine.disks.iter().filter(is_low).min_by_key(|disk| disk.available)?, Warning, ""),
     };
     let message = format!(
-        "{} of {} are free on its disk at {}{effect}",
+        "only {} of {} is free on the disk mounted at {}{effect}",
         ByteSize(disk.available),
         ByteSize(disk.size),
         crate::units::escape_word(&disk.mount)
     );
-    let remedy = "remove other files from that disk, or enlarge it; do not run `defrag` before that";
+    let remedy = "delete other files from the disk, or enlarge it; do not run `defrag` until then";
     let finding = ClusterFinding::new(severity, FindingCode::DISK_ALMOST_FULL, message, remedy);
     Some(finding.with_evidence("available", Value::Size(disk.available)).with_evidence("size", Value::Size(disk.size)))
 }
@@ -537,26 +539,26 @@ fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
         Some(&known.machine.as_ref()?.as_ref().ok()?.old_data).filter(|directories| !directories.is_empty())?;
     let size = directories.iter().fold(0_i64, |sum, (_, size)| sum.saturating_add(*size));
     let paths: Vec<_> = directories.iter().map(|(path, _)| quote_argument(path)).collect();
-    let message = format!("old data of replacements and restores take {} on its machine", ByteSize(size));
-    let remedy = format!("if nothing in them is needed any more, run `rm -r -- {}` there as root", paths.join(" "));
+    let message = format!("data archived by earlier replacements and restores takes up {} on the member's host", ByteSize(size));
+    let remedy = format!("if the archived data is no longer needed, run `rm -r -- {}` as root on that host", paths.join(" "));
     Some(ClusterFinding::new(Warning, FindingCode::OLD_DATA, message, remedy).with_evidence("size", Value::Size(size)))
 }
 
-/// Size of etcd's memory in swap that does not matter: a system moves pages there that nobody reads.
+/// Amount of swapped etcd memory that is tolerated, because the kernel also swaps out unused pages.
 const MAX_SWAPPED: i64 = 16 << 20;
 
 fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let message = match (machine.in_swap, machine.available_memory.zip(machine.memory)) {
         (Some(swapped), _) if swapped > MAX_SWAPPED => {
-            format!("{} of etcd's memory are in swap, so it answers slowly", ByteSize(swapped))
+            format!("{} of etcd's memory is swapped out, which slows down responses", ByteSize(swapped))
         }
         (_, Some((available, all))) if available < all / 10 => {
-            format!("only {} of the {} of its machine's memory are available", ByteSize(available), ByteSize(all))
+            format!("only {} of {} of memory is available on the member's host", ByteSize(available), ByteSize(all))
         }
         _ => return None,
     };
-    let remedy = "give the machine more memory, or move other programs away; and switch swap off for etcd";
+    let remedy = "add memory to the host or move other workloads elsewhere, and disable swap for etcd";
     Some(ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy))
 }
 

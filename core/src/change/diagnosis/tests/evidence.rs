@@ -1,4 +1,4 @@
-//! Rules of evidence, and findings that refuse plans.
+//! The verdicts of unresponsive members, and findings that refuse plans.
 
 use super::*;
 use crate::change::actions::{AddMember, ProveWrite, RemoveMember, RestartMember, StopMember};
@@ -15,7 +15,7 @@ fn fail_with(facts: &mut ClusterFacts, id: u64, code: &'static str) {
     *facts.members.iter_mut().find(|known| known.id.0 == id).unwrap() = MemberFacts::unknown(MemberId(id), "");
 }
 
-/// infra1 answers at its own URL.
+/// infra1 responds at its own URL.
 #[rstest]
 #[case::forwarded_port(["dns", "dns"], Some(vec![1, 2, 3]), "not_reached not_reached", 3)]
 #[case::one_url_for_all(["wrong_member", "wrong_member"], Some(vec![1, 2, 3]), "not_reached not_reached", 3)]
@@ -27,7 +27,7 @@ fn fail_with(facts: &mut ClusterFacts, id: u64, code: &'static str) {
 #[case::dead_without_metrics(["", "unreachable"], None, "healthy down", 2)]
 #[case::hangs(["", "handshake_timeout"], Some(vec![1, 2, 3]), "healthy unresponsive", 2)]
 #[case::refused_certificates(["tls_expired", "tls_expired"], Some(vec![1, 2, 3]), "degraded degraded", 3)]
-fn silence_is_weighed(
+fn unresponsive_members_are_assessed(
     #[case] failures: [&'static str; 2],
     #[case] links: Option<Vec<u64>>,
     #[case] verdicts: &str,
@@ -45,7 +45,7 @@ fn silence_is_weighed(
 }
 
 #[test]
-fn host_knows_better_and_no_quorum_proves_nothing() {
+fn process_state_takes_precedence_and_evidence_needs_a_quorum() {
     let mut facts = healthy();
     (2..=3).for_each(|id| fail_with(&mut facts, id, "unreachable"));
     let mut view = facts.view;
@@ -72,7 +72,7 @@ fn host_knows_better_and_no_quorum_proves_nothing() {
 #[rstest]
 #[case("unreachable", "start etcd")]
 #[case("handshake_timeout", "hangs")]
-fn silent_member_has_no_open_port(#[case] failure: &'static str, #[case] advice: &str) {
+fn unresponsive_member_has_no_open_port(#[case] failure: &'static str, #[case] advice: &str) {
     let mut facts = ClusterFacts { is_auth_enabled: Some(false), ..healthy() };
     fail_with(&mut facts, 3, failure);
     assert_eq!(codes(&facts), [(Error, FindingCode::MEMBER_UNHEALTHY), (Warning, FindingCode::NO_TOLERANCE)]);
@@ -92,27 +92,27 @@ fn foreign_cluster_is_an_error() {
 
 #[rstest]
 #[case::few_probes(20.0, None, false)]
-#[case::fast_since_the_last_visit(100.0, Some((19.5, 90.0)), false)]
-#[case::slow_since_the_last_visit(100.0, Some((17.0, 90.0)), true)]
+#[case::fast_since_the_last_run(100.0, Some((19.5, 90.0)), false)]
+#[case::slow_since_the_last_run(100.0, Some((17.0, 90.0)), true)]
 fn slow_network_needs_many_and_recent_probes(
     #[case] count: f64,
-    #[case] visited: Option<(f64, f64)>,
+    #[case] previous: Option<(f64, f64)>,
     #[case] is_slow: bool,
 ) {
     let mut facts = healthy();
     let [sum, number] =
         ["sum", "count"].map(|part| format!("etcd_network_peer_round_trip_time_seconds_{part}{{To=\"3\"}}"));
     set_metrics(&mut facts, &[], &[(&sum, 20.0), (&number, count)]);
-    visit(&mut facts, 1, 40 << 20);
+    add_earlier_run(&mut facts, 1, 40 << 20);
     let before = facts.visits[0].members.get_mut("2").unwrap();
     before.started = Some((NOW - 864_000) as f64);
-    before.round_trips.extend(visited.map(|probes| ("3".to_owned(), probes)));
+    before.round_trips.extend(previous.map(|probes| ("3".to_owned(), probes)));
     assert_eq!(codes(&facts).contains(&(Warning, FindingCode::PEER_SLOW)), is_slow);
 }
 
 /// The plans: restart infra1, restart infra2, replace infra2 in place, and elsewhere.
 #[rstest]
-#[case::ends_soon([false; 4], |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("10.0.0.2", 2))))]
+#[case::expires_soon([false; 4], |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("10.0.0.2", 2))))]
 #[case::expired([true, true, true, false], |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("10.0.0.2", -1))))]
 #[case::other_name([true, true, true, false], |f: &mut ClusterFacts| f.members[1].peer_port = Some(PeerPort::Tls(presented("a.b", 99))))]
 #[case::new_cluster([false, true, false, false], |f: &mut ClusterFacts| set_flag(f, "force-new-cluster", ""))]

@@ -42,28 +42,28 @@ use super::*;
 })]
 #[case::data_loaded_long_ago(|f: &mut ClusterFacts| {
     change_status(f, 2, |s| s.db_in_use = GIB);
-    visit(f, 50, GIB / 10);
-    visit(f, 24, GIB);
+    add_earlier_run(f, 50, GIB / 10);
+    add_earlier_run(f, 24, GIB);
 })]
-fn harmless_state_is_no_finding(#[case] state: Fault) {
+fn harmless_state_is_not_reported(#[case] state: Fault) {
     let mut facts = healthy();
     state(&mut facts);
     assert_eq!(codes(&facts), []);
 }
 
-/// Over weeks, growth that began yesterday would look slow.
+/// Over weeks, growth that began yesterday would seem slow.
 #[test]
 fn growth_is_measured_over_the_last_day() {
     let mut facts = healthy();
     change_status(&mut facts, 2, |status| status.db_in_use = GIB);
-    visit(&mut facts, 24 * 60, GIB / 2);
-    visit(&mut facts, 24, GIB / 2);
+    add_earlier_run(&mut facts, 24 * 60, GIB / 2);
+    add_earlier_run(&mut facts, 24, GIB / 2);
     assert_eq!(codes(&facts), [(Warning, FindingCode::DB_FULL_SOON)]);
 }
 
-/// The second look has a short time limit, which a busy member may miss.
+/// The second sample has a short time limit, which a busy member may miss.
 #[test]
-fn slow_answer_does_not_hide_the_missing_tolerance() {
+fn slow_response_does_not_hide_the_missing_tolerance() {
     let mut facts = healthy();
     let (down, cut) = (TestMemberState::Down, TestMemberState::Cut);
     set_voters(
@@ -78,9 +78,9 @@ fn slow_answer_does_not_hide_the_missing_tolerance() {
     assert!(codes(&facts).contains(&(Warning, FindingCode::NO_TOLERANCE)));
 }
 
-/// A state in one of the looks only is no finding.
+/// A state that only one of the samples shows is not reported.
 #[test]
-fn passing_states_are_no_findings() {
+fn transient_states_are_not_reported() {
     let mut restarting = healthy();
     restarting.view.members[1] = MemberView {
         member: restarting.view.members[1].member.clone(),
@@ -94,7 +94,7 @@ fn passing_states_are_no_findings() {
     assert_eq!(codes(&writing), []);
 }
 
-/// A leader with a slow disk gives its role away only to a member with a faster one.
+/// A leader with a slow disk transfers the leadership only to a member with a faster one.
 #[rstest]
 #[case(&[1], true)]
 #[case(&[1, 2, 3], false)]
