@@ -1,5 +1,5 @@
 #!/bin/sh
-# Turns off the units that run the program of this package. dpkg passes `remove` and rpm `0`; an upgrade leaves them on.
+# Disables the units that run this package's binary. dpkg passes `remove` and rpm `0`; an upgrade leaves them enabled.
 set -e
 case "$1" in
     remove | 0) ;;
@@ -7,7 +7,7 @@ case "$1" in
 esac
 for link in /etc/systemd/system/*.wants/etcdsh-*; do
     unit=$(readlink "$link") || continue
-    # `maintain --install` may have written the unit for a program in another place.
+    # `maintain --install` may have written the unit for a binary at another path.
     grep -Eqs '^ExecStart="?/usr/bin/etcdsh[" ]' "${unit%.*}.service" || continue
     if [ -d /run/systemd/system ]; then
         systemctl stop "${link##*/}" || true

@@ -38,7 +38,7 @@ use crate::value::{Value, parse_elapsed};
 const DEFAULT_ENDPOINT_HELP: &str =
     "no cluster was given, so the default endpoint 127.0.0.1:2379 was used; pass `--profile` or `--endpoints`";
 
-/// Help for a refused server certificate if the user asked to skip the check.
+/// Help for a rejected server certificate if the user asked to skip the check.
 const VERIFY_HELP: &str =
     "ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored; to accept this certificate, pass its SHA-256 as `--tls-pin`";
 
@@ -64,7 +64,7 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
     error.with_help(advice)
 }
 
-/// Replaces each duration that stands for a time, so that it counts back from the clock of a replay.
+/// Replaces each duration that denotes a point in time, so that it is relative to the clock of a replay.
 fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
     for param in entry.all_params().filter(|param| param.kind == Kind::Time) {
         let given = args.get(param.name).filter(|value| matches!(value, Value::Text(_) | Value::Elapsed(_)));
@@ -74,17 +74,20 @@ fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
     }
 }
 
-/// Returns the error for an operation that does not run on many clusters.
+/// Returns the error for an operation that does not run on multiple clusters.
 pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
     let names: Vec<_> =
         CATALOGUE.iter().filter(|entry| entry.spec.many.is_some()).map(|entry| entry.spec.name).collect();
-    let problem = format!("selects many clusters, but `{}` works on one at a time", spec.name);
-    let help = format!("name one with `--profile`; only these commands work on many: {}", names.join(", "));
+    let problem = format!("selects multiple clusters, but `{}` works on one cluster at a time", spec.name);
+    let help = format!(
+        "select one cluster with `--profile`; only these commands support multiple clusters: {}",
+        names.join(", ")
+    );
     BadArgument::invalid("profiles", problem, help).into()
 }
 
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
-    // After Ctrl-C the operation reports how far it came.
+    // After Ctrl-C the operation reports how far it got.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
     crate::ops::backup::moment::run_at_moment(entry, ctx, args).await
 }
@@ -92,9 +95,9 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
 /// The lifetime of the connections of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConnectionUse {
-    /// They are kept for later calls.
+    /// Connections are kept for later calls.
     Shared,
-    /// They end with the call. Those to a hundred clusters would use up the file descriptors.
+    /// Connections are closed after the call. Keeping them for a hundred clusters would exhaust the file descriptors.
     Once,
 }
 
@@ -116,13 +119,13 @@ pub struct OperationCall<'a> {
     pub args: Record,
     /// Cluster or file to work on, if the operation needs one.
     pub source: Option<DataSource>,
-    /// Folders of the caller.
+    /// Directories of the caller.
     pub dirs: &'a CallerDirs,
     /// Closures that `Value::Closure` in the arguments refers to.
     pub closures: &'a [ClosureFn<'a>],
     /// Receives events while the operation runs.
     pub events: &'a dyn Fn(&OperationEvent),
-    /// Reads standard input. Only a plain command has one.
+    /// Reads standard input. Only the CLI provides it.
     pub input: Option<InputFn<'a>>,
     /// Standard output, if it takes the place of the file that the operation writes.
     pub output: Option<&'a std::fs::File>,
@@ -162,7 +165,8 @@ impl OperationRunner {
         Ok(OperationRunner { runtime, clusters: Mutex::default(), warnings: Mutex::default(), replay: None })
     }
 
-    /// Lets all calls run on a recording, which keeps their changes. They then reach no cluster, whatever their settings say.
+    /// Makes all calls run on a recording, which retains their changes. No cluster is contacted, regardless of the
+    /// settings.
     #[must_use]
     pub fn with_replay(self, replay: Option<Replay>) -> Self {
         OperationRunner { replay, ..self }
@@ -175,12 +179,15 @@ impl OperationRunner {
             (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
             (None, _) => return Ok(None),
         };
-        // An operation on a cluster asks for that first. The others would write files or start processes.
+        // An operation on a cluster first requires the cluster, which fails in a replay. The others would write files
+        // or start processes.
         let asks_first = spec.target == OperationTarget::Cluster && spec.capability != Capability::Restore;
         if !asks_first && spec.capability != Capability::Read {
-            return Err(
-                NotRecorded(format!("`{}` would change this machine, which a replay never does", spec.name)).into()
-            );
+            return Err(NotRecorded(format!(
+                "`{}` would make changes on this host, which is not allowed in a replay",
+                spec.name
+            ))
+            .into());
         }
         Ok(Some(replay).filter(|_| !matches!(source, Some(DataSource::File(_)))))
     }
@@ -193,7 +200,7 @@ impl OperationRunner {
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
         match (&call.source, call.entry.spec.many) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
-                Err(NotRecorded("a recording has one cluster only".to_owned()).into())
+                Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
             }
             (Some(DataSource::Clusters(selected)), Some(many)) => {
                 multi_cluster::run_on_multiple_clusters(self, &call, many, selected)
@@ -206,7 +213,7 @@ impl OperationRunner {
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
         let OperationCall { entry, mut args, source, dirs, closures, events, input, output, secrets, cancel } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
-        // Below this path nothing can be read or written, so a replay neither leaves nor finds a trace.
+        // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
         let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
         let dirs = stateless.as_ref().unwrap_or(dirs);
         replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
@@ -229,7 +236,7 @@ impl OperationRunner {
             Some(DataSource::Recording(_) | DataSource::Clusters(_)) | None => (None, None, None),
         };
         let used_cluster = cluster.clone();
-        let answer = self.block_on(async {
+        let response = self.block_on(async {
             let ctx = CallContext {
                 cluster,
                 settings,
@@ -243,7 +250,7 @@ impl OperationRunner {
                 output,
                 secrets,
                 new_password: OnceLock::new(),
-                memory: None,
+                resume_state: None,
                 unpacked: UnpackedFiles::default(),
                 identity: OnceLock::new(),
             };
@@ -260,7 +267,7 @@ impl OperationRunner {
             let done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
             done.map_err(|error| advise_start(&ctx, error))
         });
-        let answer = match answer {
+        let response = match response {
             Ok(OperationOutput::Value(report))
                 if entry.spec.effect != OperationEffect::Reads
                     && !entry.spec.runs_until_stopped
@@ -270,7 +277,7 @@ impl OperationRunner {
             }
             other => other,
         };
-        answer.map_err(|error| {
+        response.map_err(|error| {
             let error = match &used_cluster {
                 Some(cluster) => add_settings_help(error, cluster.profile()),
                 None => error,
@@ -291,7 +298,7 @@ impl OperationRunner {
 
     fn connect(&self, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {
         if self.replay.is_some() {
-            return Err(NotRecorded("a replay connects to no cluster".to_owned()).into());
+            return Err(NotRecorded("cannot connect to a cluster during a replay".to_owned()).into());
         }
         let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
         // Channels register with the runtime when they are created.

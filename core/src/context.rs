@@ -1,4 +1,4 @@
-//! Context of a call: its cluster, the caller's folders, and the caller's closures and event receiver.
+//! Context of a call: its cluster, the caller's directories, and the caller's closures and event receiver.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -29,28 +29,28 @@ pub type CancelToken = CancellationToken;
 pub(crate) enum ReadSource<'c> {
     /// A running cluster.
     Cluster(&'c Arc<Cluster>),
-    /// A snapshot, or the data dir of a stopped member.
+    /// A snapshot, or the data directory of a stopped member.
     File(&'c Path),
 }
 
-/// A past second of a followed cluster, as a temporary snapshot.
+/// A point in time of a continuous backup, as a temporary snapshot.
 #[derive(Debug, Clone)]
 pub(crate) struct PointInTime {
-    /// The snapshot. Its path is the name of the second.
+    /// The snapshot. Its path is the name of the point in time.
     pub(crate) file: DatabaseFile,
-    /// A name with the base, which gives the same bytes again.
+    /// A name that includes the base snapshot, so that it always yields the same bytes.
     pub(crate) pinned: PathBuf,
     pub(crate) cluster_id: ClusterId,
     pub(crate) time: UtcTimestamp,
     pub(crate) revision: Revision,
-    /// The highest revision that a follower has seen at that address, and its last time.
+    /// The highest revision that `backup follow` has recorded at that location, and when it was last seen.
     pub(crate) newest: (Revision, UtcTimestamp),
-    /// Sentences about what the snapshot may not have exactly.
+    /// Warnings about data that the snapshot may not reproduce exactly.
     pub(crate) losses: Vec<String>,
 }
 
 /// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more. It keeps
-/// all past seconds.
+/// all points in time.
 #[derive(Debug, Default)]
 pub(crate) struct UnpackedFiles(Mutex<Vec<DatabaseFile>>, Arc<Mutex<Vec<PointInTime>>>);
 
@@ -60,17 +60,17 @@ impl UnpackedFiles {
     }
 
     pub(crate) fn find_file(&self, path: &Path) -> Option<DatabaseFile> {
-        let moment = self.find_point_in_time(path).map(|moment| moment.file);
-        moment.or_else(|| self.lock_files().iter().find(|file| file.path() == path).cloned())
+        let point = self.find_point_in_time(path).map(|point| point.file);
+        point.or_else(|| self.lock_files().iter().find(|file| file.path() == path).cloned())
     }
 
     fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
-        let moments = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        moments.iter().find(|moment| moment.file.path() == name).cloned()
+        let points = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        points.iter().find(|point| point.file.path() == name).cloned()
     }
 
-    pub(crate) fn add_point_in_time(&self, moment: PointInTime) {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).push(moment);
+    pub(crate) fn add_point_in_time(&self, point: PointInTime) {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner).push(point);
     }
 
     pub(crate) fn add_file(&self, file: DatabaseFile) {
@@ -98,7 +98,7 @@ pub type ClosureFn<'a> = Box<dyn Fn(Value) -> Result<Value> + 'a>;
 
 /// Reads the standard input of the caller, up to a number of bytes.
 pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
-/// Asks the user for a secret. The text says which.
+/// Asks the user for a secret. The argument describes the secret.
 pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 
 /// Refuses to ask for a secret, for callers without a user.
@@ -139,7 +139,7 @@ pub struct CallContext<'a> {
     /// New password of a user. Only the request that sets it gets it.
     pub(crate) new_password: OnceLock<SecretText>,
     /// State of the interrupted run that this call resumes.
-    pub(crate) memory: Option<ResumeState>,
+    pub(crate) resume_state: Option<ResumeState>,
     pub(crate) unpacked: UnpackedFiles,
     /// The file of private keys among the arguments.
     pub(crate) identity: OnceLock<PathBuf>,
@@ -161,7 +161,7 @@ impl<'a> CallContext<'a> {
             output: None,
             secrets: &refuse_secret,
             new_password: OnceLock::new(),
-            memory: None,
+            resume_state: None,
             unpacked: UnpackedFiles::default(),
             identity: OnceLock::new(),
         }
@@ -177,11 +177,11 @@ impl CallContext<'_> {
     /// Returns the cluster of the call.
     ///
     /// # Errors
-    /// The operation's card does not have a cluster as its target, which is a bug.
+    /// The operation's spec does not have a cluster as its target, which is a bug.
     pub(crate) fn require_cluster(&self) -> Result<&Arc<Cluster>> {
         self.cluster.as_ref().ok_or_else(|| match self.replay {
             Some(_) => NotRecorded(
-                "this needs a running cluster, and a recording has only the state of its members".to_owned(),
+                "this command needs a running cluster; a recording contains only the state of the members".to_owned(),
             )
             .into(),
             None => ClusterMissing.into(),
@@ -191,7 +191,7 @@ impl CallContext<'_> {
     /// Returns the settings of the call's cluster.
     ///
     /// # Errors
-    /// The operation's card has neither a cluster nor its settings as its target, which is a bug.
+    /// The operation's spec has neither a cluster nor its settings as its target, which is a bug.
     pub(crate) fn require_settings(&self) -> Result<&Profile> {
         match &self.settings {
             Some(settings) => Ok(settings),
@@ -202,7 +202,7 @@ impl CallContext<'_> {
     /// Returns the cluster or file that the call reads.
     ///
     /// # Errors
-    /// The operation's card has neither as its target, which is a bug.
+    /// The operation's spec has neither as its target, which is a bug.
     pub(crate) fn read_source(&self) -> Result<ReadSource<'_>> {
         match &self.file {
             Some(file) => Ok(ReadSource::File(&file.path)),
@@ -210,23 +210,24 @@ impl CallContext<'_> {
         }
     }
 
-    /// Returns the caller's folders.
+    /// Returns the caller's directories.
     pub fn caller_dirs(&self) -> &CallerDirs {
         self.dirs
     }
 
-    /// Returns a folder or a prefix in a store, with the settings and credentials for it.
+    /// Opens a directory or an object storage prefix, with the settings and credentials for it.
     ///
     /// # Errors
-    /// The address or its settings are invalid, or the call is a replay.
+    /// The location or its settings are invalid, or the call is a replay.
     pub(crate) fn open_location(&self, address: &Path) -> Result<Location> {
         if self.replay.is_some() && crate::caller_dirs::is_bucket_url(address) {
-            return Err(NotRecorded("a replay connects to no object store".to_owned()).into());
+            return Err(NotRecorded("cannot connect to object storage during a replay".to_owned()).into());
         }
         Location::open(address, self.require_settings().ok(), self.dirs)
     }
 
-    /// Reads the private keys of the argument, or else of the variable, or else of the settings. There may be none.
+    /// Reads the private keys named by the argument, the environment variable or the settings, in that order of
+    /// precedence. There may be none.
     ///
     /// # Errors
     /// A file of keys is unreadable or invalid.
@@ -234,26 +235,30 @@ impl CallContext<'_> {
         let variable = || Some(self.dirs.absolute_path(&self.dirs.variables.read("ETCDSH_IDENTITY")?));
         match self.identity.get().cloned().or_else(variable) {
             Some(path) if path.iter().any(|part| part.to_string_lossy().contains("AGE-SECRET-KEY-")) => {
-                Err(BadArgument::invalid("identity", "is a private key, not a path", "pass the file that has the key")
-                    .into())
+                Err(BadArgument::invalid(
+                    "identity",
+                    "is a private key, not a path",
+                    "pass the path of the file that contains the key",
+                )
+                .into())
             }
             Some(path) => Identities::read_files(&[path]),
             None => Identities::read_files(&find_identity_files(self.require_settings().ok(), self.dirs)?),
         }
     }
 
-    /// Returns the past second that a name stands for.
+    /// Returns the point in time that a name refers to.
     pub(crate) fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
         self.unpacked.find_point_in_time(name)
     }
 
-    /// Returns a context that reads a file. The settings of a cluster stay, for its store and its keys.
+    /// Returns a context that reads a file. The cluster's settings are kept, for its object storage and private keys.
     pub(crate) fn with_file(&self, file: DbFile) -> CallContext<'_> {
         let settings = self.require_settings().ok().cloned().map(Arc::new);
         CallContext { cluster: None, settings, file: Some(file), ..self.derive() }
     }
 
-    /// Returns a context with other folders.
+    /// Returns a context with other directories.
     pub(crate) fn with_dirs<'d>(&'d self, dirs: &'d CallerDirs) -> CallContext<'d> {
         CallContext { dirs, ..self.derive() }
     }
@@ -265,12 +270,12 @@ impl CallContext<'_> {
 
     /// Returns the state of the interrupted run that this call resumes.
     pub(crate) fn resume_state(&self) -> Option<&ResumeState> {
-        self.memory.as_ref()
+        self.resume_state.as_ref()
     }
 
     /// Returns a context that resumes an interrupted run.
-    pub(crate) fn with_resume_state(&self, memory: ResumeState) -> CallContext<'_> {
-        CallContext { memory: Some(memory), ..self.derive() }
+    pub(crate) fn with_resume_state(&self, resume_state: ResumeState) -> CallContext<'_> {
+        CallContext { resume_state: Some(resume_state), ..self.derive() }
     }
 
     /// Returns a context with a cluster, for an operation that connects by itself.
@@ -286,7 +291,7 @@ impl CallContext<'_> {
     /// Returns a context whose cluster is a client [for keys](Cluster::for_keys).
     pub(crate) fn for_keys(&self) -> CallContext<'_> {
         let cluster = self.cluster.as_deref().map(Cluster::for_keys);
-        CallContext { cluster, memory: self.memory.clone(), ..self.derive() }
+        CallContext { cluster, resume_state: self.resume_state.clone(), ..self.derive() }
     }
 
     /// Returns a context for an operation that this one calls.
@@ -309,7 +314,7 @@ impl CallContext<'_> {
             output: self.output,
             secrets: self.secrets,
             new_password: OnceLock::new(),
-            memory: None,
+            resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),
             identity: self.identity.clone(),
         }
@@ -317,8 +322,8 @@ impl CallContext<'_> {
 
     /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.
     pub(crate) fn without_cancellation(&self) -> CallContext<'_> {
-        let (memory, new_password) = (self.memory.clone(), self.new_password.clone());
-        CallContext { cancel: CancelToken::new(), memory, new_password, ..self.derive() }
+        let (resume_state, new_password) = (self.resume_state.clone(), self.new_password.clone());
+        CallContext { cancel: CancelToken::new(), resume_state, new_password, ..self.derive() }
     }
 
     /// Returns the token that Ctrl-C cancels. A changing operation checks it between its steps.
@@ -408,11 +413,11 @@ impl WaitingCall for CallContext<'_> {
     }
 }
 
-/// A recording cannot answer a call.
+/// A call needs something that the recording does not contain.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{0}")]
 #[info(code = "not_recorded", sent = SendState::Never)]
-#[help("what a recording cannot answer can be tried on a test cluster from `sandbox start`")]
+#[help("to try something that a recording does not support, start a test cluster with `sandbox start`")]
 pub(crate) struct NotRecorded(pub(crate) String);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

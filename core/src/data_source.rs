@@ -1,4 +1,4 @@
-//! Data source of a call: a running cluster, many of them, or a file with the data of one.
+//! Data source of a call: a running cluster, multiple clusters, or a file with a cluster's data.
 //!
 //! Operations are not generic over the data source. A server returns keys in key order, a file in revision order. So both share the
 //! rows, but not the code that reads them.
@@ -19,7 +19,7 @@ use crate::value::{Record, Value};
 crate::args! {
     /// Arguments that select a file instead of a cluster.
     pub struct FileSourceArgs() {
-        /// Snapshot, compressed snapshot, or data dir of a stopped member to read instead of a cluster.
+        /// Snapshot, compressed snapshot, or data directory of a stopped member to read instead of a cluster.
         db: Option<PathBuf>,
         /// Read the file even if its SHA-256 does not match, and skip its unreadable parts.
         skip_hash_check: bool,
@@ -29,38 +29,39 @@ crate::args! {
 crate::args! {
     /// The argument that selects a recording instead of a cluster.
     pub struct ReplayArgs() {
-        /// File of `record` to work on instead of a cluster. Nothing is sent.
+        /// Run against a recording made by `record` instead of a cluster. No requests are sent.
         replay: Option<PathBuf>,
     }
 }
 
 crate::args! {
-    /// Arguments that select many clusters.
+    /// Arguments that select multiple clusters.
     pub struct SelectionArgs() {
-        /// Profiles to work on: names, patterns such as 'prod-*', or all. The result gets the columns cluster, cluster_state, error and error_code.
+        /// Run on these profiles: names, patterns such as 'prod-*', or all. The result has the additional columns
+        /// cluster, cluster_state, error and error_code.
         profiles: Vec<ProfileName>,
-        /// Work on the profiles with this label, as NAME=VALUE. A profile must have all labels that are given.
+        /// Run on the profiles with this label, as NAME=VALUE. A profile must have all given labels.
         label: Vec<String>,
     }
 }
 
-/// Settings that name one cluster, so that they cannot apply to many.
+/// Settings that name one cluster, so that they cannot apply to multiple clusters.
 const SINGLE_SETTINGS: [&str; 8] =
     ["profile", "endpoints", "discovery_srv", "discovery_srv_name", "cluster_id", "db", "skip_hash_check", "replay"];
 
-/// Returns true if the settings of a call select many clusters.
+/// Returns true if the settings of a call select multiple clusters.
 pub fn selects_multiple_clusters(flags: &Record) -> bool {
     SelectionArgs::PARAMS.iter().any(|param| flags.get(param.name).is_some_and(|value| *value != Value::Null))
 }
 
-/// One of many clusters.
+/// One of multiple clusters.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SelectedProfile {
     pub name: String,
     pub profile: Result<Profile, ClusterFailure>,
 }
 
-/// An error that concerns one of many clusters.
+/// An error that concerns one of multiple clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFailure {
     pub code: String,
@@ -81,9 +82,9 @@ impl ClusterFailure {
 pub enum DataSource {
     /// A running cluster.
     Cluster(Profile),
-    /// A snapshot, or the data dir of a stopped member.
+    /// A snapshot, or the data directory of a stopped member.
     File(DbFile),
-    /// A file of `record`.
+    /// A recording made by `record`.
     Recording(PathBuf),
     /// Running clusters, in the order of their names.
     Clusters(Vec<SelectedProfile>),
@@ -92,32 +93,39 @@ pub enum DataSource {
 /// A file to read instead of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DbFile {
-    /// Path of the file or data dir.
+    /// Path of the file or data directory.
     pub path: PathBuf,
     /// True if it is read even if its SHA-256 does not match.
     pub skip_hash_check: bool,
 }
 
-/// Returns the name of a past second: the folder of `backup follow` or a base in it, `@`, and the time.
+/// Returns the name of a point in time: the location of a continuous backup or a base snapshot in it, `@`, and the
+/// time.
 pub(crate) fn name_point_in_time(address: &Path, time: UtcTimestamp) -> PathBuf {
     format!("{}@{}", address.to_string_lossy().trim_end_matches('/'), format_rfc3339(time.0)).into()
 }
 
-/// Splits the name of a past second. An existing file keeps its name.
+/// Splits the name of a point in time. An existing file keeps its name.
 pub(crate) fn split_point_in_time(name: &Path) -> Option<(PathBuf, UtcTimestamp)> {
     let (address, time) = name.to_str()?.rsplit_once('@').filter(|(_, time)| time.contains(':'))?;
     let time = from_value(Value::from(time)).ok()?;
     (!name.exists()).then(|| (address.into(), time))
 }
 
-/// Makes the setting `at` a part of the setting `db`, so that all calls read the same second.
+/// Makes the setting `at` a part of the setting `db`, so that all calls read the same point in time.
 ///
 /// # Errors
-/// It is no time.
+/// The value is not a valid time.
 pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
     let Some(at) = settings.remove("at").filter(|at| *at != Value::Null) else { return Ok(()) };
     let time = from_value(at).map_err(|bad| bad.for_argument("at"))?;
-    let missing = || BadArgument::invalid("at", "needs a folder in `--db`", "pass the folder of `backup follow`");
+    let missing = || {
+        BadArgument::invalid(
+            "at",
+            "needs a backup location in `--db`",
+            "pass the backup location that `backup follow` writes to",
+        )
+    };
     let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), time);
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
@@ -138,7 +146,7 @@ impl DataSource {
                 layers.flags.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)))
             {
                 let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
-                return Err(BadArgument::invalid("replay", problem, "leave out the settings of a cluster").into());
+                return Err(BadArgument::invalid("replay", problem, "omit the connection settings").into());
             }
             let given = [("replay", path)].into_iter().collect();
             let given = complete_args(&[ReplayArgs::PARAMS], given, &|path| dirs.absolute_path(path))?;
@@ -157,8 +165,8 @@ impl DataSource {
             return resolve_profile(layers, dirs).map(DataSource::Cluster);
         };
         if layers.flags.iter().any(|(_, value)| *value != Value::Null) {
-            let help = "pass either `--db` or the settings of a cluster";
-            return Err(BadArgument::invalid("db", "cannot be combined with settings of a cluster", help).into());
+            let help = "pass either `--db` or connection settings";
+            return Err(BadArgument::invalid("db", "cannot be combined with connection settings", help).into());
         }
         Ok(DataSource::File(DbFile { path, skip_hash_check }))
     }
@@ -185,7 +193,7 @@ fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<V
     let is_set = |name: &&str| layers.flags.get(name).is_some_and(|it| !matches!(it, Value::Null | Value::Bool(false)));
     if let Some(name) = SINGLE_SETTINGS.into_iter().find(is_set) {
         let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
-        return Err(BadArgument::invalid(argument, problem, "leave out what names a single cluster").into());
+        return Err(BadArgument::invalid(argument, problem, "omit the options that select a single cluster").into());
     }
     for name in SINGLE_SETTINGS {
         layers.flags.remove(name);
@@ -205,17 +213,21 @@ fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<V
     Ok(names.into_iter().map(resolve).collect())
 }
 
-/// Reads a list, or a text with commas. An empty one must not select all clusters or the default one.
+/// Reads a list, or a comma-separated string. An empty one must not select all clusters or the default one.
 fn read_words(argument: &str, value: Value) -> Result<Vec<String>, BadArgument> {
     let texts: Vec<String> = from_value(value).map_err(|bad| bad.for_argument(argument))?;
     let words: Vec<String> = texts.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
     if words.is_empty() || words.iter().any(String::is_empty) {
-        return Err(BadArgument::invalid(argument, "is empty, or has an empty item", "give a value, or leave it out"));
+        return Err(BadArgument::invalid(
+            argument,
+            "is empty, or has an empty item",
+            "pass a value, or omit the argument",
+        ));
     }
     Ok(words)
 }
 
-/// Returns the names that match a pattern. Each pattern must match, so that a misspelled one leaves no cluster out.
+/// Returns the names that match a pattern. Each pattern must match, so that a typo does not skip a cluster unnoticed.
 fn match_names(patterns: &[String], names: &[String]) -> Result<Vec<String>, BadArgument> {
     let mut matching = BTreeSet::new();
     for text in patterns.iter().map(|text| normalize_name(text)) {
@@ -225,7 +237,7 @@ fn match_names(patterns: &[String], names: &[String]) -> Result<Vec<String>, Bad
             Ok(pattern) => names.iter().filter(|name| pattern.matches(name)).collect(),
             Err(error) => {
                 let problem = format!("has the invalid pattern {text:?}: {}", error.msg);
-                return Err(BadArgument::invalid("profiles", problem, "a pattern may have *, ? and [1-9]"));
+                return Err(BadArgument::invalid("profiles", problem, "a pattern may contain *, ? and [1-9]"));
             }
         };
         if found.is_empty() {
@@ -240,13 +252,20 @@ fn match_names(patterns: &[String], names: &[String]) -> Result<Vec<String>, Bad
     Ok(matching.into_iter().cloned().collect())
 }
 
-/// Returns the names of the profiles with all labels. One with unreadable labels may be meant, so it stays and shows its error.
+/// Returns the names of the profiles with all labels. A profile with unreadable labels might match, so it is kept and
+/// reports its error.
 fn match_labels(
     wanted: &[String],
     names: Vec<String>,
     profiles: &KnownProfiles<'_>,
 ) -> Result<Vec<String>, BadArgument> {
-    let malformed = |word| BadArgument::invalid("label", format!("has {word:?}"), "give NAME=VALUE, such as env=prod");
+    let malformed = |word| {
+        BadArgument::invalid(
+            "label",
+            format!("has {word:?}, which is not NAME=VALUE"),
+            "pass NAME=VALUE, such as env=prod",
+        )
+    };
     let pairs = wanted.iter().map(|word| word.split_once('=').ok_or_else(|| malformed(word)));
     let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
     let has_all = |labels: &BTreeMap<String, String>| {
@@ -259,7 +278,7 @@ fn match_labels(
         let help = if known.is_empty() {
             "add labels to the profiles, such as labels = { env = \"prod\" }".to_owned()
         } else {
-            format!("the labels are {}", escape_word(&Vec::from_iter(known).join(", ")))
+            format!("the defined labels are {}", escape_word(&Vec::from_iter(known).join(", ")))
         };
         return Err(BadArgument::invalid(
             "label",
@@ -271,12 +290,14 @@ fn match_labels(
 }
 
 impl OperationSpec {
-    /// Returns the parameters that select the data source: those of its target, and those for many clusters if it runs on them.
+    /// Returns the parameters that select the data source: those of its target, and those for multiple clusters if it
+    /// runs on them.
     pub fn source_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
         self.target.source_params().chain(if self.many.is_some() { SelectionArgs::PARAMS } else { &[] })
     }
 
-    /// Returns true if a call needs a data source. One on many clusters always does, even if it names a folder.
+    /// Returns true if a call needs a data source. A call on multiple clusters always does, even if it names a backup
+    /// location.
     pub fn needs_source(&self, args: &Record, is_multi_cluster: bool) -> bool {
         self.target.needs_source(args) || (is_multi_cluster && self.many.is_some())
     }
@@ -316,7 +337,7 @@ impl OperationTarget {
             OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, FileSourceArgs::PARAMS),
             OperationTarget::Nothing => ([].as_slice(), [].as_slice()),
         };
-        // Without its switch, such an operation would ignore the recording and work for real.
+        // Without its switch, such an operation would ignore the recording and make real changes.
         let replay =
             if matches!(self, OperationTarget::ClusterIf(_)) || cluster.is_empty() { &[] } else { ReplayArgs::PARAMS };
         file.iter().chain(replay).chain(cluster)

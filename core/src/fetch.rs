@@ -1,5 +1,5 @@
-//! Local copies of objects in a store. A database is read in the order of its tree, so it is fetched whole, as it is stored: an
-//! encrypted one stays encrypted. The copy serves later calls while the store shows the same object.
+//! Local copies of objects in object storage. A database needs random access, so it is downloaded whole and unmodified:
+//! an encrypted one stays encrypted. Later calls reuse the copy while the object is unchanged.
 
 use std::fs::{DirBuilder, File, FileTimes, OpenOptions};
 use std::io::{Read, Seek};
@@ -28,7 +28,7 @@ const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// The size of all copies above which the least recently used are removed.
 const MAX_TOTAL_SIZE: u64 = 4 << 30;
 
-/// Returns a file with the bytes of a path or an object. A copy stays while the result lives.
+/// Returns a file with the bytes of a path or an object. A copy is not removed before the result is dropped.
 ///
 /// # Errors
 /// The object does not exist or cannot be fetched, or the disk is full.
@@ -44,7 +44,7 @@ pub(crate) async fn fetch_file(ctx: &CallContext<'_>, address: &Path) -> Result<
     }
 }
 
-/// Like [`fetch_file`], for a file that a location has shown.
+/// Like [`fetch_file`], for a file that a location has listed.
 ///
 /// # Errors
 /// The object cannot be fetched, or the disk is full.
@@ -75,12 +75,13 @@ pub(crate) async fn fetch_object(
     let needed = object.size.saturating_add(MIN_FREE_SPACE.min(object.size));
     if check_free_space(&file, &directory, needed).is_err() {
         remove_old_copies(&directory, 0);
-        let help = "an object is fetched to that folder; it may be a link to a folder on another disk";
+        let help = "objects are downloaded to this cache directory; free up space, or replace it with a symbolic \
+                    link to another disk";
         check_free_space(&file, &directory, needed).map_err(|error| error.with_help(help))?;
     }
     ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
-    // Damage on the way here would stay in the copy, and make a sound backup look damaged.
-    if ctx.run_cancellable(async { Ok(differs_from_note(location, &object.name, &part.0).await) }).await? {
+    // Corruption in transit would persist in the copy, and make a valid backup look corrupt.
+    if ctx.run_cancellable(async { Ok(differs_from_metadata(location, &object.name, &part.0).await) }).await? {
         file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
         ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
     }
@@ -88,12 +89,12 @@ pub(crate) async fn fetch_object(
     Ok(DatabaseFile::from_copy(&address, path, file))
 }
 
-/// Returns true if the object is a backup, and its note has another SHA-256 than the copy.
-async fn differs_from_note(location: &Location, name: &str, copy: &Path) -> bool {
+/// Returns true if the object is a backup, and the SHA-256 in its metadata file differs from that of the copy.
+async fn differs_from_metadata(location: &Location, name: &str, copy: &Path) -> bool {
     let Some(stem) = name.trim_end_matches(".age").strip_suffix(".db") else { return false };
-    let Ok(Some(note)) = location.read(&format!("{stem}.json"), 1 << 16).await else { return false };
-    let note: serde_json::Value = serde_json::from_slice(&note).unwrap_or_default();
-    let Some(expected) = note.get("sha256").and_then(|sum| sum.as_str()) else { return false };
+    let Ok(Some(metadata)) = location.read(&format!("{stem}.json"), 1 << 16).await else { return false };
+    let metadata: serde_json::Value = serde_json::from_slice(&metadata).unwrap_or_default();
+    let Some(expected) = metadata.get("sha256").and_then(|sum| sum.as_str()) else { return false };
     hash_file(copy).await.is_ok_and(|sum| sum != expected)
 }
 
@@ -114,7 +115,7 @@ pub(crate) async fn hash_file(path: &Path) -> std::io::Result<String> {
 }
 
 async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFile, file: &mut File) -> Result<()> {
-    let (done, what) = (AtomicU64::new(0), format!("fetching {}", object.name));
+    let (done, what) = (AtomicU64::new(0), format!("downloading {}", object.name));
     let record = |bytes| done.store(bytes, Ordering::Relaxed);
     let mut work = pin!(location.download(&object.name, file, &record));
     loop {
@@ -158,12 +159,14 @@ fn remove_old_copies(directory: &Path, max_total: u64) {
     }
 }
 
-/// Explains an address that is no object. It may be a prefix with backups.
+/// Explains a URL that names no object. It may be a prefix with backups.
 async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
     let files = location.list().await?.files;
     let is_backup = |file: &&StoredFile| {
         let stem = file.name.trim_end_matches(".age").strip_suffix(".db");
-        stem.is_some_and(|stem| files.iter().any(|note| note.name.starts_with(stem) && note.name.ends_with(".json")))
+        stem.is_some_and(|stem| {
+            files.iter().any(|metadata| metadata.name.starts_with(stem) && metadata.name.ends_with(".json"))
+        })
     };
     let newest = files.iter().filter(is_backup).max_by_key(|file| (file.modified, &file.name));
     let path = location.address().to_owned();
@@ -171,9 +174,9 @@ async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the store has no object {}", path.display())]
+#[error("the object {} does not exist", path.display())]
 #[info(code = "object_not_found")]
-#[help(if let Some(newest) = newest, "pass a backup under that prefix, such as the newest: {}", newest.display())]
+#[help(if let Some(newest) = newest, "the URL is a prefix that contains backups; pass one of them, such as the newest: {}", newest.display())]
 #[help("`backup list` shows the backups under a prefix")]
 struct ObjectNotFound {
     path: PathBuf,

@@ -31,17 +31,17 @@ use crate::stream::RowStream;
 use crate::units::ByteSize;
 use crate::wait;
 
-/// The paths of the database in a data dir, and in its folder `member`.
+/// The paths of the database in a data directory, and in its directory `member`.
 const DATABASE_PATHS: [&str; 2] = ["member/snap/db", "snap/db"];
 
 /// The name of a database that a leader sent, after the index of its last entry.
 const RECEIVED_SUFFIX: &str = ".snap.db";
 
-/// Finds the database: the file itself, or the one in a data dir. For a member's own database, it is the one that etcd would
-/// start with.
+/// Finds the database: the file itself, or the one in a data directory. For a member's own database, it is the one that
+/// etcd would start with.
 ///
 /// # Errors
-/// The folder is not a data dir, or cannot be read.
+/// The directory is not a data directory, or cannot be read.
 pub(crate) fn find_database(path: &Path) -> Result<PathBuf> {
     if !path.is_dir() {
         return Ok(find_received_database(path).unwrap_or_else(|| path.to_owned()));
@@ -59,7 +59,7 @@ pub(crate) fn find_database(path: &Path) -> Result<PathBuf> {
 }
 
 /// Finds a database that a leader sent, if the member was killed before it replaced its own. etcd replaces it at the next
-/// start. The WAL must have the snapshot, if the WAL is in its usual place.
+/// start. The WAL must have the snapshot, if the WAL is at its default path.
 fn find_received_database(database: &Path) -> Option<PathBuf> {
     let directory = database.parent().filter(|_| database.ends_with("db"))?;
     let index = |name: &str| u64::from_str_radix(name.strip_suffix(RECEIVED_SUFFIX)?, 16).ok();
@@ -72,7 +72,7 @@ fn find_received_database(database: &Path) -> Option<PathBuf> {
     (newest > own && is_known).then_some(file)
 }
 
-/// Finds the WAL that belongs to a database, if both are in their usual places.
+/// Finds the WAL that belongs to a database, if both are at their default paths.
 pub(crate) fn find_wal(database: &Path) -> Option<PathBuf> {
     let database = database.canonicalize().ok()?;
     let wal = database.parent()?.with_file_name("wal");
@@ -81,14 +81,16 @@ pub(crate) fn find_wal(database: &Path) -> Option<PathBuf> {
 }
 
 /// The help for a WAL with entries that its database lacks.
-pub(crate) const START_ONCE_HELP: &str = "start and stop the member once to apply them, or start all members again. \
-                                     A restore from the database alone may lose them. Requests of etcd 3.4 that are still reported after a \
-                                     start have changed nothing";
+pub(crate) const START_ONCE_HELP: &str = "start and stop the member once to apply these requests, or start all \
+    members again. A restore from the database alone may lose them. With etcd 3.4, requests that are still reported \
+    after a start did not change any data";
 
 /// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed nothing, such
 /// as a transaction whose comparison failed.
 pub(crate) fn describe_unapplied(count: usize) -> String {
-    format!("the WAL has {count} write requests that the database lacks, though they may have changed nothing")
+    format!(
+        "the WAL has {count} write requests that are not applied to the database, though they may not change any data"
+    )
 }
 
 /// Warns if the file is a member's own database, and its WAL has more entries. Errors are ignored here, because the operation
@@ -193,7 +195,8 @@ async fn open_and_run<T: Send + 'static>(
 /// Finds the database for an argument. It fetches an object, adds the keys to an encrypted file, and unpacks a compressed one.
 ///
 /// # Errors
-/// The folder is not a data dir; the object cannot be fetched; no key fits; the archive is damaged or too large; or the disk is full.
+/// The directory is not a data directory; the object cannot be fetched; no key matches; the archive is corrupt or too
+/// large; or the disk is full.
 pub(crate) async fn locate_database(
     ctx: &CallContext<'_>,
     argument: &'static str,
@@ -219,10 +222,11 @@ pub(crate) async fn locate_database(
     Ok(file)
 }
 
-/// Returns the caller's folders for work with copies of a file. If it was encrypted, their state folder is in memory.
+/// Returns the caller's directories for work with copies of a file. For an encrypted file, the state directory is on a
+/// tmpfs.
 ///
 /// # Errors
-/// This machine has no such folder.
+/// This host has no such directory.
 pub(crate) fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile) -> Result<CallerDirs> {
     let dirs = ctx.caller_dirs().clone();
     if !file.is_secret() {
@@ -239,17 +243,17 @@ pub(crate) fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile)
     };
     let runtime = dirs.variables.read("XDG_RUNTIME_DIR").map(PathBuf::from);
     let largest = runtime.into_iter().chain(["/dev/shm".into()]).filter_map(prepare).max();
-    Ok(CallerDirs { state: largest.ok_or_else(|| NoFolderInMemory { path: file.path().to_owned() })?.1, ..dirs })
+    Ok(CallerDirs { state: largest.ok_or_else(|| TmpfsMissing { path: file.path().to_owned() })?.1, ..dirs })
 }
 
 /// The type of a file system in memory.
 const TMPFS_MAGIC: i128 = 0x0102_1994;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{} is encrypted, and there is no folder in memory for its decrypted copies", path.display())]
+#[error("{} is encrypted, and no in-memory file system is available for its decrypted copies", path.display())]
 #[info(code = "no_memory_folder")]
-#[help("mount a tmpfs at /dev/shm, or name one in XDG_RUNTIME_DIR")]
-struct NoFolderInMemory {
+#[help("mount a tmpfs at /dev/shm, or set XDG_RUNTIME_DIR to a directory on a tmpfs")]
+struct TmpfsMissing {
     path: PathBuf,
 }
 
@@ -282,10 +286,10 @@ async fn report_progress<T>(
     }
 }
 
-/// Describes a damaged file of which some parts were skipped.
+/// Describes a corrupt file of which some parts were skipped.
 fn describe_skipped(path: &Path) -> String {
     format!(
-        "{} is damaged, and its unreadable parts were skipped; `snapshot verify` shows where they are",
+        "{} is corrupt, and its unreadable parts were skipped; `snapshot verify` shows where they are",
         path.display()
     )
 }
@@ -331,18 +335,19 @@ fn file_name(path: &Path) -> String {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the folder {} has no etcd database", path.display())]
+#[error("the directory {} contains no etcd database", path.display())]
 #[info(code = "no_database")]
-#[help(if path.join("changes").is_dir(), "a follower writes here: add `--at TIME`, or pass a file of `backup list`")]
+#[help(if path.join("changes").is_dir(), "the directory contains a continuous backup: add `--at TIME`, or pass a file that `backup list` shows")]
 #[help(if let Some(snapshot) = snapshot, suggest_file(snapshot))]
-#[help("pass a snapshot file, or a data dir, which contains member/snap/db")]
+#[help("pass a snapshot file, or a data directory that contains member/snap/db")]
 struct DatabaseNotFound {
     path: PathBuf,
-    /// A snapshot in the folder.
+    /// A snapshot in the directory.
     snapshot: Option<PathBuf>,
 }
 
-/// Finds the snapshots in a folder and its direct subfolders, the newest first. Each file is opened only when it is needed.
+/// Finds the snapshots in a directory and its direct subdirectories, the newest first. Each file is opened only when it
+/// is needed.
 pub(crate) fn find_snapshots(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let mut files = Vec::new();
     for path in list_files(directory) {
@@ -352,7 +357,7 @@ pub(crate) fn find_snapshots(directory: &Path) -> impl Iterator<Item = PathBuf> 
     files.into_iter().filter(|path| is_snapshot(path))
 }
 
-/// Lists the files in a folder without symbolic links, such as one to the latest snapshot.
+/// Lists the files in a directory without symbolic links, such as one to the latest snapshot.
 fn list_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| !path.is_symlink())
@@ -373,18 +378,18 @@ fn is_snapshot(path: &Path) -> bool {
     }
 }
 
-/// Suggests the newest snapshot in a folder whose own database is unusable.
+/// Suggests the newest snapshot in a directory whose own database is unusable.
 pub(super) fn suggest_snapshot(directory: &Path, source: Error) -> Error {
     if !directory.is_dir() || source.code() == codes::FILE_IN_USE {
         return source;
     }
     match find_snapshots(directory).next() {
-        Some(snapshot) => UnusableFolder { path: directory.to_owned(), snapshot, source }.into(),
+        Some(snapshot) => UnusableDataDir { path: directory.to_owned(), snapshot, source }.into(),
         None => source,
     }
 }
 
-/// Returns the help to pass a snapshot file instead of its folder.
+/// Returns the help to pass a snapshot file instead of its directory.
 pub(crate) fn suggest_file(snapshot: &Path) -> String {
     format!("pass the snapshot file: {}", snapshot.display())
 }
@@ -393,7 +398,7 @@ pub(crate) fn suggest_file(snapshot: &Path) -> String {
 #[error("cannot use the database in {}", path.display())]
 #[info(code = source.code())]
 #[help(suggest_file(snapshot))]
-struct UnusableFolder {
+struct UnusableDataDir {
     path: PathBuf,
     snapshot: PathBuf,
     source: Error,

@@ -1,5 +1,6 @@
-//! Command lines in the words of etcdctl and kubectl. They are translated only after the grammar has refused them. What means the same
-//! is accepted; for the rest the user gets the whole command, which never changes more than the typed one would.
+//! Command lines in the syntax of etcdctl and kubectl. They are translated only after our own parser has rejected them.
+//! An exact equivalent is accepted. Otherwise a complete command is suggested, which never changes more than the typed
+//! one would.
 
 use crate::args::{Kind, Param};
 use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
@@ -7,14 +8,14 @@ use crate::operation::CatalogueEntry;
 use crate::spec::OperationEffect;
 use OptionMeaning::{Lacking, Same, Similar};
 
-/// The meaning of another program's option here.
+/// The equivalent of another program's option in etcdsh.
 #[derive(Clone, Copy)]
 enum OptionMeaning {
     /// These options, or none. A final `=` takes the typed value.
     Same(&'static str),
-    /// The same, but with another result, so it is only suggested.
+    /// Like `Same`, but the result differs, so it is only suggested.
     Similar(&'static str),
-    /// There is none; the text says what to do.
+    /// There is no equivalent; the text says what to do.
     Lacking(&'static str),
 }
 
@@ -38,12 +39,12 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("", "--password=", Lacking("pass `--password-file`, or set ETCDCTL_PASSWORD")),
     ("", "--auth-jwt-token=", Lacking("set ETCDCTL_AUTH_JWT_TOKEN")),
     ("", "--insecure-skip-tls-verify", Lacking("certificates are always checked: pass `--cacert` or `--tls-pin`")),
-    ("", "--insecure-transport --insecure-transport=false", Lacking("begin the endpoints with http:// or https://")),
+    ("", "--insecure-transport --insecure-transport=false", Lacking("prefix the endpoints with http:// or https://")),
     ("", "--insecure-discovery --insecure-discovery=false", Lacking("set ETCDCTL_INSECURE_DISCOVERY")),
     ("", "--debug", Lacking("set ETCDSH_LOG=debug")),
     ("", "--hex", Lacking("IDs are always in hex; -o csv writes binary keys and values in hex")),
     ("health,status,hash,defrag", "--cluster", Same("")),
-    ("defrag", "--data-dir=", Lacking("`defrag --restart --members MEMBER` defragments a member while it does not serve")),
+    ("defrag", "--data-dir=", Lacking("`defrag --restart --members MEMBER` defragments a member offline")),
     ("get,keys,watch,hash", "--rev=", Same("--revision=")),
     ("get,keys", "--consistency=s", Same("--serializable")),
     ("get,keys", "--consistency=l --order=ASCEND --sort-by=KEY", Same("")),
@@ -53,10 +54,10 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("get", "--limit=", Same("")),
     ("get,keys", "--count-only", Lacking("`usage --prefix PREFIX --depth 0` counts keys")),
     ("get,keys", "--order= --sort-by= --min-mod-rev= --max-mod-rev= --min-create-rev= --max-create-rev=",
-        Lacking("`keys` takes `--sort-by` with a column, such as -mod_revision; filter its rows from -o jsonl")),
+        Lacking("`keys` takes `--sort-by` with a column, such as -mod_revision; to filter the rows, process the output of -o jsonl")),
     ("watch", "--prev-kv", Same("--previous")),
     ("watch", "--progress-notify", Similar("")),
-    ("put,delete", "--prev-kv", Lacking("leave it out; `history KEY` shows earlier values")),
+    ("put,delete", "--prev-kv", Lacking("omit this option; `history KEY` shows earlier values")),
     ("put", "--ignore-lease --ignore-value", Lacking("pass the value and `--lease`; `get KEY` shows both")),
     ("delete", "--from-key --range", Lacking(NO_RANGES)),
     ("member add", "--learner", Same("")),
@@ -71,27 +72,31 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("kube get", "--show-managed-fields", Same("--managed-fields")),
     ("kube list", "-o=name --output=name", Similar("--columns=name -o=raw")),
     ("kube get,kube list", "-l= --selector= --field-selector= --sort-by= --show-labels",
-        Lacking("`kube list` selects by `--namespace` and `--name`; sort or filter its rows from -o jsonl")),
-    ("kube get,kube list", "--watch -w", Lacking("`watch --prefix /registry/KIND/` shows changes")),
+        Lacking("`kube list` selects by `--namespace` and `--name`; to sort or filter by other fields, process the output of -o jsonl")),
+    ("kube get,kube list", "--watch -w", Lacking("`watch --prefix /registry/KIND/` shows events")),
 ];
 
-const NO_RANGES: &str = "`delete` takes no range: `keys --from KEY --keys-only` lists keys, and `delete --keys KEY` or `delete --stdin` deletes several";
+const NO_RANGES: &str = "`delete` does not accept a key range: `keys --from KEY --keys-only` lists keys, and \
+                         `delete --keys KEY` or `delete --stdin` deletes several";
 
 /// Commands that have no counterpart, and what to do.
 const COMMANDS: &[(&str, &str)] = &[
     (
         "check perf,check datascale",
-        "etcdsh puts no load on a cluster; `doctor` judges its disks and network as they are",
+        "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",
     ),
-    ("lease grant,lease keep-alive,txn,lock,elect", "etcdctl does that; `profile env` has the settings for it"),
+    (
+        "lease grant,lease keep-alive,txn,lock,elect",
+        "use etcdctl for this command; `profile env` prints the connection settings for etcdctl",
+    ),
     (
         "make-mirror",
         "to copy keys once, run `snapshot save FILE`, and `undelete --prefix PREFIX --snapshot FILE` on the other cluster",
     ),
-    ("version", "`status` shows the versions of the members, and `etcdsh --version` its own"),
+    ("version", "`status` shows the versions of the members, and `etcdsh --version` shows the version of etcdsh"),
 ];
 
-/// Options of all plain commands that take a value.
+/// Options of all CLI commands that take a value.
 const OUTPUT_OPTIONS: [&str; 5] = ["-o", "--output", "--columns", "--fail-on", "--host"];
 
 /// The translation of a command line.
@@ -114,7 +119,7 @@ fn begins_with(words: &[String], name: &str) -> bool {
     words.iter().map(String::as_str).take(name.split(' ').count()).eq(name.split(' '))
 }
 
-/// Translates the words behind the name of the program. Returns none if they name no operation.
+/// Translates the arguments after the name of the binary. Returns none if they name no operation.
 pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
     let (_, operands) = split_words(words, None, false);
     if let Some(advice) = find_advice(&operands) {
@@ -266,14 +271,14 @@ impl TypedLine {
             }
         }
         match name {
-            // The second key of etcdctl is the end of a range, which stays.
+            // The second key of etcdctl is the exclusive end of a range, and must not be deleted.
             "delete" if is_renamed && keys > 1 => return Err(NO_RANGES),
             "delete" if keys > 1 && !self.has_option(&["--prefix"]) => {
                 self.options.extend(self.operands.drain(..).map(|key| format!("--keys={key}")));
                 self.is_same = false;
             }
             "get" if keys > 1 => {
-                return Err("`get` reads one key; `keys --from KEY --limit 100` reads those that follow");
+                return Err("`get` reads one key; `keys --from KEY --limit 100` reads a range of keys");
             }
             "role grant" | "role revoke" if is_renamed && keys == 2 => {
                 self.options.extend(self.operands.pop().map(|end| format!("--range-end={end}")));

@@ -6,7 +6,7 @@
 //! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
 //! steps send requests or act on a [`host`].
 //!
-//! The modules of the crates below this one are offered here too, so that a front end needs only this crate.
+//! The modules of the crates below this one are re-exported here, so that a front end needs only this crate.
 //!
 //! A call of `health`, here on a recording so that it needs no cluster:
 //!

@@ -1,4 +1,4 @@
-//! The files of lines in which this machine remembers clusters: revisions, visits, sizes, backup folders and restores.
+//! Line-based files with the local history of clusters: revisions, samples, sizes, backup locations and restores.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -47,7 +47,7 @@ impl LineFile {
 fn write_lines(path: &Path, options: &mut OpenOptions, lines: &[&str]) -> io::Result<File> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
     let mut file = options.create(true).mode(0o600).open(path)?;
-    // One write keeps the lines of two programs apart.
+    // A single write keeps the lines of two processes from interleaving.
     file.write_all(lines.iter().flat_map(|line| [*line, "\n"]).collect::<String>().as_bytes())?;
     Ok(file)
 }

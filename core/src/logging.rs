@@ -34,7 +34,7 @@ pub fn start_logging(read_env: impl Fn(&str) -> Option<String>) -> Result<(), St
     subscriber.try_init().map_err(|error| format!("cannot start logging: {error}"))
 }
 
-/// Libraries log HTTP headers at fine levels, and one header contains the auth token.
+/// Libraries log HTTP headers at verbose levels, and one header contains the auth token.
 fn select_own_crates(level: LevelFilter) -> Targets {
     Targets::new().with_target("etcdsh", level).with_target("nu_plugin_etcd", level)
 }

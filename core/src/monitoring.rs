@@ -40,7 +40,7 @@ impl NagiosState {
         }
     }
 
-    /// Returns the line of a check. A bar would begin the figures.
+    /// Returns the line of a check. A pipe character would start the performance data.
     pub fn format_line(self, text: &str) -> String {
         format!("ETCD {} - {}", format!("{self:?}").to_uppercase(), escape_word(text).replace('|', "/"))
     }
@@ -53,7 +53,7 @@ struct ClusterOutcome {
     failure: Option<(String, String)>,
 }
 
-/// The outcomes of a call on one or many clusters.
+/// The outcomes of a call on one or more clusters.
 pub struct MonitorReport {
     entry: &'static CatalogueEntry,
     now: UtcTimestamp,
@@ -77,12 +77,14 @@ impl MonitorReport {
         self.outcomes.push(ClusterOutcome { reading, failure: None });
     }
 
-    /// Adds the result of a call on many clusters.
+    /// Adds the result of a call on multiple clusters.
     pub fn add_clusters(&mut self, table: &Value) {
         for ClusterResult { name, state, value, failure } in split_clusters(self.entry, table) {
             match failure {
                 Some(failure) => self.add_failure(&name, &failure.code, &failure.message),
-                None if state == ClusterState::Skipped => self.add_failure(&name, state.word(), "it was skipped"),
+                None if state == ClusterState::Skipped => {
+                    self.add_failure(&name, state.word(), "the cluster was skipped")
+                }
                 None => self.add_result(&name, &value),
             }
         }
@@ -93,7 +95,8 @@ impl MonitorReport {
         self.outcomes.push(ClusterOutcome { reading, failure: Some((code.to_owned(), message.to_owned())) });
     }
 
-    /// Returns the text for Prometheus. Its series name the operation, so that the files of several can share a folder.
+    /// Returns the text for Prometheus. Its series name the operation, so that the files of several operations can
+    /// share a directory.
     pub fn format_prometheus(&self) -> String {
         let mut families: BTreeMap<(&str, &str), BTreeMap<String, i64>> = BTreeMap::new();
         for outcome in &self.outcomes {
@@ -130,18 +133,18 @@ impl MonitorReport {
         parts.extend(problems.len().checked_sub(SHOWN_PROBLEMS).filter(|n| *n > 0).map(|n| format!("{n} more")));
         let count = |wanted: NagiosState| problems.iter().filter(|(state, ..)| *state == wanted).count();
         let warnings = count(NagiosState::Warning);
-        let mut figures = vec![format!("errors={}", problems.len() - warnings), format!("warnings={warnings}")];
+        let mut perf_data = vec![format!("errors={}", problems.len() - warnings), format!("warnings={warnings}")];
         if let [ClusterOutcome { reading, .. }] = self.outcomes.as_slice() {
-            let reason = reading.skip.as_ref().map_or("nothing is wrong", |skip| &skip.reason);
+            let reason = reading.skip.as_ref().map_or("no problems found", |skip| &skip.reason);
             parts.extend(parts.is_empty().then(|| format!("{}: {reason}", reading.cluster)));
-            figures.extend(list_figures(&reading.gauges, self.now));
+            perf_data.extend(list_perf_data(&reading.gauges, self.now));
         } else {
             let all = self.outcomes.len();
             let fine = self.outcomes.iter().filter(|outcome| outcome.list_problems().is_empty()).count();
             parts.insert(0, format!("{fine} of {all} clusters are fine"));
-            figures.extend([format!("clusters={all}"), format!("fine={fine}")]);
+            perf_data.extend([format!("clusters={all}"), format!("fine={fine}")]);
         }
-        (state, format!("{} | {}\n", state.format_line(&parts.join("; ")), figures.join(" ")))
+        (state, format!("{} | {}\n", state.format_line(&parts.join("; ")), perf_data.join(" ")))
     }
 }
 
@@ -150,13 +153,17 @@ impl ClusterOutcome {
         let ClusterReading { findings, gauges, skip, .. } = &self.reading;
         let mut all = gauges.clone();
         if skip.is_some() {
-            let help = "Time of the last run that left its work to another one.";
+            let help = "Time of the last run that was skipped because another run was in progress.";
             all.push(ReadingGauge::from_time("last_skip_timestamp_seconds", help, Some(now)));
         }
-        // A run that only gives way must not hide that the other one hangs.
+        // A skipped run must not hide that the other one hangs.
         if let Some(time) = skip.as_ref().map_or(Some(now), |skip| skip.last_run) {
-            all.push(ReadingGauge::from_time("last_run_timestamp_seconds", "End of the last run.", Some(time)));
-            let help = "1 if the last run has a result, and 0 if it failed.";
+            all.push(ReadingGauge::from_time(
+                "last_run_timestamp_seconds",
+                "Time at which the last run ended.",
+                Some(time),
+            ));
+            let help = "1 if the last run produced a result, and 0 if it failed.";
             all.push(ReadingGauge::new("last_run_success", help, self.failure.is_none()));
         }
         for (severity, is_error) in [("error", true), ("warning", false)].into_iter().filter(|_| self.failure.is_none())
@@ -174,7 +181,7 @@ impl ClusterOutcome {
         all
     }
 
-    /// Lists what is wrong. A failure has no judgement, because no level hides it.
+    /// Lists what is wrong. A failure has no level, because no threshold may hide it.
     fn list_problems(&self) -> Vec<(NagiosState, Option<ResultLevel>, String)> {
         let cluster = &self.reading.cluster;
         if let Some((code, message)) = &self.failure {
@@ -208,7 +215,7 @@ fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
 }
 
 /// Returns the gauges as performance data. Nagios calls the check itself, so it gets ages in place of times.
-fn list_figures(gauges: &[ReadingGauge], now: UtcTimestamp) -> Vec<String> {
+fn list_perf_data(gauges: &[ReadingGauge], now: UtcTimestamp) -> Vec<String> {
     let (mut lowest, now) = (BTreeMap::<(String, &str), i64>::new(), now.0 / 1_000_000_000);
     for ReadingGauge { name, value, .. } in gauges {
         let (key, value) = if let Some(stem) = name.strip_suffix("_last_success_timestamp_seconds") {
@@ -229,7 +236,8 @@ fn escape_label(value: &str) -> String {
     escape_word(value).replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-/// Returns whether a result has something in its column `news`; none if it has no such column. News are reported only once.
+/// Returns whether a result has something in its column `news`; none if it has no such column. Its entries are reported
+/// only once.
 pub fn has_news(result: &Value) -> Option<bool> {
     match result {
         Value::List(rows) => rows.iter().filter_map(has_news).max(),
@@ -266,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_a_cluster_stays_text_and_no_series_occurs_twice() {
+    fn labels_are_escaped_and_no_series_occurs_twice() {
         let report = build_report(vec![build_reading("prod", &[true, true])]);
         let text = report.format_prometheus();
         let series: Vec<_> = text.lines().filter(|line| line.starts_with("etcdsh_finding{")).collect();
@@ -278,20 +286,26 @@ mod tests {
 
     #[test]
     fn worst_cluster_decides_the_state() {
-        let judge = |errors: &[bool], failure: Option<&str>, lowest| {
+        let exit_code = |errors: &[bool], failure: Option<&str>, lowest| {
             let mut report = build_report(vec![build_reading("a", &[]), build_reading("b", errors)]);
             failure.iter().for_each(|code| report.add_failure("c", code, "it failed"));
             report.format_nagios(lowest).0.exit_code()
         };
         let all = Some(ResultLevel::Warning);
-        assert_eq!([judge(&[], None, all), judge(&[false], None, all), judge(&[false, true], None, all)], [0, 1, 2]);
-        assert_eq!([judge(&[false], Some("invalid_config"), all), judge(&[true], Some("invalid_config"), all)], [3, 2]);
-        assert_eq!([judge(&[false], None, Some(ResultLevel::Error)), judge(&[true], None, None)], [0, 0]);
-        assert_eq!(judge(&[], Some("unreachable"), None), 2);
+        assert_eq!(
+            [exit_code(&[], None, all), exit_code(&[false], None, all), exit_code(&[false, true], None, all)],
+            [0, 1, 2]
+        );
+        assert_eq!(
+            [exit_code(&[false], Some("invalid_config"), all), exit_code(&[true], Some("invalid_config"), all)],
+            [3, 2]
+        );
+        assert_eq!([exit_code(&[false], None, Some(ResultLevel::Error)), exit_code(&[true], None, None)], [0, 0]);
+        assert_eq!(exit_code(&[], Some("unreachable"), None), 2);
     }
 
     #[test]
-    fn run_that_gives_way_does_not_count_as_a_run() {
+    fn skipped_run_does_not_count_as_a_run() {
         let find_time = |last_run| {
             let skip = Some(SkippedRun { reason: "busy".to_owned(), last_run });
             let report = build_report(vec![ClusterReading { skip, ..build_reading("a", &[true]) }]);

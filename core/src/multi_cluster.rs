@@ -1,5 +1,5 @@
-//! The result of a call on many clusters: one table with the rows of all, and a column `cluster`. `data_source` selects the clusters,
-//! and `blocking` runs the call on each.
+//! The result of a call on multiple clusters: one table with the rows of all, and a column `cluster`. `data_source`
+//! selects the clusters, and `blocking` runs the call on each.
 
 pub mod overview;
 
@@ -14,25 +14,25 @@ use crate::result_level::ResultLevel;
 use crate::value::{Record, Value};
 
 crate::choice! {
-    /// The state of one of many clusters.
+    /// The state of one of multiple clusters.
     pub enum ClusterState {
-        /// Its result shows no problem.
+        /// The result shows no problem.
         Fine = "fine",
-        /// Its result has a warning.
+        /// The result has a warning.
         Warning = "warning",
-        /// Its result has an error.
+        /// The result has an error.
         Error = "error",
-        /// No member answers.
+        /// No member responds.
         Unreachable = "unreachable",
         /// The command failed for another reason, such as an invalid profile.
         Failed = "failed",
-        /// The command ended before the turn of this cluster.
+        /// The command ended before it reached this cluster.
         Skipped = "skipped",
     }
 }
 
 crate::record! {
-    /// The columns that a result has in addition for many clusters.
+    /// The additional columns of a result for multiple clusters.
     pub struct ClusterColumns {
         /// Name of the profile.
         cluster: String,
@@ -100,7 +100,7 @@ fn find_cell<'r>(row: &'r Record, name: &str) -> Option<&'r Value> {
 }
 
 impl CatalogueEntry {
-    /// Returns the shape of the result, for one cluster or for many.
+    /// Returns the shape of the result, for one or multiple clusters.
     pub fn choose_shape(&self, is_multi_cluster: bool) -> ReportShape {
         static BUILT: Mutex<BTreeMap<&str, &[Column]>> = Mutex::new(BTreeMap::new());
         if !is_multi_cluster || self.spec.many.is_none() {

@@ -16,13 +16,13 @@ use crate::value::{Record, Value};
 pub trait Operation: 'static {
     /// Description of the operation.
     const SPEC: OperationSpec;
-    /// Shortens the result for a table that people read.
+    /// Shortens the result for the human-readable table.
     const CONDENSE: fn(Value) -> Value = std::convert::identity;
     /// Arguments.
     type Args: Args;
     type Report: OperationReport;
 
-    /// Returns the capability of a call, if it is another one than on the card.
+    /// Returns the capability of a call, if it differs from the one in the spec.
     fn find_capability(_dirs: &CallerDirs, _args: &Record) -> Option<Capability> {
         None
     }
@@ -36,13 +36,13 @@ crate::args! {
         /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
         identity: Option<std::path::PathBuf>,
         // This one stays last: `IdentityOption` has the other.
-        /// Read this second from the folder of `backup follow`: a date and time, a time of day in UTC such as 14:05, or a duration
-        /// before now.
+        /// Read a continuous backup as of this point in time: a date and time, a time of day in UTC such as 14:05, or a
+        /// duration before now.
         at: Option<crate::units::UtcTimestamp>,
     }
 }
 
-/// The same without `at`, for an operation that has its own or reads no past second.
+/// The same without `at`, for an operation that has its own or does not support point-in-time reads.
 struct IdentityOption;
 
 impl Args for IdentityOption {
@@ -74,15 +74,15 @@ pub struct CatalogueEntry {
     pub param_list: ParamList,
     /// Columns of its result.
     pub shape: ReportShape,
-    /// Shortens its result for a table that people read.
+    /// Shortens its result for the human-readable table.
     pub condense: fn(Value) -> Value,
     find_capability: fn(&CallerDirs, &Record) -> Option<Capability>,
     run: RunFn,
 }
 
-/// Creates the catalogue entry of an operation. A catalogue with a card that is incomplete or unsafe does not compile.
+/// Creates the catalogue entry of an operation. A catalogue with a spec that is incomplete or unsafe does not compile.
 pub const fn make_entry<O: Operation>() -> CatalogueEntry {
-    assert!(!O::SPEC.name.is_empty() && !O::SPEC.summary.is_empty(), "a card needs a name and a summary");
+    assert!(!O::SPEC.name.is_empty() && !O::SPEC.summary.is_empty(), "a spec needs a name and a summary");
     assert!(
         matches!(O::SPEC.effect, OperationEffect::Reads) || !matches!(O::SPEC.capability, Capability::Read),
         "every script has the capability `read`, so a change needs another one"
@@ -125,7 +125,7 @@ impl CatalogueEntry {
         self.param_list.params.last().is_some_and(|shared| shared.iter().any(|param| param.name == DRY_RUN))
     }
 
-    /// Returns true if `at` has a meaning of its own for the operation, besides a past second in a backup.
+    /// Returns true if `at` has a meaning of its own for the operation, besides a point in time in a backup.
     pub(crate) fn has_own_at(&self) -> bool {
         let [own, ..] = self.param_list.params;
         has_at_param(own)

@@ -1,5 +1,5 @@
-//! Facts about etcd's releases, as tables with pure functions: supported settings, known bugs, and the requirements for entering a minor
-//! version. Each row names its source.
+//! Facts about etcd's releases, as tables with pure functions: supported settings, known bugs, and the requirements for
+//! upgrading to a minor version. Each row names its source.
 
 use crate::choice;
 use crate::version::Version;
@@ -46,8 +46,8 @@ pub(crate) fn find_end_of_support(version: Version) -> Option<&'static SupportEn
     SUPPORT_ENDS.iter().find(|end| version.first_of_minor() <= end.line)
 }
 
-/// First minor version from which `downgrade enable` leads back to the previous one. Servers of 3.5 accept the calls and carry them out, but
-/// answer with a timeout and do not report the downgrade in their status.
+/// First minor version from which `downgrade enable` leads back to the previous one. Servers of 3.5 accept the calls
+/// and carry them out, but respond with a timeout and do not report the downgrade in their status.
 pub(crate) const FIRST_WITH_DOWNGRADE: Version = release(3, 6, 0);
 /// First minor version that reports its storage version.
 pub(crate) const FIRST_WITH_STORAGE_VERSION: Version = release(3, 6, 0);
@@ -58,10 +58,10 @@ pub(crate) const FIRST_WITHOUT_V2_API: Version = release(3, 6, 0);
 /// Minor version that cannot read the WAL entries that 3.5 wrote about members and versions.
 pub(crate) const FIRST_WITHOUT_V2_ENTRIES: Version = release(3, 7, 0);
 
-/// Minimum release that every member has to run before a minor version is entered.
+/// Minimum release that every member has to run before an upgrade to a minor version.
 #[derive(Debug)]
 pub struct RequiredRelease {
-    /// Minor version to enter.
+    /// Target minor version.
     pub to: Version,
     pub minimum: Version,
     /// Effect of an older release.
@@ -86,10 +86,10 @@ pub(crate) static REQUIRED_RELEASES: &[RequiredRelease] = &[
     },
 ];
 
-/// Further advice for entering a minor version.
+/// Further advice for upgrading to a minor version.
 #[derive(Debug)]
 pub struct StepAdvice {
-    /// Minor version to enter.
+    /// Target minor version.
     pub to: Version,
     /// Stable code.
     pub code: &'static str,
@@ -107,7 +107,8 @@ pub(crate) static STEP_ADVICE: &[StepAdvice] = &[
         to: release(3, 5, 0),
         code: "auth_status_panic",
         severity: ReleaseSeverity::Info,
-        message: "while some members run 3.5, `etcdctl auth status` makes members of 3.4 panic; afterwards they start only with 3.5",
+        message: "while some members run 3.5, `etcdctl auth status` makes 3.4 members panic; afterwards those \
+                  members can only start with 3.5",
         remedy: "do not run `etcdctl auth status` before all members run 3.5",
         source: "https://github.com/etcd-io/etcd/blob/v3.4.23/etcdserver/apply.go#L173",
     },
@@ -195,7 +196,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 42), release(3, 5, 28), release(3, 6, 9)],
         description: "with authentication enabled, users without permissions can call the maintenance and membership APIs (CVE-2026-33413)",
-        remedy: "allow only trusted machines to reach the client port",
+        remedy: "restrict access to the client port to trusted hosts",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
@@ -204,8 +205,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "auth_start_panic",
         since: release(3, 5, 3),
         fixed: &[release(3, 5, 4)],
-        description: "with authentication enabled, a member can panic at start",
-        remedy: "upgrade it to 3.5.4 or later",
+        description: "with authentication enabled, a member can panic on startup",
+        remedy: "upgrade the member to 3.5.4 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
         source: "https://github.com/etcd-io/etcd/pull/13946",
@@ -215,7 +216,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         since: release(3, 6, 0),
         fixed: &[release(3, 6, 4)],
         description: "a member can fail to start if its WAL contains the promotion of a learner, for example after an upgrade from 3.5",
-        remedy: "upgrade it to 3.6.4 or later",
+        remedy: "upgrade the member to 3.6.4 or later",
         severity: ReleaseSeverity::Error,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/pull/20387",
@@ -224,8 +225,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "v2_check_too_strict",
         since: release(3, 6, 0),
         fixed: &[release(3, 6, 3)],
-        description: "a member does not start if authentication of the v2 API was ever used, even without any v2 user left",
-        remedy: "upgrade it to 3.6.3 or later",
+        description: "a member does not start if v2 API authentication was ever used, even if no v2 user remains",
+        remedy: "upgrade the member to 3.6.3 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/pull/20370",
@@ -244,7 +245,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "permissions_differ",
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 22), release(3, 5, 6)],
-        description: "with authentication enabled, the permissions on a member that caught up from a snapshot can differ from the others",
+        description: "with authentication enabled, the permissions on a member that caught up from a snapshot can \
+                      differ from those on the other members",
         remedy: "restart a member after it has caught up from a snapshot",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
@@ -255,7 +257,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 31), release(3, 5, 13)],
         description: "a member that is no longer the leader can revoke leases that clients keep alive",
-        remedy: "watch the lease holders after an election",
+        remedy: "check that clients still hold their leases after a leader election",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/pull/17425",
@@ -265,7 +267,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 36), release(3, 5, 18)],
         description: "watchers can miss events around a compaction",
-        remedy: "let clients read their keys again after a compaction",
+        remedy: "make clients re-read their keys after a compaction",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/pull/19249",
@@ -274,8 +276,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "lost_lease_renewed",
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 38), release(3, 5, 23), release(3, 6, 5)],
-        description: "a client can be told that its lease is renewed although it no longer exists",
-        remedy: "let clients check that their leased keys exist",
+        description: "a client can be told that its lease was renewed although the lease no longer exists",
+        remedy: "make clients check that their leased keys still exist",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/pull/20615",
@@ -284,7 +286,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "watch_shows_later_keys",
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
-        description: "with authentication enabled, a watch on one key can show all later keys",
+        description: "with authentication enabled, a watch on one key can expose all keys that sort after it",
         remedy: "give watch permissions only to trusted users",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
@@ -294,8 +296,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "unfinished_handshakes",
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
-        description: "unfinished TLS handshakes can use up the resources of a member",
-        remedy: "allow only trusted machines to reach the client port",
+        description: "unfinished TLS handshakes can exhaust the resources of a member",
+        remedy: "restrict access to the client port to trusted hosts",
         severity: ReleaseSeverity::Info,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-6vch-q96h-7gc3",
@@ -304,7 +306,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "received_snapshot_lost",
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 35), release(3, 6, 15), release(3, 7, 2)],
-        description: "a member that has just received a snapshot may not start after a power cut",
+        description: "a member that has just received a snapshot may not start after a power failure",
         remedy: "replace a member whose log says \"failed to find database snapshot file\"",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
@@ -315,7 +317,7 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         since: release(3, 7, 0),
         fixed: &[release(3, 7, 3)],
         description: "a member sends raft messages in reverse order",
-        remedy: "upgrade it to 3.7.3 or later",
+        remedy: "upgrade the member to 3.7.3 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/compare/v3.7.2...v3.7.3",
@@ -324,8 +326,8 @@ pub(crate) static RELEASE_BUGS: &[ReleaseBug] = &[
         code: "future_read_inconsistency",
         since: release(3, 4, 0),
         fixed: &[release(3, 7, 0)],
-        description: "a transaction that reads a revision of the future makes the members differ",
-        remedy: "`doctor` shows members with different data",
+        description: "a transaction that reads a future revision makes the members' data diverge",
+        remedy: "run `doctor` to detect members with different data",
         severity: ReleaseSeverity::Info,
         needs_auth: false,
         source: "https://github.com/etcd-io/etcd/issues/18667",
@@ -454,7 +456,7 @@ pub static SETTINGS: &[SettingRange] = &[
             "next-cluster-version-compatible",
         ],
         support: ReleaseRange::Before(release(3, 5, 0)),
-        remedy: "use --log-level, --log-outputs and --logger=zap, which 3.4 supports too, and remove the others",
+        remedy: "use --log-level, --log-outputs and --logger=zap, which 3.4 supports too, and remove the other flags",
         source: UPGRADE_TO_3_5,
     },
     SettingRange {
@@ -471,19 +473,20 @@ pub static SETTINGS: &[SettingRange] = &[
             "proxy-write-timeout",
         ],
         support: ReleaseRange::Before(release(3, 6, 0)),
-        remedy: "remove them; the v2 API and the v2 proxy no longer exist",
+        remedy: "remove these flags; the v2 API and the v2 proxy no longer exist",
         source: UPGRADE_TO_3_6,
     },
     SettingRange {
         names: &["experimental-*", "discovery", "discovery-proxy"],
         support: ReleaseRange::Before(release(3, 7, 0)),
-        remedy: "3.6 supports each of them under its new name or in --feature-gates; rename them before the upgrade",
+        remedy: "rename these flags before the upgrade; 3.6 supports each of them under its new name or in \
+                 --feature-gates",
         source: UPGRADE_TO_3_7,
     },
     SettingRange {
         names: &["listen-client-http-urls", "tls-max-version", "tls-min-version"],
         support: ReleaseRange::Since(release(3, 4, 25)),
-        remedy: "remove them, or use 3.4.25 or later",
+        remedy: "remove these flags, or use 3.4.25 or later",
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.4.md",
     },
     SettingRange {
@@ -514,7 +517,7 @@ pub static SETTINGS: &[SettingRange] = &[
             "v2-deprecation",
         ],
         support: ReleaseRange::Since(release(3, 5, 0)),
-        remedy: "remove them",
+        remedy: "remove these flags",
         source: DOWNGRADE_TO_3_4,
     },
     SettingRange {
@@ -534,14 +537,14 @@ pub static SETTINGS: &[SettingRange] = &[
             "watch-progress-notify-interval",
         ],
         support: ReleaseRange::Since(release(3, 6, 0)),
-        remedy: "3.5 supports them as --experimental-NAME, and so does 3.6; rename them before the downgrade",
+        remedy: "rename these flags to --experimental-NAME before the downgrade; both 3.5 and 3.6 support that form",
         source: DOWNGRADE_TO_3_5,
     },
     SettingRange {
         names: &["feature-gates"],
         support: ReleaseRange::Since(release(3, 6, 0)),
-        remedy: "3.5 has a flag for each gate, such as --experimental-initial-corrupt-check, which 3.6 supports too; use these flags \
-                  before the downgrade",
+        remedy: "3.5 has a flag for each feature gate, such as --experimental-initial-corrupt-check, which 3.6 \
+                 supports too; use these flags before the downgrade",
         source: DOWNGRADE_TO_3_5,
     },
     SettingRange {
@@ -563,13 +566,13 @@ pub static SETTINGS: &[SettingRange] = &[
             "warning-unary-request-duration",
         ],
         support: ReleaseRange::Since(release(3, 6, 0)),
-        remedy: "remove them",
+        remedy: "remove these flags",
         source: DOWNGRADE_TO_3_5,
     },
     SettingRange {
         names: &["feature-gates=FastLeaseKeepAlive", "feature-gates=PriorityRequest"],
         support: ReleaseRange::Since(release(3, 7, 0)),
-        remedy: "remove these gates",
+        remedy: "remove these feature gates",
         source: DOWNGRADE_TO_3_6,
     },
 ];

@@ -1,21 +1,21 @@
-//! Judgement of results: which words and columns say that something is wrong. Front ends colour them, and the exit code of `etcdsh`
-//! follows from them.
+//! Severity of results: which words and columns say that something is wrong. Front ends colour them, and the exit code
+//! of `etcdsh` follows from them.
 
 use crate::args::{Column, ColumnRole, Kind};
 use crate::value::{Record, Value};
 
-/// Judgement of a value.
+/// Severity of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResultLevel {
-    /// All is well.
+    /// There is no problem.
     Good,
-    /// Someone should look at it.
+    /// Something needs attention.
     Warning,
     /// Something is broken or refused.
     Error,
 }
 
-/// Words of results that say more than their column. Other words, such as the role of a member, are neither good nor bad.
+/// The values that have a severity. Other words, such as the role of a member, are neither good nor bad.
 const WORDS: &[(ResultLevel, &[&str])] = &[
     (ResultLevel::Good, &["healthy", "consistent", "sound", "done", "fine"]),
     (
@@ -54,12 +54,12 @@ const WORDS: &[(ResultLevel, &[&str])] = &[
 ];
 
 impl ResultLevel {
-    /// Judges a word of a result.
+    /// Returns the level of a word in a result.
     pub fn of_word(word: &str) -> Option<Self> {
         WORDS.iter().find(|(_, words)| words.contains(&word)).map(|(result_level, _)| *result_level)
     }
 
-    /// Judges the value of a column. Free text is never judged.
+    /// Returns the level of a column's value. Free text has none.
     pub fn of_cell(column: &Column, value: &Value) -> Option<Self> {
         match (value, column.kind) {
             (Value::Bool(true), _) if column.role == ColumnRole::Verdict => Some(ResultLevel::Good),

@@ -60,7 +60,7 @@ impl RuleExpression {
                 RuleValue::Number(number) => RuleValue::Number(-number),
                 other => other,
             }),
-            RuleExpression::Binary(sign, left, right, place) => {
+            RuleExpression::Binary(sign, left, right, position) => {
                 let left = left.evaluate(of)?;
                 // If the left side decides the result, the right side may be unknown.
                 match (*sign, &left) {
@@ -68,7 +68,7 @@ impl RuleExpression {
                     ("&&" | "||", _) => return right.evaluate(of),
                     _ => {}
                 }
-                let zero = || RuleEvaluationError::DivisionByZero { place: place.0, member: of.member_label() };
+                let zero = || RuleEvaluationError::DivisionByZero { position: position.0, member: of.member_label() };
                 apply_operator(sign, &left, &right.evaluate(of)?).ok_or_else(zero)
             }
         }
@@ -172,7 +172,7 @@ impl fmt::Display for ExpressionType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             ExpressionType::Number => "a number",
-            ExpressionType::Text => "a text",
+            ExpressionType::Text => "a string",
             ExpressionType::Version => "a version",
             ExpressionType::Role => "a role",
             ExpressionType::Condition => "a condition",
@@ -341,18 +341,18 @@ const OPERATORS: [&str; 15] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+"
 
 /// Splits a rule into tokens.
 fn tokenize(text: &str) -> Result<Vec<(RuleToken, RulePosition)>, RuleError> {
-    let (mut words, mut rest, mut place) = (Vec::new(), text, RulePosition(1));
+    let (mut words, mut rest, mut position) = (Vec::new(), text, RulePosition(1));
     loop {
         let blank = rest.chars().take_while(|letter| letter.is_whitespace()).count();
         let begin = rest.trim_start();
-        place.0 += blank;
+        position.0 += blank;
         if begin.is_empty() {
             return Ok(words);
         }
-        let (token, left) = read_token(begin).map_err(|wrong| wrong.at_position(place))?;
+        let (token, left) = read_token(begin).map_err(|wrong| wrong.at_position(position))?;
         let length = begin.len() - left.len();
-        words.push((token, place));
-        place.0 += begin.get(..length).unwrap_or_default().chars().count();
+        words.push((token, position));
+        position.0 += begin.get(..length).unwrap_or_default().chars().count();
         rest = left;
     }
 }
@@ -417,8 +417,8 @@ fn parse_rule(text: &str) -> Result<RuleExpression, RuleError> {
     let end = RulePosition(text.chars().count() + 1);
     let mut parser = RuleParser { words: words.into_iter().peekable(), end, depth: 0 };
     let (part, kind) = parser.parse_expression(0)?;
-    if let Some((token, place)) = parser.words.next() {
-        return Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(place));
+    if let Some((token, position)) = parser.words.next() {
+        return Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position));
     }
     if kind != ExpressionType::Condition {
         return Err(RuleErrorKind::NotACondition(kind).at_position(RulePosition(1)));
@@ -454,11 +454,11 @@ impl RuleParser {
     fn parse_expression(&mut self, least: u8) -> Result<TypedExpression, RuleError> {
         let mut left = self.parse_operand()?;
         while let Some((sign, binds)) = self.peek_operator().filter(|(_, binds)| *binds >= least) {
-            let place = self.words.next().map_or(self.end, |(_, place)| place);
+            let position = self.words.next().map_or(self.end, |(_, position)| position);
             let right = self.parse_expression(binds + 1)?;
             let (kind, left_part, right_part) =
-                check_operator(sign, left, right).map_err(|wrong| wrong.at_position(place))?;
-            left = (RuleExpression::Binary(sign, Box::new(left_part), Box::new(right_part), place), kind);
+                check_operator(sign, left, right).map_err(|wrong| wrong.at_position(position))?;
+            left = (RuleExpression::Binary(sign, Box::new(left_part), Box::new(right_part), position), kind);
         }
         Ok(left)
     }
@@ -473,28 +473,28 @@ impl RuleParser {
 
     fn parse_operand(&mut self) -> Result<TypedExpression, RuleError> {
         self.depth += 1;
-        let Some((token, place)) = self.words.next() else {
+        let Some((token, position)) = self.words.next() else {
             return Err(RuleErrorKind::UnexpectedEnd.at_position(self.end));
         };
         if self.depth > MAX_RULE_DEPTH {
-            return Err(RuleErrorKind::TooDeep(MAX_RULE_DEPTH).at_position(place));
+            return Err(RuleErrorKind::TooDeep(MAX_RULE_DEPTH).at_position(position));
         }
         let found = match token {
             RuleToken::Number(number) => (RuleExpression::Value(RuleValue::Number(number)), ExpressionType::Number),
             RuleToken::Text(text) => (RuleExpression::Value(RuleValue::Text(text)), ExpressionType::Text),
-            RuleToken::Name(name) => parse_name(name).map_err(|wrong| wrong.at_position(place))?,
-            RuleToken::Sign("(") => self.parse_parentheses(place)?,
+            RuleToken::Name(name) => parse_name(name).map_err(|wrong| wrong.at_position(position))?,
+            RuleToken::Sign("(") => self.parse_parentheses(position)?,
             RuleToken::Sign(sign @ ("-" | "!")) => {
                 let (part, found) = self.parse_expression(UNARY_PRECEDENCE)?;
                 let (kind, takes) =
                     if sign == "-" { (ExpressionType::Number, NUMBER) } else { (ExpressionType::Condition, CONDITION) };
                 if found != kind {
-                    return Err(RuleErrorKind::OperandType { sign, found, takes }.at_position(place));
+                    return Err(RuleErrorKind::OperandType { sign, found, takes }.at_position(position));
                 }
                 (RuleExpression::Negation(Box::new(part)), kind)
             }
             sign @ RuleToken::Sign(_) => {
-                return Err(RuleErrorKind::ValueExpected(sign.display_text()).at_position(place));
+                return Err(RuleErrorKind::ValueExpected(sign.display_text()).at_position(position));
             }
         };
         self.depth -= 1;
@@ -505,7 +505,7 @@ impl RuleParser {
         let inner = self.parse_expression(0)?;
         match self.words.next() {
             Some((RuleToken::Sign(")"), _)) => Ok(inner),
-            Some((token, place)) => Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(place)),
+            Some((token, position)) => Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position)),
             None => Err(RuleErrorKind::OpenParenthesis.at_position(open)),
         }
     }
@@ -562,7 +562,7 @@ fn check_operator(
     Ok((ExpressionType::Condition, left, right))
 }
 
-/// Checks that two operands can be compared. Text is converted for a comparison with a version, and has to be a valid role next to a role.
+/// Checks that two operands can be compared. A string that is compared with a version or a role must be a valid one.
 fn check_comparable(
     (left, left_kind): TypedExpression,
     (right, right_kind): TypedExpression,
@@ -632,7 +632,7 @@ enum RuleErrorKind {
     OperatorExpected(String),
     #[error("has an unclosed parenthesis")]
     OpenParenthesis,
-    #[error("uses `{sign}` with {found}, but it takes {takes}")]
+    #[error("uses `{sign}` with {found}, but that operator takes {takes}")]
     OperandType { sign: &'static str, found: ExpressionType, takes: &'static str },
     #[error("compares {0} with {1}")]
     IncomparableTypes(ExpressionType, ExpressionType),
@@ -648,31 +648,33 @@ enum RuleErrorKind {
 
 impl RuleErrorKind {
     /// Adds the position.
-    fn at_position(self, place: RulePosition) -> RuleError {
-        RuleError { kind: self, position: place }
+    fn at_position(self, position: RulePosition) -> RuleError {
+        RuleError { kind: self, position }
     }
 
     fn help(&self) -> String {
         let help = match self {
-            RuleErrorKind::Empty => "write a condition such as db_free > 200MB, or omit it",
+            RuleErrorKind::Empty => "write a condition such as db_free > 200MB, or omit the rule",
             RuleErrorKind::TooLong(_) | RuleErrorKind::TooDeep(_) => "write a shorter condition",
             RuleErrorKind::OpenQuote => "close the quote; variables need no quotes",
             RuleErrorKind::SingleEquals => "use == to compare",
-            RuleErrorKind::SingleSign('&') => "use && for and",
-            RuleErrorKind::SingleSign(_) => "use || for or",
+            RuleErrorKind::SingleSign('&') => "use && for a logical AND",
+            RuleErrorKind::SingleSign(_) => "use || for a logical OR",
             RuleErrorKind::UnexpectedCharacter(_) => {
                 "the operators are + - * / % == != < > <= >= && || ! and parentheses"
             }
             RuleErrorKind::InvalidNumber(_) => "write a number such as 200, 0.5, 200MB or 1GiB",
             RuleErrorKind::UnknownVariable(name) => return suggest_name(name),
             RuleErrorKind::UnexpectedEnd | RuleErrorKind::ValueExpected(_) => {
-                "add a number, a quoted text or a variable"
+                "add a number, a quoted string or a variable"
             }
             RuleErrorKind::OperatorExpected(word) if find_operator(word).is_some() => return suggest_name(word),
-            RuleErrorKind::OperatorExpected(_) => "join conditions with && or ||, and quote texts",
-            RuleErrorKind::OpenParenthesis => "close it with )",
-            RuleErrorKind::OperandType { .. } => "add and compare numbers, and join conditions with && and ||",
-            RuleErrorKind::IncomparableTypes(..) => "compare numbers with numbers, and texts with texts",
+            RuleErrorKind::OperatorExpected(_) => "join conditions with && or ||, and put strings in quotes",
+            RuleErrorKind::OpenParenthesis => "add the closing )",
+            RuleErrorKind::OperandType { .. } => {
+                "use arithmetic and ordering operators on numbers, and && and || on conditions"
+            }
+            RuleErrorKind::IncomparableTypes(..) => "compare numbers with numbers, and strings with strings",
             RuleErrorKind::InvalidVersion(_) => "write a version such as \"3.5.6\"",
             RuleErrorKind::InvalidRole(_) => "the roles are leader, follower, learner, unstarted and unknown",
             RuleErrorKind::DivisionByZero => "use another divisor",
@@ -695,23 +697,23 @@ fn find_operator(word: &str) -> Option<&'static str> {
 /// Suggests a variable or an operator for an unknown name.
 fn suggest_name(name: &str) -> String {
     if let Some(sign) = find_operator(name) {
-        return format!("use {sign} for {name}");
+        return format!("use {sign} instead of {name}");
     }
     let names: Vec<_> = all_names().collect();
     match find_similar_name(name, &names) {
         Some(near) => format!("did you mean {near}?"),
-        None => format!("use one of the variables {}; quote texts", main_names().join(", ")),
+        None => format!("use one of the variables {}; put strings in quotes", main_names().join(", ")),
     }
 }
 
 impl From<RuleError> for BadArgument {
-    fn from(RuleError { kind: wrong, position: place }: RuleError) -> Self {
-        let place = match wrong {
+    fn from(RuleError { kind: wrong, position }: RuleError) -> Self {
+        let position = match wrong {
             RuleErrorKind::Empty | RuleErrorKind::TooLong(_) | RuleErrorKind::NotACondition(_) => String::new(),
-            _ => format!(", at character {}", place.0),
+            _ => format!(", at character {}", position.0),
         };
         let (problem, help) = (escape_word(&wrong.to_string()), wrong.help());
-        BadArgument::Invalid { name: None, problem: format!("{problem}{place}"), help: Some(help) }
+        BadArgument::Invalid { name: None, problem: format!("{problem}{position}"), help: Some(help) }
     }
 }
 
@@ -723,13 +725,14 @@ pub enum RuleEvaluationError {
     #[info(code = "rule_value_unknown", member)]
     #[help(
         if needs_quota(variable),
-        "members report their quota since 3.6; for older ones, pass the value of their --quota-backend-bytes, for example `--quota 8GiB`"
+        "members report their quota since 3.6; for older members, pass the value of their --quota-backend-bytes, for \
+         example `--quota 8GiB`"
     )]
-    #[help(if *variable == "storage_version", "members report it since 3.6; use the variable version")]
+    #[help(if *variable == "storage_version", "members report their storage version since 3.6; for older members, use the version variable")]
     #[help("`status` shows the values that each member reports")]
     UnknownValue { variable: &'static str, member: String },
-    #[error("the rule divides by zero at character {place} for {member}")]
+    #[error("the rule divides by zero at character {position} for {member}")]
     #[info(code = "rule_divides_by_zero", member)]
     #[help("check for zero first, for example db_size > 0 && …")]
-    DivisionByZero { place: usize, member: String },
+    DivisionByZero { position: usize, member: String },
 }

@@ -19,11 +19,12 @@ pub struct OperationSpec {
     pub target: OperationTarget,
     /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
     pub reads_backup: bool,
-    /// Arguments that can be a past second of a followed cluster. `--at` applies to the first that is a folder.
+    /// Arguments that can be a point in time of a continuous backup. `--at` applies to the first that is a backup
+    /// location.
     pub read_at: &'static [&'static str],
-    /// It runs until Ctrl-C, which is then its usual end and no failure.
+    /// It runs until Ctrl-C, which is then a normal exit.
     pub runs_until_stopped: bool,
-    /// Its way of running on many clusters in one call; `None` if it has none.
+    /// How it runs on multiple clusters in one call; `None` if it cannot.
     pub many: Option<MultiCluster>,
     /// Example calls.
     pub examples: &'static [OperationExample],
@@ -32,9 +33,9 @@ pub struct OperationSpec {
 }
 
 impl OperationSpec {
-    /// Returns the card of a planned change. It does not compile if the card says that the operation only reads.
+    /// Returns the spec of a planned change. It does not compile if the spec says that the operation only reads.
     pub(crate) const fn for_change(self) -> Self {
-        assert!(!matches!(self.effect, OperationEffect::Reads), "the card of a change needs `changes` or `destroys`");
+        assert!(!matches!(self.effect, OperationEffect::Reads), "the spec of a change needs `changes` or `destroys`");
         self
     }
 
@@ -74,13 +75,13 @@ crate::choice! {
         Membership = "membership",
         /// Changing users, roles and authentication.
         Auth = "auth",
-        /// Restoring a data dir or a cluster from saved data.
+        /// Restoring a data directory or a cluster from saved data.
         Restore = "restore",
         /// Starting, breaking and stopping local test clusters.
         Sandbox = "sandbox",
-        /// Starting programs on this machine.
+        /// Starting programs on this host.
         Exec = "exec",
-        /// Writing files on this machine.
+        /// Writing files on this host.
         Files = "files",
     }
 }
@@ -90,7 +91,7 @@ crate::choice! {
 pub enum OperationTarget {
     /// A running cluster.
     Cluster,
-    /// A running cluster, a snapshot, or the data dir of a stopped member.
+    /// A running cluster, a snapshot, or the data directory of a stopped member.
     ClusterOrFile,
     /// A running cluster if one of these switches is on; otherwise only its arguments.
     ClusterIf(&'static [&'static str]),
@@ -104,7 +105,7 @@ pub enum OperationTarget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MultiCluster {
     pub pace: ClusterPace,
-    /// Arguments with a folder. Each cluster gets its own folder below it, with the name of its profile.
+    /// Arguments with a directory. Each cluster gets its own subdirectory, named after its profile.
     pub directories: &'static [&'static str],
     /// A switch with which it works on one cluster only.
     pub single_switch: Option<&'static str>,
@@ -115,7 +116,7 @@ pub struct MultiCluster {
 pub enum ClusterPace {
     /// All of them.
     AtOnce,
-    /// A few of those that answer, because it reads all their data.
+    /// A few of those that respond, because it reads all their data.
     FewAtOnce,
     /// A few if this switch is on, because it reads whole files then; otherwise all.
     FewAtOnceIf(&'static str),
@@ -135,13 +136,13 @@ pub struct OperationExample {
 /// An argument in an example.
 #[derive(Debug, Clone, Copy)]
 pub enum ExampleValue {
-    /// Text, a path, a duration or a word.
+    /// A string, a path, a duration or a word.
     Text(&'static str),
     /// An integer.
     Int(i64),
     /// A switch that is on.
     On,
-    /// A list of texts.
+    /// A list of strings.
     List(&'static [&'static str]),
     /// A closure that reads its record and does nothing.
     Closure,

@@ -1,4 +1,4 @@
-//! `-` in place of a file. A plain command resolves it here. For every other caller, `args` refuses it.
+//! `-` in place of a file. The CLI resolves it here. For every other caller, `args` refuses it.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read};
@@ -18,7 +18,7 @@ use crate::value::{Record, Value};
 pub struct StandardStreams {
     /// True if the operation writes its file to standard output.
     pub writes_output: bool,
-    /// A database is not read from front to back, so standard input is copied into this folder.
+    /// A database needs random access, so standard input is copied into this directory.
     copy: Option<StagingDir>,
 }
 
@@ -26,7 +26,8 @@ impl StandardStreams {
     /// Replaces `-` in the arguments and the connection settings of a call.
     ///
     /// # Errors
-    /// It stands for a folder or for a file that must stay, standard input is needed twice, or it cannot be copied.
+    /// It stands for a directory or for a file that must persist, standard input is needed twice, or it cannot be
+    /// copied.
     pub fn resolve(
         entry: &CatalogueEntry,
         (args, settings): (&mut Record, &mut Record),
@@ -42,7 +43,7 @@ impl StandardStreams {
                 if given.get(name).and_then(Value::as_text) != Some("-") {
                     continue;
                 }
-                let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "give a path").into());
+                let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "pass a path").into());
                 match (entry.spec.name, name) {
                     // A single path is the file.
                     ("backup extract", "folder" | "file") if name == "file" || given.get("file").is_none() => {
@@ -51,7 +52,7 @@ impl StandardStreams {
                         continue;
                     }
                     (_, "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
-                        return refuse("is a folder, and - is standard input or output");
+                        return refuse("must be a directory, but - means standard input or output");
                     }
                     ("member replace" | "space recover", "snapshot") => {
                         return refuse("cannot be standard output: the change relies on this file");
@@ -62,14 +63,23 @@ impl StandardStreams {
                         given.insert(name, "/dev/stdout");
                         continue;
                     }
-                    _ if is_taken => return refuse("cannot be standard input: another argument reads it"),
-                    // Values and passwords do not go to the disk.
+                    _ if is_taken => {
+                        return refuse(
+                            "cannot be standard input, because another argument already reads standard input",
+                        );
+                    }
+                    // Values and passwords must not be written to disk.
                     ("put" | "delete", "file") => {
                         given.remove(name);
                         given.insert("stdin", true);
                     }
                     (_, "new_password_file") if given.get("no_password").is_some() => {
-                        return Err(BadArgument::invalid(name, "contradicts `--no-password`", "use one of them").into());
+                        return Err(BadArgument::invalid(
+                            name,
+                            "cannot be combined with `--no-password`",
+                            "pass only one of the two options",
+                        )
+                        .into());
                     }
                     (_, "new_password_file") => drop(given.remove(name)),
                     (_, "password_file") => {

@@ -1,5 +1,6 @@
-//! Commands in texts. Core writes them in backticks as a plain command line, such as `member replace infra2 --wait 5m`. Options may stand
-//! alone. A front end writes them in its own language, with the code that also writes the examples of the cards.
+//! Commands in texts. Core writes them in backticks in CLI syntax, such as `member replace infra2 --wait 5m`. Options
+//! may stand alone. A front end writes them in its own language, with the code that also writes the examples of the
+//! operations.
 
 use crate::args::{Kind, Param};
 use crate::catalogue::CATALOGUE;
@@ -43,7 +44,7 @@ impl<'e> TextCommand<'e> {
 }
 
 impl TextCommand<'static> {
-    /// Parses a plain command line. Returns none for any other text.
+    /// Parses a command in CLI syntax. Returns none for any other text.
     pub fn parse(line: &str) -> Option<Self> {
         let words = shell_words::split(line).ok()?;
         let matching = CATALOGUE.iter().filter(|entry| begins_with_name(&words, entry.spec.name));

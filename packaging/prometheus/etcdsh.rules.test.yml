@@ -3,7 +3,7 @@
 rule_files: [etcdsh.rules.yml]
 
 tests:
-  - name: a healthy cluster never alarms, also with a certificate that lives for a day
+  - name: a healthy cluster fires no alert, even with a certificate that is valid for one day
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -26,7 +26,7 @@ tests:
         expr: group by (alertname, cluster) (ALERTS{alertstate="firing"})
         exp_samples: []
 
-  - name: a file that nobody replaces alarms, and a daily run does not
+  - name: a stale metrics file fires an alert, and a daily run does not
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="doctor"}'
@@ -44,7 +44,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdshSilent", cluster="a"}', value: 1 }
 
-  - name: a file from a clock that was ahead alarms
+  - name: a timestamp in the future fires an alert
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -55,7 +55,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdshSilent", cluster="a"}', value: 1 }
 
-  - name: no series at all alarms
+  - name: missing metrics fire an alert
     interval: 1m
     input_series:
       - series: 'etcdsh_members{cluster="a", operation="maintain"}'
@@ -66,7 +66,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdshMissing"}', value: 1 }
 
-  - name: one of many clusters is gone
+  - name: one of multiple clusters is gone
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -86,7 +86,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdshClusterGone", cluster="b"}', value: 1 }
 
-  - name: of two machines, the one with the newest run counts
+  - name: the host with the newest run counts
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain", instance="new"}'
@@ -104,7 +104,7 @@ tests:
         expr: group by (alertname, cluster) (ALERTS{alertstate="firing"})
         exp_samples: []
 
-  - name: a failed run alarms
+  - name: a failed run fires an alert
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -120,7 +120,7 @@ tests:
         expr: group by (alertname, cluster) (ALERTS{alertstate="firing"})
         exp_samples: []
 
-  - name: an error alarms at once, and a warning if it lasts
+  - name: an error fires an alert immediately, and a warning if it persists
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -168,7 +168,7 @@ tests:
           - { labels: '{alertname="EtcdshBackupFailed", cluster="a"}', value: 1 }
           - { labels: '{alertname="EtcdshBackupOld", cluster="a"}', value: 1 }
 
-  - name: a follower that has stopped has one alert
+  - name: a stopped continuous backup has one alert
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'
@@ -181,7 +181,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdshFollowerStopped", cluster="a"}', value: 1 }
 
-  - name: a certificate that ends has one alert
+  - name: an expiring certificate has one alert
     interval: 1m
     input_series:
       - series: 'etcdsh_last_run_timestamp_seconds{cluster="a", operation="maintain"}'

@@ -1,10 +1,10 @@
 # Alerts for the metrics of `etcdsh maintain -o prometheus` and `etcdsh doctor -o prometheus`.
-# Where several machines report on one cluster, the newest run counts.
+# If several hosts report on one cluster, the newest run counts.
 groups:
   - name: etcdsh
     rules:
       - record: etcdsh:newest_run:timestamp_seconds
-        # A file from a clock that was ahead must not hide the others.
+        # A file with a timestamp in the future must not hide the others.
         expr: topk by (cluster, operation) (1, etcdsh_last_run_timestamp_seconds < time() + 3600)
 
       - alert: EtcdshSilent
@@ -17,7 +17,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "etcdsh {{ $labels.operation }} has missed two runs on {{ $labels.cluster }}"
-          description: "Check its timer or CronJob, the clock of its machine, and the disk of its metrics file."
+          description: "Check the timer or CronJob, the clock of the host, and the disk that holds the metrics file."
 
       - alert: EtcdshClusterGone
         expr: |
@@ -27,36 +27,36 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "etcdsh no longer reports on {{ $labels.cluster }}"
-          description: "Its file, its exporter or its profile is gone. If the cluster is retired, silence this for 14 days."
+          description: "The metrics file, the exporter or the profile is missing. If the cluster was decommissioned, silence this alert for 14 days."
 
       - alert: EtcdshMissing
         expr: absent(etcdsh_last_run_timestamp_seconds)
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "etcdsh reports on no cluster"
-          description: "Check that node_exporter reads the folder of the metrics file, and that the name of the file ends with .prom."
+          summary: "etcdsh reports no metrics for any cluster"
+          description: "Check that node_exporter reads the directory of the metrics file, and that the file name ends with .prom."
 
       - alert: EtcdshRunFailed
         expr: group by (cluster, operation) (etcdsh_last_run_success == 0 and etcdsh:newest_run:timestamp_seconds)
         labels: { severity: critical }
         annotations:
           summary: "etcdsh {{ $labels.operation }} fails on {{ $labels.cluster }}"
-          description: "Nothing is checked. Its log names the cause, such as a mistake in the profile."
+          description: "The cluster is not being checked. See the log of etcdsh for the cause, such as an invalid profile."
 
       - alert: EtcdshBackupFailed
         expr: group by (cluster) (etcdsh_backup_last_result == 0 and etcdsh:newest_run:timestamp_seconds)
         labels: { severity: warning }
         annotations:
           summary: "The last backup of {{ $labels.cluster }} has failed"
-          description: "Run etcdsh maintain by hand to see the cause."
+          description: "Run etcdsh maintain manually to see the cause."
 
       - alert: EtcdshBackupOld
         expr: time() - max by (cluster) (etcdsh_backup_last_success_timestamp_seconds) > 26 * 3600
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.cluster }} has no backup from the last 26 hours"
-          description: "Save one with etcdsh backup run, and check the timer."
+          description: "Save a backup with etcdsh backup run, and check the timer."
 
       - alert: EtcdshFollowerStopped
         expr: |
@@ -65,11 +65,11 @@ groups:
           )
         labels: { severity: warning }
         annotations:
-          summary: "The changes of {{ $labels.cluster }} are no longer backed up"
+          summary: "The continuous backup of {{ $labels.cluster }} has stopped"
           description: "Start etcdsh backup follow, or read its log."
 
       - alert: EtcdshCertificateEnds
-        # Certificates with a short life are renewed shortly before their end.
+        # Short-lived certificates are renewed shortly before they expire.
         expr: |
           min by (cluster, kind, member, subject) (
             (etcdsh_certificate_expiry_timestamp_seconds - time() < 7 * 86400
@@ -79,7 +79,7 @@ groups:
           )
         labels: { severity: critical }
         annotations:
-          summary: "A {{ $labels.kind }} certificate of {{ $labels.cluster }} ends within a week: {{ $labels.subject }}"
+          summary: "A {{ $labels.kind }} certificate of {{ $labels.cluster }} expires within a week: {{ $labels.subject }}"
           description: "Run etcdsh doctor for the remedy."
 
       - alert: EtcdshFoundError
@@ -92,7 +92,7 @@ groups:
           )
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.cluster }} has the error {{ $labels.code }}{{ with $labels.member }} at {{ . }}{{ end }}"
+          summary: "{{ $labels.cluster }} has the error {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}"
           description: "Run etcdsh doctor for the remedy."
 
       - alert: EtcdshFoundWarning
@@ -105,5 +105,5 @@ groups:
         for: 70m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster }} has the warning {{ $labels.code }}{{ with $labels.member }} at {{ . }}{{ end }}"
+          summary: "{{ $labels.cluster }} has the warning {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}"
           description: "Run etcdsh doctor for the remedy."

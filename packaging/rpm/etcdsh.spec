@@ -5,7 +5,7 @@
 %global _build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm
 # SHA-256, because systems in FIPS mode refuse MD5.
 %global _binary_filedigest_algorithm 8
-# The same input gives the same bytes.
+# For reproducible builds.
 %global _buildhost etcdsh
 %global use_source_date_epoch_as_buildtime 1
 
@@ -20,7 +20,7 @@ Requires: glibc >= @GLIBC@
 
 %description
 Health, membership, restarts, defragmentation, backups and restores of etcd
-clusters: as plain commands, in Nushell pipelines and in Rhai scripts.
+clusters: on the command line, in Nushell pipelines and in Rhai scripts.
 
 %preun
 @BEFORE_REMOVAL@

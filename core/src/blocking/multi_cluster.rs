@@ -1,4 +1,5 @@
-//! Runs one call on many clusters. Each has a thread of its own, so that a slow disk or share delays no other cluster.
+//! Runs one call on multiple clusters. Each has its own thread, so that a slow disk or network share delays no other
+//! cluster.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,17 +29,18 @@ use crate::text_commands::TextCommand;
 use crate::units::{escape_word, quote_argument};
 use crate::value::{Record, Value};
 
-/// The number of clusters that are asked at the same time.
+/// The number of clusters that are queried concurrently.
 const MAX_THREADS: usize = 128;
 const STACK_SIZE: usize = 8 << 20;
 /// The number of clusters whose data is read at the same time.
 const MAX_TRANSFERS: usize = 4;
-/// Files and connections that a call may open, and the time after which they are among the open ones.
+/// The file descriptors that a call may open, and the time after which it is assumed to have opened them.
 const FILES_PER_CALL: u64 = 16;
 const OPENING_TIME: Duration = Duration::from_millis(500);
-/// The number of calls that start between two looks for room. A burst of handshakes would make healthy members look slow.
+/// The number of calls that start between two capacity checks. A burst of handshakes would make healthy members look
+/// slow.
 const MAX_STARTS: usize = 5;
-/// Interval between two looks for room, and between two events about the progress.
+/// The intervals between two capacity checks, and between two progress events.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,7 +66,8 @@ enum ThreadMessage {
 /// Runs a call on all selected clusters, and joins their results.
 ///
 /// # Errors
-/// The call was interrupted, an argument fits no cluster, or a change that takes the clusters in turn failed.
+/// The call was interrupted, an argument is invalid for all clusters, or a change that runs on one cluster at a time
+/// failed.
 pub(super) fn run_on_multiple_clusters(
     runner: &OperationRunner,
     call: &OperationCall<'_>,
@@ -73,7 +76,7 @@ pub(super) fn run_on_multiple_clusters(
 ) -> Result<OperationOutput> {
     let OperationCall { entry, args, dirs, events, cancel, .. } = call;
     if let Some(switch) = many.single_switch.filter(|switch| args.get(switch) == Some(&Value::Bool(true))) {
-        let help = "run it for each cluster, with `--profile`";
+        let help = "run the command once for each cluster, with `--profile`";
         return Err(BadArgument::invalid(switch, "works on one cluster at a time", help).into());
     }
     let shared = SharedCall { runner, entry, many, args, dirs, cancel, transfers: TransferQueue::default() };
@@ -130,7 +133,7 @@ impl SharedCall<'_> {
         std::thread::scope(|threads| {
             while done.len() < selected.len() {
                 while waiting.len() > 0
-                    && has_room(&running)
+                    && has_capacity(&running)
                     && let Some((number, one)) = waiting.next()
                 {
                     let sender = sender.clone();
@@ -141,7 +144,7 @@ impl SharedCall<'_> {
                     };
                     match std::thread::Builder::new().stack_size(STACK_SIZE).spawn_scoped(threads, work) {
                         Ok(_) => drop(running.insert(number, Instant::now())),
-                        Err(error) => drop(done.insert(number, self.assess_answer(one, Err(Error::internal(error))))),
+                        Err(error) => drop(done.insert(number, self.assess_response(one, Err(Error::internal(error))))),
                     }
                 }
                 match receiver.recv_timeout(CHECK_INTERVAL) {
@@ -170,7 +173,7 @@ impl SharedCall<'_> {
     fn run_one(&self, one: &SelectedProfile, events: &dyn Fn(&OperationEvent)) -> ClusterOutcome {
         let profile = match &one.profile {
             Ok(profile) => profile,
-            Err(failure) => return self.assess_answer(one, Err(InvalidProfile(failure.message.clone()).into())),
+            Err(failure) => return self.assess_response(one, Err(InvalidProfile(failure.message.clone()).into())),
         };
         // The caller waits for the end of each cluster, so a panic must become its result.
         let run = std::panic::AssertUnwindSafe(|| {
@@ -178,13 +181,13 @@ impl SharedCall<'_> {
             (!self.cancel.is_cancelled()).then(|| self.call_operation(&one.name, profile, events))
         });
         match std::panic::catch_unwind(run) {
-            Ok(Some(answer)) => self.assess_answer(one, answer),
+            Ok(Some(response)) => self.assess_response(one, response),
             Ok(None) => (ClusterResult::for_skipped(&one.name), None),
-            Err(panic) => self.assess_answer(one, Err(crate::stream::panic_error(&*panic))),
+            Err(panic) => self.assess_response(one, Err(crate::stream::panic_error(&*panic))),
         }
     }
 
-    /// Waits until the data of a cluster may be read. One that does not answer needs no turn, so it delays no other.
+    /// Waits until the data of a cluster may be read. An unreachable cluster takes no slot, so it delays no other.
     fn wait_for_turn(&self, profile: &Profile) -> Option<TransferTurn<'_>> {
         match self.many.pace {
             ClusterPace::FewAtOnce if !self.cancel.is_cancelled() => {
@@ -227,23 +230,23 @@ impl SharedCall<'_> {
         Ok(ClusterResult::from_value(name, self.entry.shape.columns(), value, is_unreachable.get()))
     }
 
-    fn assess_answer(&self, one: &SelectedProfile, answer: Result<ClusterResult>) -> ClusterOutcome {
+    fn assess_response(&self, one: &SelectedProfile, response: Result<ClusterResult>) -> ClusterOutcome {
         let name = one.name.clone();
-        let error = match answer {
+        let error = match response {
             Ok(result) => return (result, None),
             Err(error) => error,
         };
         let failure = one.profile.as_ref().err().cloned().unwrap_or_else(|| ClusterFailure::from_error(&error));
         let failure = Some(ClusterFailure { message: add_profile(&failure.message, &name), ..failure });
         let state = if is_no_answer(&error) { ClusterState::Unreachable } else { ClusterState::Failed };
-        // The report of a change says how far it came.
+        // The report of a change shows how far it got.
         let value = error.partial_report().filter(|report| report.as_record().is_some()).unwrap_or_default();
         (ClusterResult { name, state, value, failure }, Some(error))
     }
 }
 
 /// Returns true if one more call may start. A call without free file descriptors would report healthy members as down.
-fn has_room(running: &BTreeMap<usize, Instant>) -> bool {
+fn has_capacity(running: &BTreeMap<usize, Instant>) -> bool {
     let count_younger = |age| running.values().filter(|start| start.elapsed() < age).count();
     let opening = count_younger(OPENING_TIME) as u64;
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -267,7 +270,7 @@ struct TransferQueue {
 struct TransferTurn<'q>(&'q TransferQueue, Option<ClusterId>);
 
 impl TransferQueue {
-    /// Waits for a free place. Profiles with the same cluster ID share their locks, so they take turns.
+    /// Waits for a free slot. Profiles with the same cluster ID share their locks, so they take turns.
     fn wait_for_turn(&self, id: Option<ClusterId>) -> TransferTurn<'_> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let is_busy = |running: &mut Vec<_>| running.len() >= MAX_TRANSFERS || (id.is_some() && running.contains(&id));
@@ -286,15 +289,16 @@ impl Drop for TransferTurn<'_> {
     }
 }
 
-/// Gives a cluster its own folder below that of an argument. Clusters may share an ID, and could not tell their files apart.
+/// Gives a cluster its own subdirectory of a directory argument. Clusters may share an ID, and could not tell their
+/// files apart.
 fn append_name(argument: &str, directory: &mut Value, name: &str) -> Result<(), BadArgument> {
     match directory {
         Value::List(directories) => {
             directories.iter_mut().try_for_each(|directory| append_name(argument, directory, name))
         }
         Value::Text(_) if Path::new(name).file_name().is_none_or(|last| last != name) => {
-            let problem = format!("cannot have a folder named {name:?}");
-            Err(BadArgument::invalid(argument, problem, "rename the profile, or set `backups` in it"))
+            let problem = format!("cannot have a subdirectory named {name:?}");
+            Err(BadArgument::invalid(argument, problem, "rename the profile, or set `backups` in the profile"))
         }
         Value::Text(path) if !path.is_empty() => {
             *path = format!("{}/{name}", path.trim_end_matches('/'));
@@ -304,7 +308,8 @@ fn append_name(argument: &str, directory: &mut Value, name: &str) -> Result<(), 
     }
 }
 
-/// Returns an event of one cluster with its name. The summary of a verdict is left out, because there is one for all.
+/// Returns an event of one cluster with its name. The summary of a verdict is omitted, because there is one for all
+/// clusters.
 fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Option<OperationEvent> {
     let mut event = event.map_messages(|text| add_profile(text, name));
     match &mut event {
@@ -353,7 +358,7 @@ fn add_profile(text: &str, name: &str) -> String {
     text.split('`').enumerate().map(complete).collect::<Vec<_>>().join("`")
 }
 
-/// Warns of profiles with the same cluster ID. This machine keeps its notes and names its backups by that ID.
+/// Warns of profiles with the same cluster ID. The local history and the names of backups are keyed by that ID.
 fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &dyn Fn(&OperationEvent)) {
     let mut names: BTreeMap<ClusterId, Vec<String>> = BTreeMap::new();
     for one in selected {
@@ -363,8 +368,9 @@ fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &
     }
     for (id, names) in names.iter().filter(|(_, names)| names.len() > 1) {
         let message = format!(
-            "{} have the same cluster ID, {id}. If they are one cluster, it is counted more than once. If not, give each its own \
-             backup folder; this machine also mixes up its notes of their revisions and growth",
+            "the profiles {} have the same cluster ID, {id}. If they refer to one cluster, it is counted more than \
+             once. Otherwise, give each its own backup location; the local history of their revisions and growth is \
+             also mixed up",
             names.join(", ")
         );
         events(&OperationEvent::Warning { message });
@@ -377,7 +383,7 @@ fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &
 struct InvalidProfile(String);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{operation} stopped at the cluster {cluster} ({summary})")]
+#[error("{operation} stopped at cluster {cluster} ({summary})")]
 #[info(
     code = source.code(), argument = source.argument_name(), member = source.member(), endpoint = source.endpoint(),
     sent = source.send_state(), outcome = source.outcome_text()

@@ -15,7 +15,7 @@ use etcdsh_storage::fixtures::write_temp_database;
 use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
 #[test]
-fn skipped_damage_is_a_warning_about_the_file() {
+fn skipped_corruption_is_a_warning_about_the_file() {
     assert_eq!(extract_data(&describe_skipped("/b.db".as_ref())), "/b.db `snapshot verify`");
 }
 
@@ -64,7 +64,7 @@ fn unreadable_data_dir_is_not_treated_as_empty() {
     assert_eq!(find_database(directory.path()).unwrap_err().code(), "file_unreadable");
 }
 
-/// Creates the data dir of a member whose WAL has three entries, of which the database has applied some.
+/// Creates the data directory of a member whose WAL has three entries, of which the database has applied some.
 fn member_data_dir(applied: u8) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let (snap, wal) = (directory.path().join("member/snap"), directory.path().join("member/wal"));
@@ -119,7 +119,7 @@ fn unapplied_wal_entries_cause_one_warning() {
     let (killed, stopped) = (killed.path(), stopped.path());
     let warnings = run_and_collect_warnings("alarm list", Some(killed), &[]);
     assert_eq!(warnings.len(), 1);
-    // The folder, the number of missing requests, and the version of etcd that reports more.
+    // The directory, the number of missing requests, and the version of etcd that reports more.
     assert_eq!(extract_data(&warnings[0]), format!("{} 1 3.4", killed.display()));
     assert_eq!(run_and_collect_warnings("alarm list", Some(stopped), &[]).len(), 0);
     for name in ["snapshot diff", "snapshot diff keys"] {

@@ -1,4 +1,5 @@
-//! The result of many clusters for people: the summary, equal findings in one row with their clusters, and the other results.
+//! The human-readable result for multiple clusters: the summary, one row for each distinct finding with its clusters,
+//! and the other results.
 
 use super::{
     CLUSTER, ClusterColumns, ClusterResult, ClusterState, find_cell, find_inner_columns, has_verdict, list_rows,
@@ -11,7 +12,7 @@ use crate::result_level::ResultLevel;
 use crate::value::{Record, Value, to_value};
 
 crate::choice! {
-    /// The weight of a finding, the gravest first.
+    /// The severity of a finding, the most severe first.
     pub enum FindingState {
         Error = "error",
         Unreachable = "unreachable",
@@ -26,7 +27,7 @@ crate::choice! {
 crate::record! {
     /// A finding with all clusters that have it.
     pub struct JoinedFinding {
-        /// The cluster, or the number of several.
+        /// The name of the cluster, or the number of clusters if there are several.
         cluster: String,
         #[role(Verdict)]
         state: FindingState,
@@ -73,7 +74,7 @@ impl SingleFinding<'_> {
     }
 }
 
-/// Returns the overview of a table of many clusters, and its columns.
+/// Returns the overview of a table of multiple clusters, and its columns.
 pub fn build_overview(entry: &CatalogueEntry, table: &Value) -> (Value, &'static [Column]) {
     let condense = |result: ClusterResult| ClusterResult { value: (entry.condense)(result.value), ..result };
     let results: Vec<_> = split_clusters(entry, table).into_iter().map(condense).collect();
@@ -95,7 +96,7 @@ pub fn build_overview(entry: &CatalogueEntry, table: &Value) -> (Value, &'static
     (overview, [OverviewHead::COLUMNS, &[column]].concat().leak())
 }
 
-/// Returns the rows of a cluster as a table for people has them. A cluster without any has an empty one.
+/// Returns the rows of a cluster for the human-readable table. A cluster without any has an empty one.
 fn list_results(result: &ClusterResult) -> Vec<Value> {
     if result.value == Value::Null {
         return Vec::new();
@@ -138,7 +139,7 @@ fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult, is_table
     findings
 }
 
-/// Reads a row as a finding, unless all is well with it.
+/// Reads a row as a finding, unless its verdict is good.
 fn read_finding<'r>(result: &'r ClusterResult, columns: &[Column], row: &'r Record) -> Option<SingleFinding<'r>> {
     let find_text = |names: &[&str]| names.iter().find_map(|name| find_cell(row, name)?.as_text());
     let state = match ResultLevel::of_record(columns, row) {
@@ -186,10 +187,10 @@ fn join_equal(equal: &[SingleFinding<'_>]) -> Option<JoinedFinding> {
     };
     let is_alone = by_cluster.len() == 1;
     let example = name_cluster(std::slice::from_ref(first))?;
-    // The text of one cluster must not pass for that of all.
+    // The message of one cluster must not be mistaken for that of all.
     let mark_example = |read: for<'f> fn(&'f SingleFinding<'_>) -> Option<&'f str>| {
         let is_same = equal.iter().all(|finding| read(finding) == read(first));
-        read(first).map(|text| if is_same { text.to_owned() } else { format!("{example} for example: {text}") })
+        read(first).map(|text| if is_same { text.to_owned() } else { format!("for example, {example}: {text}") })
     };
     Some(JoinedFinding {
         cluster: if is_alone { first.cluster.to_owned() } else { format!("{} clusters", by_cluster.len()) },

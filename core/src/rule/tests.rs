@@ -89,7 +89,7 @@ fn given_quota_replaces_an_unreported_one() {
 #[test]
 fn rules_that_cannot_be_evaluated() {
     let unknown = |variable, member: &str| RuleEvaluationError::UnknownValue { variable, member: member.to_owned() };
-    let zero = |place| RuleEvaluationError::DivisionByZero { place, member: "infra4".to_owned() };
+    let zero = |position| RuleEvaluationError::DivisionByZero { position, member: "infra4".to_owned() };
     let cases = [
         ("db_quota > 1", 1, unknown("db_quota", "infra2")),
         ("dbQuotaUsage > 0.5", 1, unknown("quota_usage", "infra2")),
@@ -160,9 +160,9 @@ fn invalid_rules_are_refused() {
         ("\"\u{1b}[2J\" == 1 + \u{1b}", RuleErrorKind::UnexpectedCharacter('\u{1b}'), 15),
     ];
     let refused = |rule| Rule::parse(rule).unwrap_err();
-    for (rule, wrong, place) in cases {
+    for (rule, wrong, position) in cases {
         assert!(refused(rule).help().is_some(), "{rule:?}");
-        assert_eq!(parse_rule(rule).err(), Some(wrong.at_position(RulePosition(place))), "{rule:?}");
+        assert_eq!(parse_rule(rule).err(), Some(wrong.at_position(RulePosition(position))), "{rule:?}");
     }
     assert!(!refused("1 + \u{1b}").to_string().contains('\u{1b}'));
     // The help names the variable or operator that was meant.
@@ -190,7 +190,7 @@ fn rule_is_an_argument() {
 }
 
 #[test]
-fn random_texts_do_not_panic() {
+fn random_strings_do_not_panic() {
     // A small generator of random numbers, so that every run uses the same texts.
     let mut seed = 1_u32;
     let mut next = |below: usize| {

@@ -1,5 +1,5 @@
-//! `maintain --install --cronjob`: the settings of a profile as a ConfigMap, and a CronJob on a node of the control plane that mounts
-//! the files which they name.
+//! `maintain --install --cronjob`: the settings of a profile as a ConfigMap, and a CronJob on a control plane node that
+//! mounts the files that the settings refer to.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -18,27 +18,28 @@ use crate::ops::prelude::*;
 use crate::profile::{ConnectionSettings, ObjectStorageSettings, Profile, read_config_files};
 use crate::units::escape_json;
 
-/// The settings of kubeadm on each node of the control plane.
+/// The settings of kubeadm on each control plane node.
 const KUBEADM_FILES: [(&str, &str); 3] = [
     ("cacert", "/etc/kubernetes/pki/etcd/ca.crt"),
     ("cert", "/etc/kubernetes/pki/etcd/healthcheck-client.crt"),
     ("key", "/etc/kubernetes/pki/etcd/healthcheck-client.key"),
 ];
 const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
-/// The folder of the backups if none is named, and the rules for it. Without rules, it would fill the disk of the control plane.
+/// The default backup location and its retention rules. Without them, backups would fill the disk of the control plane
+/// node.
 const DEFAULT_BACKUPS: &str = "/var/backups/etcdsh";
 const DEFAULT_KEEP_RULES: [(&str, i64); 2] = [("keep_hourly", 24), ("keep_daily", 7)];
 const STATE_DIR: &str = "/var/lib/etcdsh";
 /// Kubernetes adds a suffix to the name of a CronJob, and allows 63 characters.
 const MAX_NAME_LENGTH: usize = 30;
 
-/// The profile of a pod, and the paths of the node that it names.
+/// The profile of a pod, and the paths on the node that it refers to.
 #[derive(Default)]
 struct PodProfile {
     table: toml::Table,
     files: BTreeSet<PathBuf>,
     directories: BTreeSet<PathBuf>,
-    /// Its addresses in object stores.
+    /// The backup locations in object storage.
     stores: Vec<PathBuf>,
 }
 
@@ -60,7 +61,7 @@ pub(super) async fn print_cronjob(
     let step = match pod.files.iter().find(|file| !file.exists()) {
         Some(file) => {
             let why = format!(
-                "{} is not on this machine; run this on a node of the control plane for a check",
+                "{} does not exist on this host; to test the settings, run this command on a control plane node",
                 file.display()
             );
             MaintainStep::new("dry run", Skipped, why, Instant::now())
@@ -93,13 +94,13 @@ pub(super) async fn print_cronjob(
         escape_word(&image)
     );
     let secret = format!(
-        "the pods take AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the Secret {object} in kube-system; create it"
+        "create the Secret {object} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
     );
     let notes = (!pod.stores.is_empty()).then_some(secret).into_iter().collect();
     Ok(MaintainReport { manifest: Some(manifest), notes, ..MaintainReport::from_steps(summary, vec![step]) })
 }
 
-/// Makes a dry run with the settings of the ConfigMap.
+/// Performs a dry run with the settings of the ConfigMap.
 async fn try_config(ctx: &CallContext<'_>, config: &str, flag: String) -> Result<MaintainStep> {
     let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("cronjob"))?;
     let file = staging.path().join("config.toml");
@@ -113,11 +114,12 @@ async fn try_config(ctx: &CallContext<'_>, config: &str, flag: String) -> Result
 }
 
 impl PodProfile {
-    /// Takes what a pod can use. The image has no ssh, so `hosts` is left out. Without a cluster, the settings are kubeadm's.
+    /// Copies the settings that a pod can use. The image has no ssh, so `hosts` is omitted. If no cluster is
+    /// configured, kubeadm's defaults are used.
     fn from_profile(profile: &Profile) -> Result<Self> {
         let is_set = |name: &str| profile.settings.iter().any(|setting| setting.name == name);
         if is_set("password") || profile.token.is_some() {
-            let remedy = "put the password into a file on the nodes, and name that as password_file";
+            let remedy = "store the password in a file on the nodes, and set password_file to its path";
             return Err(refuse_install("a password or token would be readable in the ConfigMap", remedy));
         }
         let mut pod = PodProfile::default();
@@ -161,7 +163,8 @@ impl PodProfile {
         Ok(pod)
     }
 
-    /// Returns the entries of `stores` that cover its addresses. Those of the user's file win.
+    /// Returns the entries of `stores` that cover the pod's backup locations. Those in the user's config file take
+    /// precedence.
     fn add_stores(&mut self, files: &[(PathBuf, Record)]) -> toml::Table {
         let entries = files.iter().rev().filter_map(|(_, file)| file.get("stores")?.as_record()).flat_map(Record::iter);
         let used: Vec<_> =
@@ -190,7 +193,8 @@ impl PodProfile {
         self.files.insert(path.to_owned());
     }
 
-    /// Builds a pod. It is root, because only root reads kubeadm's keys, and it sees no other file of their folder.
+    /// Builds a pod. It runs as root, because only root can read kubeadm's keys. No other file in their directory is
+    /// mounted.
     fn build_spec(&self, name: &str, image: &str, words: impl Iterator<Item = String>, restart: &str) -> Json {
         let mut volumes =
             vec![json!({"name": "config", "configMap": {"name": name}}), json!({"name": "tmp", "emptyDir": {}})];
@@ -208,7 +212,7 @@ impl PodProfile {
             volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
             mounts.push(json!({"name": name, "mountPath": path, "readOnly": kind == "File"}));
         }
-        // Without this capability, root is a stranger to the files of other users.
+        // Without this capability, root cannot access files that other users own.
         let has_other_owner = paths.filter_map(|(path, _)| path.metadata().ok()).any(|meta| meta.uid() != 0);
         let capabilities = json!({"drop": ["ALL"], "add": Vec::from_iter(has_other_owner.then_some("DAC_OVERRIDE"))});
         let container = json!({
@@ -224,7 +228,7 @@ impl PodProfile {
             },
             "volumeMounts": mounts,
         });
-        // The memory of problems and the backups are on the node. Another node takes over while this one is down.
+        // The state file and the backups are stored on the node. Another node takes over while this one is down.
         let node = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
         let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
         json!({
@@ -256,13 +260,13 @@ fn convert_table(record: &Record) -> toml::Table {
 fn name_object(profile: &str) -> String {
     let lower = profile.to_lowercase();
     let words: Vec<_> = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    let plain: String = words.join("-").chars().take(MAX_NAME_LENGTH).collect();
-    if plain == profile {
-        return format!("etcdsh-{plain}");
+    let sanitized: String = words.join("-").chars().take(MAX_NAME_LENGTH).collect();
+    if sanitized == profile {
+        return format!("etcdsh-{sanitized}");
     }
     // Two profiles must not replace each other's objects.
     let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, profile.as_bytes());
-    format!("etcdsh-{plain}-{}", crate::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
+    format!("etcdsh-{sanitized}-{}", crate::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
 }
 
 fn format_schedule(every: ElapsedTime) -> Result<String> {
@@ -278,13 +282,15 @@ fn format_schedule(every: ElapsedTime) -> Result<String> {
             let problem = format!("a CronJob cannot run every {}", every.to_words());
             Err(refuse_install(
                 problem,
-                "set the rule every to minutes that divide an hour, or hours that divide a day",
+                "in the profile's maintain table, set `every` to a number of minutes that divides an hour, or of \
+                 hours that divides a day",
             ))
         }
     }
 }
 
-/// Formats what follows a key or a dash. All texts are quoted as in JSON, so that none becomes a number or a structure.
+/// Formats what follows a key or a dash. All strings are quoted as in JSON, so that none becomes a number or a
+/// structure.
 fn format_yaml(value: &Json, indent: usize) -> String {
     let margin = format!("\n{}", " ".repeat(indent));
     let is_plain =
@@ -309,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn yaml_is_read_back_as_it_was_meant() {
+    fn yaml_round_trips() {
         let texts =
             ["yes", "017", "", "a: b # c", "[x]\n\ny = \"z\"\n", " a\n---\nkind: Secret\n", "\u{2028}\u{85}ä\n"];
         let value =

@@ -1,5 +1,5 @@
-//! `maintain --install`: tries the command as a service would run it, and then writes systemd units. They are those of the packages,
-//! with the program, the settings and the user filled in.
+//! `maintain --install`: tests the command as a service would run it, and then writes systemd units. These are the
+//! packaged units, with the binary, the settings and the user filled in.
 
 use std::process::Stdio;
 
@@ -15,7 +15,7 @@ use crate::profile::{ConnectionSettings, Profile};
 
 const SERVICE: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.service");
 const TIMER: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.timer");
-const FOLLOWER: &str = include_str!("../../../../packaging/systemd/etcdsh-follow@.service");
+const FOLLOW_SERVICE: &str = include_str!("../../../../packaging/systemd/etcdsh-follow@.service");
 /// The first line of a written unit. A file without it is never replaced.
 const UNIT_MARK: &str =
     "# Written by `etcdsh maintain --install`, which replaces it. Add your own settings with `systemctl edit`.";
@@ -52,7 +52,7 @@ pub(super) fn check_options(args: &Args) -> Result<(), BadArgument> {
     ];
     match options.into_iter().find(|(_, is_given, (applies, _))| *is_given && !applies) {
         Some((name, _, (_, needed))) => {
-            Err(BadArgument::invalid(name, format!("needs {needed}"), "add that, or leave it out"))
+            Err(BadArgument::invalid(name, format!("needs {needed}"), "add the required option, or omit this argument"))
         }
         None => Ok(()),
     }
@@ -71,10 +71,11 @@ pub(super) async fn install_schedule(
         install_units(ctx, args, &profile, rules).await?
     };
     if rules.list_keep_rules().is_empty() && has_own_dir {
-        let note = "no backup will ever be deleted: set rules such as keep_hourly = 24 and keep_daily = 7 in the table maintain";
-        report.notes.push(note.to_owned());
+        let warning = "old backups will never be deleted: set retention rules such as keep_hourly = 24 and \
+                       keep_daily = 7 in the profile's maintain table";
+        report.notes.push(warning.to_owned());
     }
-    // People see only the manifest on standard output.
+    // Standard output has only the manifest, so the rest is sent as events.
     if report.manifest.is_some() {
         let steps = report.steps.iter().map(|step| format!("{} {}: {}", step.step, step.outcome, step.detail));
         steps.chain([report.summary.clone()]).for_each(|message| ctx.send_event(&OperationEvent::Summary { message }));
@@ -100,7 +101,7 @@ async fn install_units(
     let mut steps = vec![try_command(ctx, service.build_command(dirs, &service.program)?, &maintain).await?];
     steps.push(service.check_dirs(ctx, profile, args.metrics_file.as_deref()).await?);
     let instance = escape_instance(&profile.display_name());
-    let [unit, timer, follower] = [("maintain", "service"), ("maintain", "timer"), ("follow", "service")]
+    let [unit, timer, follow_unit] = [("maintain", "service"), ("maintain", "timer"), ("follow", "service")]
         .map(|(name, kind)| format!("etcdsh-{name}@{instance}.{kind}"));
     let words = ["maintain".to_owned()].into_iter().chain(maintain).chain(list_metrics_flags(args));
     let interval = format!("OnUnitActiveSec={}s", rules.every.to_duration().as_secs());
@@ -110,7 +111,7 @@ async fn install_units(
     ];
     if args.follow || rules.follow {
         let words = ["backup", "follow"].map(str::to_owned).into_iter().chain(backups).chain(settings);
-        files.push((follower, service.fill_service(FOLLOWER, words)));
+        files.push((follow_unit, service.fill_service(FOLLOW_SERVICE, words)));
     }
     steps.push(verify_units(ctx, &files).await?);
     let directory = args.units.clone().unwrap_or_else(|| UNIT_DIR.into());
@@ -119,9 +120,12 @@ async fn install_units(
     let started: Vec<_> = files.iter().skip(1).map(|(name, _)| name.as_str()).collect();
     let summary = if is_live {
         steps.push(start_units(ctx, &started).await?);
-        format!("{timer} runs it every {}; see the reports with: journalctl -u '{unit}'", rules.every.to_words())
+        format!(
+            "{timer} runs the maintenance every {}; view the reports with: journalctl -u '{unit}'",
+            rules.every.to_words()
+        )
     } else if args.dry_run {
-        "dry run: all checks have passed, and nothing was installed".to_owned()
+        "dry run: all checks passed, and nothing was installed".to_owned()
     } else {
         format!("nothing was started; copy the units to {UNIT_DIR}, and enable {}", started.join(" and "))
     };
@@ -130,13 +134,13 @@ async fn install_units(
 
 fn check_systemd() -> Result<()> {
     if !Path::new("/run/systemd/system").is_dir() {
-        let remedy =
-            "add `--cronjob` for Kubernetes, or `--units FOLDER` for the files alone; cron can run the command itself";
-        return Err(refuse_install("this machine does not run systemd", remedy));
+        let remedy = "add `--cronjob` for Kubernetes, add `--units DIR` to only write the unit files, or run \
+                      `maintain` from cron";
+        return Err(refuse_install("this host does not run systemd", remedy));
     }
     if !rustix::process::geteuid().is_root() {
-        let remedy =
-            "put the profile into /etc/etcdsh/config.toml and use sudo, or write the files alone with `--units FOLDER`";
+        let remedy = "put the profile into /etc/etcdsh/config.toml and use sudo, or add `--units DIR` to only write \
+                      the unit files";
         return Err(refuse_install(format!("only root may write units to {UNIT_DIR}"), remedy));
     }
     Ok(())
@@ -147,26 +151,29 @@ pub(super) fn list_metrics_flags(args: &Args) -> impl Iterator<Item = String> {
     file.flat_map(|file| ["-o".to_owned(), "prometheus".to_owned(), "--output-file".to_owned(), file])
 }
 
-/// Returns the flags for the settings that no file has. A service reads the files at each run, so that an edit needs no new installation.
+/// Returns the flags for the settings that are in no config file. The service reads the files on each run, so an edit
+/// needs no reinstallation.
 fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
     if profile.shell_profiles.iter().any(|known| Some(&known.name) == profile.name.as_ref()) {
         return Err(refuse_install(
-            "the profile is in the configuration of Nushell",
-            "move it to /etc/etcdsh/config.toml",
+            "the profile is defined in the Nushell configuration, which a service cannot read",
+            "move the profile to /etc/etcdsh/config.toml",
         ));
     }
     let mut flags = Vec::new();
     for setting in &profile.settings {
-        let is_passing = ["a flag", "the variable", "$env"].iter().any(|source| setting.source.starts_with(source));
-        if !(if setting.name == "profile" { profile.name.is_some() } else { is_passing }) {
+        let is_transient = ["a flag", "the variable", "$env"].iter().any(|source| setting.source.starts_with(source));
+        if !(if setting.name == "profile" { profile.name.is_some() } else { is_transient }) {
             continue;
         }
         if !ConnectionSettings::PARAMS.iter().any(|param| param.name == setting.name) {
-            let problem =
-                format!("the setting {} comes from {}, which a service does not have", setting.name, setting.source);
+            let problem = format!(
+                "the setting {} comes from {}, which is not available to a service",
+                setting.name, setting.source
+            );
             return Err(refuse_install(
                 problem,
-                "put it into a profile in /etc/etcdsh/config.toml; a password as password_file",
+                "move the setting to a profile in /etc/etcdsh/config.toml; for a password, use password_file",
             ));
         }
         let flag = format!("--{}", setting.name.replace('_', "-"));
@@ -189,11 +196,12 @@ struct ServiceSetup {
 }
 
 impl ServiceSetup {
-    /// The caller's own service has the caller's folders, so that it shares journals and locks with commands by hand.
+    /// A service that runs as the caller uses the caller's directories, so that it shares journals and locks with
+    /// manual commands.
     fn new(dirs: &CallerDirs, other_user: Option<String>) -> Result<Self> {
         let is_name = |name: &String| crate::profile::is_valid_sandbox_name(name.trim_start_matches('_'));
         if !other_user.iter().all(is_name) {
-            return Err(BadArgument::invalid("run_as", "is not the name of a user", "use a name such as etcd").into());
+            return Err(BadArgument::invalid("run_as", "is not a valid user name", "use a name such as etcd").into());
         }
         let show_parent = |directory: &Path| directory.parent().unwrap_or(directory).display().to_string();
         let state =
@@ -228,7 +236,7 @@ impl ServiceSetup {
         Ok(command)
     }
 
-    /// Checks that the user may write where a dry run does not.
+    /// Checks write access to the directories, which a dry run does not test.
     async fn check_dirs(
         &self,
         ctx: &CallContext<'_>,
@@ -241,11 +249,14 @@ impl ServiceSetup {
         for directory in existing.chain(metrics.and_then(Path::parent)) {
             let mut command = self.build_command(dirs, &require_program(dirs, "test")?)?;
             if !directory.is_dir() || !run_program(ctx, command.arg("-w").arg(directory)).await?.status.success() {
-                let problem = format!("the service could not write into {}", directory.display());
-                return Err(refuse_install(problem, "create the folder, and give it to the user of the service"));
+                let problem = format!("the service would not be able to write to {}", directory.display());
+                return Err(refuse_install(
+                    problem,
+                    "create the directory, and make it writable for the service's user",
+                ));
             }
         }
-        Ok(MaintainStep::new("folders", Done, "the service may write its files", start))
+        Ok(MaintainStep::new("folders", Done, "the service can write to its directories", start))
     }
 
     fn fill_service(&self, template: &str, words: impl Iterator<Item = String>) -> String {
@@ -266,7 +277,7 @@ impl ServiceSetup {
     }
 }
 
-/// Replaces the first line of a unit, and the lines with these beginnings.
+/// Replaces the first line of a unit, and the lines with these prefixes.
 fn fill_unit(template: &str, changes: &[(&str, Vec<String>)]) -> String {
     let lines =
         template.lines().skip(1).flat_map(|line| match changes.iter().find(|(begin, _)| line.starts_with(begin)) {
@@ -276,7 +287,7 @@ fn fill_unit(template: &str, changes: &[(&str, Vec<String>)]) -> String {
     [UNIT_MARK].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Writes a word so that systemd reads it as it is.
+/// Quotes a word so that systemd reads it literally.
 fn quote_for_unit(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:=@+-".contains(c)) {
         return word.to_owned();
@@ -290,7 +301,7 @@ fn quote_for_unit(word: &str) -> String {
     format!("\"{}\"", word.chars().map(escape).collect::<String>())
 }
 
-/// Escapes a name for that of a unit. Hyphens stay, as in the names that people type.
+/// Escapes a name for use as a unit instance. Hyphens are kept, so that the unit name is easy to type.
 fn escape_instance(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":_.-".contains(&byte);
     name.bytes()
@@ -305,11 +316,11 @@ fn find_program(dirs: &CallerDirs, name: &str) -> Option<PathBuf> {
 
 fn require_program(dirs: &CallerDirs, name: &str) -> Result<PathBuf> {
     find_program(dirs, name).ok_or_else(|| {
-        refuse_install(format!("the program {name} is not installed"), "install it, or add its folder to PATH")
+        refuse_install(format!("{name} was not found"), "install the missing binary, or add its directory to PATH")
     })
 }
 
-/// Finds the program etcdsh, which is not this one in Nushell.
+/// Finds the etcdsh binary. In Nushell, the current executable is the plugin.
 pub(super) fn find_etcdsh(dirs: &CallerDirs) -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name("etcdsh")).filter(|path| path.is_file());
     beside.map_or_else(|| require_program(dirs, "etcdsh"), Ok)
@@ -317,28 +328,31 @@ pub(super) fn find_etcdsh(dirs: &CallerDirs) -> Result<PathBuf> {
 
 async fn run_program(ctx: &CallContext<'_>, command: &mut Command) -> Result<std::process::Output> {
     let name = command.as_std().get_program().to_string_lossy().into_owned();
-    let failed = |why: String| refuse_install(format!("{name} did not run: {why}"), "try it by hand");
+    let failed = |why: String| {
+        refuse_install(format!("could not run {name}: {why}"), "run the binary manually to find the cause")
+    };
     let run = tokio::time::timeout(CHECK_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
     let run =
         async { run.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string())) };
-    ctx.run_cancellable(crate::wait::await_response(ctx, "it is checked", &name, run)).await
+    ctx.run_cancellable(crate::wait::await_response(ctx, "the command has finished", &name, run)).await
 }
 
 fn join_error_lines(output: &std::process::Output) -> String {
     String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Makes a dry run with a command that runs etcdsh. It reads the settings and certificates, and asks the cluster. What `doctor` finds
-/// is no reason to install nothing.
+/// Performs a dry run with a command that runs etcdsh, which reads the settings and certificates and contacts the
+/// cluster. Findings of `doctor` do not prevent the installation.
 pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flags: &[String]) -> Result<MaintainStep> {
     let start = Instant::now();
     let output = run_program(ctx, etcdsh.arg("maintain").args(flags).args(["--dry-run", "-o", "json"])).await?;
     let refuse = |why: &str, remedy: &str| {
-        let advice = "a service has none of your variables, and must be able to read the files that the profile names";
+        let advice = "a service does not inherit your environment variables, and must be able to read the files that \
+                      the profile refers to";
         refuse_install(format!("nothing was installed, because the dry run failed: {why}"), remedy).with_help(advice)
     };
     let Ok(report) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else {
-        return Err(refuse(&join_error_lines(&output), "correct that, and run it again"));
+        return Err(refuse(&join_error_lines(&output), "fix the error, and repeat the installation"));
     };
     let read = |row: &serde_json::Value, name: &str| {
         row.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned()
@@ -366,8 +380,11 @@ async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Resu
     let output = run_program(ctx, Command::new(program).args(["verify", "--man=no"]).args(paths)).await?;
     if !output.status.success() {
         let problem =
-            format!("nothing was installed, because systemd refuses the units: {}", join_error_lines(&output));
-        return Err(refuse_install(problem, "use a profile and a program with plainer names"));
+            format!("nothing was installed, because systemd rejects the units: {}", join_error_lines(&output));
+        return Err(refuse_install(
+            problem,
+            "avoid special characters in the profile name and in the path of the binary",
+        ));
     }
     Ok(MaintainStep::new("verify", Done, "systemd-analyze accepts the units", start))
 }
@@ -376,7 +393,10 @@ fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Re
     let is_foreign = |path: &PathBuf| std::fs::read(path).is_ok_and(|text| !text.starts_with(UNIT_MARK.as_bytes()));
     if let Some(path) = files.iter().map(|(name, _)| directory.join(name)).find(is_foreign) {
         let problem = format!("{} is masked, or was not written by etcdsh", path.display());
-        return Err(refuse_install(problem, "move it away; nothing was installed"));
+        return Err(refuse_install(
+            problem,
+            "move or delete the unit file, and repeat the installation; nothing was installed",
+        ));
     }
     let write = |(name, text): &(String, String)| {
         let (start, path) = (Instant::now(), directory.join(name));
@@ -391,14 +411,14 @@ fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Re
     files.iter().map(write).collect()
 }
 
-/// Starts units now and at each boot. A restart applies the new settings to those that ran before.
+/// Starts units now and at each boot. A restart applies the new settings to units that are already running.
 async fn start_units(ctx: &CallContext<'_>, units: &[&str]) -> Result<MaintainStep> {
     let (start, program) = (Instant::now(), require_program(ctx.caller_dirs(), "systemctl")?);
     for (verb, units) in [("daemon-reload", &[][..]), ("enable", units), ("restart", units), ("is-active", units)] {
         let output = run_program(&ctx.without_cancellation(), Command::new(&program).arg(verb).args(units)).await?;
         if !output.status.success() {
-            let problem = format!("the units are written, but systemctl {verb} failed: {}", join_error_lines(&output));
-            return Err(refuse_install(problem, "see systemctl status for the cause, and run it again"));
+            let problem = format!("the units were written, but systemctl {verb} failed: {}", join_error_lines(&output));
+            return Err(refuse_install(problem, "check systemctl status for the cause, and repeat the installation"));
         }
     }
     Ok(MaintainStep::new("start", Done, units.join(", "), start))
@@ -409,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_a_user_stays_one_word_of_one_line() {
+    fn user_input_is_quoted_as_a_single_word() {
         let variables = vec![("HOME", "/a b%h".to_owned())];
         let service = ServiceSetup { program: "/bin/etcdsh".into(), other_user: Some("etcd".to_owned()), variables };
         let unit = service.fill_service(SERVICE, [";", "a\nUser=root \"$HOME\\"].map(str::to_owned).into_iter());

@@ -1,4 +1,4 @@
-//! `maintain`: the regular upkeep of a cluster, for a timer. This file has its rules, its locks and its report.
+//! `maintain`: scheduled maintenance of a cluster. This file has its rules, its locks and its report.
 
 mod cronjob;
 mod install;
@@ -20,33 +20,33 @@ use crate::releases::ReleaseSeverity;
 use crate::rule::Rule;
 use crate::spec::MultiCluster;
 use parts::MaintenanceRun;
-use problems::{MaintenanceState, MemoryFile, ProblemRow, ProblemState};
+use problems::{MaintenanceState, ProblemRow, ProblemState, StateFile};
 
 args! {
     pub struct Args() {
-        /// Folder or address for the backups; by default `backups` of the profile.
+        /// The backup location: a directory or an s3:// URL. Defaults to `backups` in the profile.
         backups: Option<PathBuf>,
-        /// Show what it would do, without saving, changing or installing anything.
+        /// Show what would be done, without saving, changing or installing anything.
         dry_run: bool,
-        /// Check that it would work unattended, then write systemd units and start their timer.
+        /// Check that the command works unattended, then write systemd units and start their timer.
         install: bool,
-        /// With `--install`: print a CronJob for a kubeadm cluster in place of units.
+        /// With `--install`: print a CronJob for a kubeadm cluster instead of writing systemd units.
         cronjob: bool,
-        /// With `--install`: also run `backup follow` as a service, as the rule follow does.
+        /// With `--install`: also run `backup follow` as a service, like the `follow` setting.
         follow: bool,
-        /// With `--install`: each run writes its metrics to this file, for the textfile collector of node_exporter.
+        /// With `--install`: write the metrics of each run to this file, for the textfile collector of node_exporter.
         metrics_file: Option<PathBuf>,
-        /// With `--install`: write the units into this folder, and start nothing.
+        /// With `--install`: write the units to this directory without starting them.
         units: Option<PathBuf>,
-        /// With `--install`: the user of this machine that runs the units; by default you.
+        /// With `--install`: the local user that the units run as. Defaults to the current user.
         run_as: Option<String>,
-        /// With `--cronjob`: the container image; by default etcdsh with this version as its tag.
+        /// With `--cronjob`: the container image; by default etcdsh, tagged with the current version.
         image: Option<String>,
     }
 }
 
 args! {
-    /// The table `maintain` of a profile. `docs/scheduled-maintenance.md` explains it.
+    /// The `maintain` table of a profile. `docs/scheduled-maintenance.md` explains it.
     pub struct MaintainRules() {
         every: ElapsedTime = "1h",
         keep_last: Option<i64>,
@@ -70,23 +70,24 @@ choice! {
     pub enum MaintainVerdict {
         /// No problem is open.
         Done = "done",
-        /// Another run does the work.
+        /// Another run is in progress.
         Busy = "busy",
-        /// The gravest open problem is a warning.
+        /// The most severe open problem is a warning.
         Warning = "warning",
-        /// An error is open.
+        /// At least one open problem is an error.
         Error = "error",
     }
 }
 
 record! {
-    /// A part of `maintain`.
+    /// A step of `maintain`.
     pub struct MaintainStep {
-        /// The part: backup, doctor, defrag, and drill, verify or checksum. An installation has its checks and files.
+        /// The step: backup, doctor, defrag, and one of drill, verify or checksum. An installation lists its checks and
+        /// files instead.
         step: String,
         /// The outcome: done, skipped or failed.
         outcome: StepOutcome,
-        /// The result, or the reason why it was left out.
+        /// The result, or the reason why the step was skipped.
         #[serde(serialize_with = "crate::value::serialize_message")]
         detail: String,
         /// The duration.
@@ -98,20 +99,21 @@ record! {
 record! {
     /// The result of `maintain`.
     pub struct MaintainReport {
-        /// The result in a sentence.
+        /// A one-sentence summary of the result.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// Done, busy if another run does the work, or else the gravest open problem: warning or error.
+        /// The verdict: done, busy if another run is in progress, or the severity of the worst open problem (warning or
+        /// error).
         #[role(Verdict)]
         verdict: MaintainVerdict,
-        /// The parts, in their order.
+        /// The steps, in the order in which they ran.
         steps: Vec<MaintainStep>,
-        /// The problems that have begun, grown worse or ended since the last run. Each change is reported once.
+        /// The problems that are new, worse or resolved since the last run. Each transition is reported once.
         news: Vec<ProblemRow>,
-        /// All problems that have not ended.
+        /// All unresolved problems.
         #[role(Verdict)]
         open: Vec<ProblemRow>,
-        /// The warnings of the parts.
+        /// The warnings from the steps.
         #[serde(serialize_with = "crate::value::serialize_message")]
         notes: Vec<String>,
         /// The YAML for Kubernetes, with `--install --cronjob`.
@@ -125,14 +127,18 @@ pub(crate) struct MaintainOperation;
 impl Operation for MaintainOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "maintain",
-        summary: "Back up, check and defragment a cluster, for a timer.",
-        details: "It saves a backup, runs `doctor`, defragments where a rule says so, and once a week restores the new backup in a \
-                  temporary cluster. Where etcd is not installed, it verifies that backup instead. A part that fails does not stop \
-                  the others. A cluster that is sick, or has no new backup, is not defragmented. The rules are in the table \
-                  [profiles.NAME.maintain]: every, keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly, defrag, \
-                  defrag_allow, quota, drill_every, etcd, ignore, sample and follow. Without rules it deletes and defragments \
-                  nothing. A problem is in the news when it begins, grows worse and ends; until then it decides the verdict. Of two \
-                  runs at once, also on two machines, one does the work, and the other has the verdict busy.",
+        summary: "Run scheduled maintenance: back up, check and defragment a cluster.",
+        details: "Saves a backup, runs `doctor`, and defragments the members that match the defrag rule. Once a \
+                  week, it also restores the new backup to a temporary cluster, or only verifies the backup if etcd \
+                  is not installed.\n\n\
+                  A failed step does not stop the others. Defragmentation is skipped if the cluster is unhealthy or \
+                  no new backup was saved.\n\n\
+                  The settings are in the table [profiles.NAME.maintain]: every, keep_last, keep_hourly, keep_daily, \
+                  keep_weekly, keep_monthly, defrag, defrag_allow, quota, drill_every, etcd, ignore, sample and \
+                  follow. Without settings, no backup is deleted and no member is defragmented.\n\n\
+                  A problem is reported in the news column when it appears, gets worse or is resolved, and affects \
+                  the verdict as long as it is open. If two runs overlap, even on different hosts, one does the work \
+                  and the other returns the verdict busy.",
         many: Some(MultiCluster {
             pace: ClusterPace::FewAtOnce,
             directories: &["backups"],
@@ -141,9 +147,13 @@ impl Operation for MaintainOperation {
         search: &["cron", "cronjob", "timer", "systemd", "schedule", "unattended", "upkeep", "prometheus"],
         target: OperationTarget::Settings(&[]),
         examples: &[
-            example!("Show what the rules of the profile would do", dry_run = true),
-            example!("Do it"),
-            example!("Let systemd repeat it", install = true, metrics_file = "/var/lib/node_exporter/etcdsh.prom"),
+            example!("Show what would be done with the profile's settings", dry_run = true),
+            example!("Run the maintenance once"),
+            example!(
+                "Install a systemd timer that also writes Prometheus metrics",
+                install = true,
+                metrics_file = "/var/lib/node_exporter/etcdsh.prom"
+            ),
             example!("Print a CronJob for a kubeadm cluster", install = true, cronjob = true),
         ],
         ..changes(Capability::Maintain)
@@ -165,24 +175,24 @@ impl Operation for MaintainOperation {
             return Box::pin(install::install_schedule(ctx, &args, profile, &rules)).await;
         }
         let (name, dirs) = (profile.display_name(), ctx.caller_dirs());
-        let file = MemoryFile::new(dirs, &name);
+        let file = StateFile::new(dirs, &name);
         let machine_lock =
             if args.dry_run { None } else { MachineLock::for_maintenance(&dirs.state, &file.lock_name()) };
         if machine_lock.is_none() && !args.dry_run {
-            return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work on this machine"));
+            return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress on this host"));
         }
         let settings = CallContext { settings: Some(Arc::new(profile.clone())), ..ctx.for_part() };
-        let mut run = MaintenanceRun::new(&settings, &rules, args.dry_run, file.read_memory());
+        let mut run = MaintenanceRun::new(&settings, &rules, args.dry_run, file.read_state());
         let cluster = ctx.run_cancellable(connect_cluster(ctx, profile)).await;
         let lock = match &cluster {
             Ok((cluster, view)) if !args.dry_run && view.accepts_writes() => {
                 match MaintenanceLock::acquire(&ctx.with_cluster(Arc::clone(cluster)), view).await {
-                    Ok(None) => return Ok(give_way(ctx, (&name, &rules), &file, "another run is at work")),
+                    Ok(None) => return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress")),
                     Ok(lock) => lock,
-                    Err(error) => run.note_missing_lock(&error.to_single_line()),
+                    Err(error) => run.warn_of_missing_lock(&error.to_single_line()),
                 }
             }
-            Ok(_) if !args.dry_run => run.note_missing_lock("the cluster has no quorum"),
+            Ok(_) if !args.dry_run => run.warn_of_missing_lock("the cluster has no quorum"),
             _ => None,
         };
         let done = Box::pin(run.run_parts(cluster)).await;
@@ -204,12 +214,12 @@ fn read_rules(profile: &Profile) -> Result<MaintainRules> {
             return Err(BadArgument::invalid(name, "is negative", "use 0 or more"));
         }
         if rules.every.to_duration() < Duration::from_secs(60) {
-            return Err(BadArgument::invalid("every", "is under a minute", "use a time such as \"1h\""));
+            return Err(BadArgument::invalid("every", "is less than one minute", "use a duration such as \"1h\""));
         }
         check_sample(rules.sample).map(|_| rules)
     };
     read().map_err(|source| {
-        let place = format!("the table maintain of {}", escape_word(&profile.display_name()));
+        let place = format!("the maintain table of {}", escape_word(&profile.display_name()));
         ProfileError::InvalidLayer { place, source }.into()
     })
 }
@@ -231,77 +241,76 @@ impl MaintainRules {
 async fn connect_cluster(ctx: &CallContext<'_>, profile: Profile) -> Result<(Arc<Cluster>, ClusterView)> {
     let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
     let cluster = Arc::new(Cluster::new(profile)?);
-    // `doctor` reports a silent endpoint.
+    // `doctor` reports unreachable endpoints.
     let ctx = &CallContext { events: &|_| {}, ..ctx.with_cluster(Arc::clone(&cluster)) };
     find_other_members(ctx).await?;
     Ok((cluster, observe_members(ctx, ObserveDepth::Reads).await?.require_access()?))
 }
 
-/// Ends a run that has met another one. Monitoring gets what the last run here has found.
-fn give_way(
+/// Skips this run because another is in progress. Monitoring gets the findings of the last run on this host.
+fn skip_run(
     ctx: &CallContext<'_>,
     (name, rules): (&str, &MaintainRules),
-    file: &MemoryFile,
+    file: &StateFile,
     reason: &str,
 ) -> MaintainReport {
-    let memory = file.read_memory().unwrap_or_default();
-    let mut reading = build_reading(name, rules, &memory, ClusterReading::default());
-    reading.gauges.extend(memory.last_backup.map(|time| describe_backup_time(Some(time))));
-    reading.skip = Some(SkippedRun { reason: reason.to_owned(), last_run: memory.last_run });
+    let state = file.read_state().unwrap_or_default();
+    let mut reading = build_reading(name, rules, &state, ClusterReading::default());
+    reading.gauges.extend(state.last_backup.map(|time| describe_backup_time(Some(time))));
+    reading.skip = Some(SkippedRun { reason: reason.to_owned(), last_run: state.last_run });
     ctx.send_event(&OperationEvent::Reading(reading));
-    let summary = format!("{}: {reason}, so this one does nothing", escape_word(name));
+    let summary = format!("{}: {reason}, so this run was skipped", escape_word(name));
     MaintainReport { verdict: MaintainVerdict::Busy, ..MaintainReport::from_steps(summary, Vec::new()) }
 }
 
-/// Compares the problems with those of the last run, remembers them, and builds the report.
-fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: Option<&MemoryFile>) -> MaintainReport {
-    let MaintenanceRun { rules, steps, notes, found, mut memory, reading, .. } = run;
-    let mut news = memory.update_problems(&found, UtcTimestamp::now());
-    if let Some(Err(error)) = file.map(|file| file.write_memory(&memory)) {
-        news.extend(memory.add_write_failure(&error));
+/// Compares the problems with those of the last run, saves them, and builds the report.
+fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: Option<&StateFile>) -> MaintainReport {
+    let MaintenanceRun { rules, steps, notes, found, mut state, reading, .. } = run;
+    let mut news = state.update_problems(&found, UtcTimestamp::now());
+    if let Some(Err(error)) = file.map(|file| file.write_state(&state)) {
+        news.extend(state.add_write_failure(&error));
     }
-    ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &memory, reading)));
-    let verdict = match memory.problems.iter().map(|problem| problem.severity).min() {
+    ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &state, reading)));
+    let verdict = match state.problems.iter().map(|problem| problem.severity).min() {
         Some(ReleaseSeverity::Error) => MaintainVerdict::Error,
         Some(_) => MaintainVerdict::Warning,
         None => MaintainVerdict::Done,
     };
     let is_old = |row: &&ProblemRow| row.state == ProblemState::Open;
-    let count = |state| news.iter().filter(|row| row.state == state).count();
+    let count = |wanted| news.iter().filter(|row| row.state == wanted).count();
     let states = [ProblemState::New, ProblemState::Worse, ProblemState::Ended].into_iter();
-    let counts: Vec<_> =
-        states.filter(|state| count(*state) > 0).map(|state| format!("{} {state}", count(state))).collect();
-    let old: Vec<_> = memory.problems.iter().filter(is_old).map(ProblemRow::describe_subject).collect();
+    let counts: Vec<_> = states.filter(|it| count(*it) > 0).map(|it| format!("{} {it}", count(it))).collect();
+    let old: Vec<_> = state.problems.iter().filter(is_old).map(ProblemRow::describe_subject).collect();
     let parts = [
-        memory.problems.is_empty().then(|| "nothing is wrong".to_owned()),
+        state.problems.is_empty().then(|| "no problems found".to_owned()),
         (!counts.is_empty()).then(|| format!("problems: {}", counts.join(", "))),
         (!old.is_empty()).then(|| format!("still open: {}", old.join(", "))),
     ];
     let dry = if file.is_some() { "" } else { "dry run on " };
     let summary = format!("{dry}{}: {}", escape_word(name), parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
-    MaintainReport { summary, verdict, steps, news, open: memory.problems, notes: notes.into_inner(), manifest: None }
+    MaintainReport { summary, verdict, steps, news, open: state.problems, notes: notes.into_inner(), manifest: None }
 }
 
 fn build_reading(
     name: &str,
     rules: &MaintainRules,
-    memory: &MaintenanceState,
+    state: &MaintenanceState,
     of_doctor: ClusterReading,
 ) -> ClusterReading {
-    let result = describe_backup_result(!memory.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
+    let result = describe_backup_result(!state.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
     let mut gauges: Vec<_> = of_doctor.gauges.into_iter().filter(|gauge| gauge.name != result.name).collect();
-    gauges.extend(memory.last_run.map(|_| result));
+    gauges.extend(state.last_run.map(|_| result));
     gauges.push(ReadingGauge::new(
         "run_interval_seconds",
         "Time between two runs.",
         rules.every.to_duration().as_secs(),
     ));
-    gauges.extend(memory.last_proof.iter().map(|proof| {
-        let help = "Time of the last drill, or of the check in its place.";
-        let time = ReadingGauge::from_time("drill_last_success_timestamp_seconds", help, Some(proof.time));
-        time.with_label("method", &proof.method)
+    gauges.extend(state.last_proof.iter().map(|verification| {
+        let help = "Time of the last successful restore drill, or of the check that replaced it.";
+        let time = ReadingGauge::from_time("drill_last_success_timestamp_seconds", help, Some(verification.time));
+        time.with_label("method", &verification.method)
     }));
-    let findings = memory.problems.iter().map(ProblemRow::to_finding).collect();
+    let findings = state.problems.iter().map(ProblemRow::to_finding).collect();
     ClusterReading { cluster: name.to_owned(), findings, gauges, skip: None, is_unreachable: of_doctor.is_unreachable }
 }
 
@@ -318,7 +327,7 @@ impl MaintainStep {
     }
 }
 
-/// Leaves out what earlier runs have reported. A manifest stands alone, so that it can go into a pipe.
+/// Omits what earlier runs have reported. A manifest is printed on its own, so that it can be piped.
 fn condense_report(mut report: Value) -> Value {
     let Some(record) = report.as_record_mut() else { return report };
     record.remove("open");
@@ -333,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_in_rules_name_the_table_and_the_way_out() {
+    fn invalid_rules_name_the_table_and_a_remedy() {
         for (name, value, expected) in [
             ("keep_dayly", Value::Int(7), "did you mean keep_daily?"),
             ("keep_last", Value::Int(-1), "0 or more"),
@@ -348,7 +357,7 @@ mod tests {
                 read_rules(&Profile { name: Some("prod".to_owned()), maintain, ..Profile::default() }).unwrap_err();
             let text = format!("{} {}", error.to_single_line(), error.help().unwrap_or_default());
             assert_eq!(error.code(), "invalid_config");
-            assert!(text.contains("maintain of prod") && text.contains(expected), "{text}");
+            assert!(text.contains("maintain table of prod") && text.contains(expected), "{text}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The parts of `maintain`. Each calls another operation, and turns its failure into a problem, so that the next part runs all the same.
+//! The steps of `maintain`. Each calls another operation and records a failure as a problem, so that the next step
+//! still runs.
 
 use std::cell::RefCell;
 
-use super::problems::{BackupProof, FoundProblems, MaintenanceState};
+use super::problems::{BackupVerification, FoundProblems, MaintenanceState};
 use super::{MaintainRules, MaintainStep};
 use crate::args::{Args, complete_args};
 use crate::change::ChangeOperation;
@@ -24,14 +25,14 @@ use crate::releases::ReleaseSeverity;
 use crate::rpc::AlarmKind;
 use crate::units::{format_minutes, quote_argument};
 
-/// The codes of the problems that are no findings of `doctor`.
+/// The codes of the problems that are not findings of `doctor`.
 pub(super) const BACKUP_FAILED: &str = "backup_failed";
 const BACKUP_WARNING: &str = "backup_warning";
 const DOCTOR_FAILED: &str = "doctor_failed";
 const DEFRAG_FAILED: &str = "defrag_failed";
 const DRILL_FAILED: &str = "drill_failed";
 
-/// Errors that a defragmentation ends, or does not touch.
+/// Errors that defragmentation either fixes or does not affect.
 const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
     FindingCode::DB_NEAR_QUOTA,
     FindingCode::DB_FULL_SOON,
@@ -53,7 +54,7 @@ pub(super) struct MaintenanceRun<'r> {
     pub(super) steps: Vec<MaintainStep>,
     pub(super) notes: RefCell<Vec<String>>,
     pub(super) found: FoundProblems,
-    pub(super) memory: MaintenanceState,
+    pub(super) state: MaintenanceState,
     /// The gauges and the reachability that `doctor` found.
     pub(super) reading: ClusterReading,
 }
@@ -63,20 +64,23 @@ impl<'r> MaintenanceRun<'r> {
         ctx: &'r CallContext<'r>,
         rules: &'r MaintainRules,
         is_dry: bool,
-        memory: Result<MaintenanceState, String>,
+        state: Result<MaintenanceState, String>,
     ) -> Self {
-        let notes = RefCell::new(memory.as_ref().err().cloned().into_iter().collect());
+        let notes = RefCell::new(state.as_ref().err().cloned().into_iter().collect());
         let (steps, found, reading) = Default::default();
-        MaintenanceRun { ctx, is_dry, rules, steps, notes, found, memory: memory.unwrap_or_default(), reading }
+        MaintenanceRun { ctx, is_dry, rules, steps, notes, found, state: state.unwrap_or_default(), reading }
     }
 
-    /// Notes that the run has no lock in the cluster. The worst that can follow is a second backup: changes have their own lock.
-    pub(super) fn note_missing_lock<T>(&self, reason: &str) -> Option<T> {
-        self.notes.borrow_mut().push(format!("runs on other machines were not locked out: {reason}"));
+    /// Warns that the run holds no lock in the cluster. At worst this causes a duplicate backup: changes have their own
+    /// lock.
+    pub(super) fn warn_of_missing_lock<T>(&self, reason: &str) -> Option<T> {
+        self.notes.borrow_mut().push(format!(
+            "the maintenance lock was not acquired, so another host may have run at the same time: {reason}"
+        ));
         None
     }
 
-    /// Runs all parts. The backup comes first: nothing delays it, and `doctor` then judges it too.
+    /// Runs all parts. The backup comes first: nothing delays it, and `doctor` then checks it too.
     ///
     /// # Errors
     /// The call was interrupted.
@@ -92,7 +96,7 @@ impl<'r> MaintenanceRun<'r> {
         let mut exam = self.examine_cluster().await;
         // A backup also counts if only its copy has failed.
         let saved = saved.or_else(|| match &exam.as_ref().ok()?.facts.as_ref()?.backups {
-            BackupFacts::Listed { valid: sound, .. } => sound.first().filter(|newest| newest.time >= begun).cloned(),
+            BackupFacts::Listed { valid, .. } => valid.first().filter(|newest| newest.time >= begun).cloned(),
             _ => None,
         });
         let (took, start) = (start.elapsed().into(), self.begin_step()?);
@@ -105,12 +109,12 @@ impl<'r> MaintenanceRun<'r> {
         self.steps.push(MaintainStep { step: "doctor".to_owned(), outcome, detail, took });
         self.add_step("defrag", defrag, start);
         let start = self.begin_step()?;
-        let (method, outcome) = self.prove_backup(saved.as_ref()).await;
+        let (method, outcome) = self.verify_backup(saved.as_ref()).await;
         self.add_step(method, outcome, start);
         self.ctx.check_cancelled()
     }
 
-    /// Notes that the cluster could not be asked for a backup.
+    /// Records that no snapshot could be requested from the cluster.
     fn fail_backup(&mut self, error: &Error) -> PartOutcome {
         let directory = self.ctx.require_settings().ok().and_then(|profile| profile.backups.as_deref());
         directory
@@ -129,13 +133,16 @@ impl<'r> MaintenanceRun<'r> {
     }
 
     fn fail_part(&mut self, severity: ReleaseSeverity, code: &'static str, effect: &str, error: &Error) -> PartOutcome {
-        let (cause, remedy) =
-            (error.to_single_line(), error.help().unwrap_or_else(|| "run `maintain` by hand".to_owned()));
+        let (cause, remedy) = (
+            error.to_single_line(),
+            error.help().unwrap_or_else(|| "run `maintain` manually to see the cause".to_owned()),
+        );
         self.found.add_problem(severity, code, format!("{effect}: {cause}"), remedy);
         (Failed, cause)
     }
 
-    /// Passes progress on, and keeps the rest for the report. A timer would mail each warning at each run.
+    /// Forwards progress events, and keeps warnings for the report. Otherwise cron would mail every warning on every
+    /// run.
     fn keep_event(&self, event: &OperationEvent) {
         match event {
             OperationEvent::Warning { message } if !self.notes.borrow().contains(message) => {
@@ -158,8 +165,8 @@ impl<'r> MaintenanceRun<'r> {
 
     async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<ValidBackup>) {
         if cluster.profile().backups.is_none() {
-            let remedy = "name a folder as `backups` in the profile, or pass `--backups`";
-            let cause = "no folder for the backups is known";
+            let remedy = "set `backups` in the profile, or pass `--backups`";
+            let cause = "no backup location is configured";
             self.found.add_problem(
                 ReleaseSeverity::Error,
                 BACKUP_FAILED,
@@ -174,8 +181,8 @@ impl<'r> MaintenanceRun<'r> {
             return (self.fail_backup(&refusal), None);
         }
         let mut args: Record = [("dry_run", self.is_dry.into())].into_iter().collect();
-        // A member without a quorum may be behind the others, so its backup replaces none.
-        match find_lone_member(view) {
+        // A member without a quorum may be behind the others, so no older backup is deleted.
+        match find_member_without_quorum(view) {
             Some(member) => args.insert("member", member.to_string()),
             None => self.rules.list_keep_rules().into_iter().for_each(|(name, count)| args.insert(name, count)),
         }
@@ -191,27 +198,27 @@ impl<'r> MaintenanceRun<'r> {
         };
         let (kept, removed) = (report.kept.iter().filter(|row| row.error.is_none()).count(), report.removed.len());
         let Some(saved) = report.saved else {
-            return ((Skipped, format!("would save a backup, and delete {removed}")), None);
+            return ((Skipped, format!("would save a backup and delete {removed} old ones")), None);
         };
         self.found.checked.extend([BACKUP_FAILED, BACKUP_WARNING]);
         // The earlier backups are gone, as with a share that is no longer mounted.
-        let is_alone = self.memory.last_backup.is_some() && kept + removed == 1;
+        let is_alone = self.state.last_backup.is_some() && kept + removed == 1;
         if report.verdict != BackupVerdict::Done || is_alone {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(
                 ReleaseSeverity::Warning,
                 BACKUP_WARNING,
                 message,
-                "`backup list` shows the backups",
+                "check the backups with `backup list`",
             );
         }
-        self.memory.last_backup = saved.time;
+        self.state.last_backup = saved.time;
         let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
             path: saved.path.clone(),
             time,
             revision,
         });
-        let rule = if self.rules.list_keep_rules().is_empty() { ", since no keep rule is set" } else { "" };
+        let rule = if self.rules.list_keep_rules().is_empty() { " (no retention rule is set)" } else { "" };
         ((Done, format!("saved {}; {kept} kept, {removed} deleted{rule}", saved.path)), backup)
     }
 
@@ -227,11 +234,11 @@ impl<'r> MaintenanceRun<'r> {
                 return self.fail_part(ReleaseSeverity::Error, DOCTOR_FAILED, "the cluster was not checked", &error);
             }
         };
-        // A cluster that nobody could ask is never well.
+        // The findings about an unreachable cluster cannot be ignored.
         let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
-        let is_mended = |code| is_backup_planned && is_about_backups(code);
+        let is_resolved = |code| is_backup_planned && is_about_backups(code);
         findings.retain(|found| {
-            found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_mended(found.code)
+            found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_resolved(found.code)
         });
         let errors = findings.iter().filter(|found| found.severity == ReleaseSeverity::Error).count();
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
@@ -249,21 +256,21 @@ impl<'r> MaintenanceRun<'r> {
     ) -> PartOutcome {
         let Some(rule) = &self.rules.defrag else {
             self.found.checked.push(DEFRAG_FAILED);
-            return (Skipped, "the profile has no rule for it".to_owned());
+            return (Skipped, "the profile has no defrag rule".to_owned());
         };
         let (Some(cluster), Ok(ClusterExam { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
             return (Skipped, "the cluster could not be checked".to_owned());
         };
-        let is_sickness = |found: &&ClusterFinding| {
+        let blocks_defrag = |found: &&ClusterFinding| {
             found.severity == ReleaseSeverity::Error
                 && !HARMLESS_FOR_DEFRAG.contains(&found.code)
                 && !is_about_backups(found.code)
         };
-        if let Some(found) = findings.iter().filter(is_sickness).min_by_key(|found| found.code) {
-            return (Skipped, format!("the cluster is not well: {}", found.code));
+        if let Some(found) = findings.iter().filter(blocks_defrag).min_by_key(|found| found.code) {
+            return (Skipped, format!("the cluster is unhealthy: {}", found.code));
         }
         if !has_backup {
-            return (Skipped, "there is no new backup".to_owned());
+            return (Skipped, "no new backup was saved".to_owned());
         }
         let mut args: Record = [("rule", rule.to_string().into())].into_iter().collect();
         args.insert("allow", Value::List(self.rules.defrag_allow.iter().map(|code| code.word().into()).collect()));
@@ -278,8 +285,10 @@ impl<'r> MaintenanceRun<'r> {
             }
             Err(error) if error.code() == codes::CHANGE_UNDER_WAY => (Skipped, error.to_single_line()),
             Err(error) => {
-                let error =
-                    error.with_help("the table maintain takes `--allow` as defrag_allow, and `--quota` as quota");
+                let error = error.with_help(
+                    "in the profile's maintain table, set defrag_allow instead of `--allow`, and quota instead of \
+                     `--quota`",
+                );
                 self.fail_part(ReleaseSeverity::Warning, DEFRAG_FAILED, "the defragmentation failed", &error)
             }
         }
@@ -291,7 +300,7 @@ impl<'r> MaintenanceRun<'r> {
         dry.insert("dry_run", true);
         let plan = self.call_operation::<ChangeOperation<DefragOperation>>(Some(cluster), dry).await?;
         if plan.plan.is_empty() {
-            return Ok((Skipped, "no member meets the rule".to_owned()));
+            return Ok((Skipped, "no member matches the defrag rule".to_owned()));
         }
         if self.is_dry {
             return Ok((Skipped, plan.summary));
@@ -299,48 +308,58 @@ impl<'r> MaintenanceRun<'r> {
         Ok((Done, self.call_operation::<ChangeOperation<DefragOperation>>(Some(cluster), args).await?.summary))
     }
 
-    /// Checks the new backup as it is stored, in the best way that this machine has. Returns that way too.
-    async fn prove_backup(&mut self, saved: Option<&ValidBackup>) -> (&'static str, PartOutcome) {
+    /// Checks the new backup as it is stored, with the most thorough method available on this host. Also returns the
+    /// method.
+    async fn verify_backup(&mut self, saved: Option<&ValidBackup>) -> (&'static str, PartOutcome) {
         let now = UtcTimestamp::now();
-        let has_failed = self.memory.problems.iter().any(|problem| problem.code == DRILL_FAILED);
-        // A time in the future comes from a wrong clock, and must not put drills off.
-        let is_recent =
-            |proof: &&BackupProof| (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(proof.time.0));
-        if let Some(proof) = self.memory.last_proof.as_ref().filter(is_recent).filter(|_| !has_failed) {
+        let has_failed = self.state.problems.iter().any(|problem| problem.code == DRILL_FAILED);
+        // A time in the future comes from a wrong clock, and must not postpone drills.
+        let is_recent = |verification: &&BackupVerification| {
+            (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(verification.time.0))
+        };
+        if let Some(verification) = self.state.last_proof.as_ref().filter(is_recent).filter(|_| !has_failed) {
             return (
                 "drill",
-                (Skipped, format!("not due; the last {} was on {}", proof.method, format_minutes(proof.time.0))),
+                (
+                    Skipped,
+                    format!("not due; the last {} was on {}", verification.method, format_minutes(verification.time.0)),
+                ),
             );
         }
         let Some(saved) = saved else {
-            return ("drill", (Skipped, if self.is_dry { "it is due" } else { "there is no new backup" }.to_owned()));
+            return (
+                "drill",
+                (Skipped, if self.is_dry { "a drill is due" } else { "no new backup was saved" }.to_owned()),
+            );
         };
         let (method, checked) = self.check_stored_backup(saved).await;
         let outcome = match checked {
             Ok(Ok(detail)) => {
                 self.found.checked.push(DRILL_FAILED);
-                self.memory.last_proof = Some(BackupProof { time: now, method: method.to_owned() });
+                self.state.last_proof = Some(BackupVerification { time: now, method: method.to_owned() });
                 (Done, detail)
             }
-            Ok(Err(damage)) => {
+            Ok(Err(corruption)) => {
                 let remedy = format!(
-                    "`snapshot verify {}` shows more; check the disk of the backups",
+                    "run `snapshot verify {}` for details, and check the disk that holds the backups",
                     quote_argument(&saved.path)
                 );
                 self.found.add_problem(
                     ReleaseSeverity::Error,
                     DRILL_FAILED,
-                    format!("{}: {damage}", saved.path),
+                    format!("{}: {corruption}", saved.path),
                     remedy,
                 );
-                (Failed, damage)
+                (Failed, corruption)
             }
-            Err(error) => self.fail_part(ReleaseSeverity::Error, DRILL_FAILED, "the backup is not proven", &error),
+            Err(error) => {
+                self.fail_part(ReleaseSeverity::Error, DRILL_FAILED, "the backup could not be verified", &error)
+            }
         };
         (method, outcome)
     }
 
-    /// Returns the method, and what it has shown: that the backup is good, or what is wrong with it.
+    /// Returns the method and its result: a description of the success, or of the corruption.
     async fn check_stored_backup(&self, saved: &ValidBackup) -> (&'static str, Result<Result<String, String>>) {
         let file: Record = [("file", saved.path.as_str().into())].into_iter().collect();
         // The identities of other profiles are tried too.
@@ -356,51 +375,51 @@ impl<'r> MaintenanceRun<'r> {
             }
             Err(error) if error.code() == codes::ETCD_NOT_FOUND && self.rules.etcd.is_none() => {
                 let report = self.call_operation::<SnapshotVerify>(None, file).await;
-                let judged = report.map(|report| {
+                let result = report.map(|report| {
                     match report.findings.into_iter().find(|it| it.severity == VerifySeverity::Error) {
-                        Some(damage) => Err(damage.message),
-                        None => Ok(format!("`snapshot verify` found no damage; there was no drill, because {error}")),
+                        Some(corruption) => Err(corruption.message),
+                        None => Ok(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")),
                     }
                 });
-                ("verify", judged)
+                ("verify", result)
             }
             report => {
-                let judged = report.map(|report| match report.checks.iter().find(|check| check.ok != Some(true)) {
-                    Some(check) => Err(format!("the restored cluster fails the check {}", check.check)),
+                let result = report.map(|report| match report.checks.iter().find(|check| check.ok != Some(true)) {
+                    Some(check) => Err(format!("the restored cluster failed the {} check", check.check)),
                     None => Ok(format!(
                         "etcd {} served the restored data after {}",
                         report.etcd,
                         report.recovery.to_words()
                     )),
                 });
-                ("drill", judged)
+                ("drill", result)
             }
         }
     }
 
-    /// Reads a backup that this machine cannot decrypt.
+    /// Verifies the checksum of a backup that this host cannot decrypt.
     async fn compare_checksum(&self, saved: &ValidBackup) -> Result<Result<String, String>> {
         let args = [("check", true.into()), ("at", Value::Time(saved.time.0))];
         let rows = self.call_operation::<BackupList>(None, args.into_iter().collect()).await?;
         Ok(if rows.iter().any(|row| row.path == saved.path && row.error.is_none()) {
-            Ok("the stored bytes are unchanged; the backup was neither decrypted nor restored, because this machine has no \
-                identity for it"
+            Ok("the checksum of the stored file matches; the backup was not decrypted or restored, because this host \
+                has no private key for it"
                 .to_owned())
         } else {
-            Err("the stored bytes differ from those that were saved".to_owned())
+            Err("the checksum of the stored file does not match the one recorded when it was saved".to_owned())
         })
     }
 }
 
-/// Returns whether a new backup ends a finding.
+/// Returns whether a new backup resolves a finding.
 fn is_about_backups(code: FindingCode) -> bool {
     [FindingCode::BACKUP_OLD, FindingCode::BACKUP_FOLDER_MISSING].contains(&code)
 }
 
-/// Returns the voter with the newest data, if none serves. `backup run` takes such a member only by name.
-fn find_lone_member(view: &ClusterView) -> Option<MemberId> {
-    let sound = view.voters().filter(|member| !view.has_alarm(member.member.id, AlarmKind::Corrupt));
-    let newest = sound.filter_map(|member| Some((member.known_status()?.revision, member.member.id))).max();
+/// Returns the voter with the newest data, if no voter is healthy. `backup run` accepts such a member only by name.
+fn find_member_without_quorum(view: &ClusterView) -> Option<MemberId> {
+    let intact = view.voters().filter(|member| !view.has_alarm(member.member.id, AlarmKind::Corrupt));
+    let newest = intact.filter_map(|member| Some((member.known_status()?.revision, member.member.id))).max();
     newest.map(|(_, id)| id).filter(|_| view.list_serving_voters().is_empty())
 }
 
@@ -410,9 +429,9 @@ async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Opti
     node.user_names(cluster.call_deadline()).await.err().filter(|error| error.code() == codes::PERMISSION_DENIED)
 }
 
-/// Returns the quota for a rule, if the members tell it only in their metrics.
+/// Returns the quota for a rule, if the members report it only in their metrics.
 fn find_quota(facts: &ClusterFacts) -> Option<i64> {
-    let is_unresponsive = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
-    let silent = facts.each_member().filter(|(member, _)| is_unresponsive(member));
-    silent.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min()
+    let lacks_quota = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
+    let without_quota = facts.each_member().filter(|(member, _)| lacks_quota(member));
+    without_quota.filter_map(|(member, known)| Some(facts.size_and_quota(member, known)?.1)).min()
 }

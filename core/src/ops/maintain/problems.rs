@@ -1,4 +1,5 @@
-//! The memory of `maintain`: the open problems of a cluster, so that each is reported once as new and once as ended.
+//! The persistent state of `maintain`: the open problems of a cluster, so that each is reported once as new and once as
+//! ended.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -16,8 +17,8 @@ use crate::ops::prelude::*;
 use crate::reading::ReadingFinding;
 use crate::releases::ReleaseSeverity;
 
-/// The format of the file.
-const MEMORY_FORMAT: u32 = 1;
+/// The format version of the state file.
+const STATE_FORMAT: u32 = 1;
 /// The file is padded to a multiple of this, so that it has room on a disk that fills up later.
 const RESERVED_BYTES: usize = 32 * 1024;
 const STATE_NOT_SAVED: &str = "state_not_saved";
@@ -37,27 +38,27 @@ const FROM_METRICS: [FindingCode; 9] = [
 choice! {
     /// The change of a problem since the last run.
     pub enum ProblemState {
-        /// It has begun.
+        /// The problem was found for the first time.
         New = "new",
         /// A warning has become an error.
         Worse = "worse",
-        /// It was reported before.
+        /// The problem was reported before.
         Open = "open",
-        /// It was checked again, and is gone.
+        /// The problem is resolved.
         Ended = "ended",
     }
 }
 
 record! {
-    /// A problem of a cluster, or of its upkeep.
+    /// A problem of a cluster, or of its scheduled maintenance.
     #[derive(Deserialize)]
     pub struct ProblemRow {
         /// The change since the last run: new, worse, open or ended.
         state: ProblemState,
-        /// Severity: error or warning, and info once it has ended.
+        /// The severity: error or warning, or info once the problem is resolved.
         #[role(Verdict)]
         severity: ReleaseSeverity,
-        /// Affected member; null if it concerns the whole cluster.
+        /// The affected member; null if the problem concerns the whole cluster.
         member: Option<String>,
         /// The description of the problem.
         #[serde(serialize_with = "crate::value::serialize_message")]
@@ -65,10 +66,10 @@ record! {
         /// The remedy.
         #[serde(serialize_with = "crate::value::serialize_message")]
         remedy: String,
-        /// Stable code: that of a finding of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed, drill_failed or
-        /// state_not_saved.
+        /// A stable code: a finding code of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed,
+        /// drill_failed or state_not_saved.
         code: String,
-        /// The time of the run that found it first.
+        /// The time of the run that first found the problem.
         #[role(Detail)]
         since: UtcTimestamp,
     }
@@ -80,8 +81,8 @@ impl ProblemRow {
         ProblemRow { state, severity, member: None, message, remedy, code, since }
     }
 
-    /// Messages have numbers and causes that change from run to run, so they do not tell problems apart. A wrong clock
-    /// counts as this machine's or a member's, depending on how many members answer.
+    /// Messages have numbers and causes that change from run to run, so they do not tell problems apart. Clock skew is
+    /// attributed to this host or to a member, depending on how many members respond.
     fn is_same(&self, other: &ProblemRow) -> bool {
         self.code == other.code && (self.member == other.member || self.code == FindingCode::CLOCK_OFF.word())
     }
@@ -96,14 +97,14 @@ impl ProblemRow {
     }
 }
 
-/// The problems that a run has found, and the parts that it could see. A problem of another part has not ended.
+/// The problems that a run has found, and what it was able to check. A problem that was not checked stays open.
 #[derive(Debug, Default)]
 pub(super) struct FoundProblems {
     problems: Vec<ProblemRow>,
-    /// The codes of the parts that have worked.
+    /// The codes of the steps that succeeded.
     pub(super) checked: Vec<&'static str>,
-    /// The members that did not answer; none if `doctor` saw no cluster with a quorum.
-    silent_members: Option<Vec<String>>,
+    /// The members that did not respond; `None` if `doctor` saw no cluster with a quorum.
+    unreachable_members: Option<Vec<String>>,
     /// The members whose metrics were not read.
     unmeasured_members: Vec<String>,
 }
@@ -128,11 +129,11 @@ impl FoundProblems {
         let unmeasured =
             facts.into_iter().flat_map(ClusterFacts::each_member).filter(|(_, known)| known.both_metrics().is_none());
         self.unmeasured_members = unmeasured.map(|(member, _)| member.member.display_name()).collect();
-        self.silent_members =
+        self.unreachable_members =
             facts.filter(|facts| facts.view.accepts_writes() || facts.newest_view().accepts_writes()).map(|facts| {
-                let silent = facts.view.members.iter().filter(|member| member.known_status().is_none());
-                // Behind one forwarded port, the other members never answer.
-                silent
+                let unreachable = facts.view.members.iter().filter(|member| member.known_status().is_none());
+                // Behind one forwarded port, the other members never respond.
+                unreachable
                     .filter(|member| !facts.view.is_not_reached(member))
                     .map(|member| member.member.display_name())
                     .collect()
@@ -146,15 +147,16 @@ impl FoundProblems {
         };
         let lacks_dir = self.problems.iter().any(|found| found.code == FindingCode::BACKUP_FOLDER_MISSING.word());
         let is_hidden = lacks_dir && [FindingCode::BACKUP_OLD, FindingCode::REVISION_LOST].contains(&code);
-        let is_seen = |silent: &Vec<String>| problem.member.as_ref().is_none_or(|member| !silent.contains(member));
+        let is_seen =
+            |unreachable: &Vec<String>| problem.member.as_ref().is_none_or(|member| !unreachable.contains(member));
         let is_unmeasured = FROM_METRICS.contains(&code) && !is_seen(&self.unmeasured_members);
-        !is_hidden && !is_unmeasured && self.silent_members.as_ref().is_some_and(is_seen)
+        !is_hidden && !is_unmeasured && self.unreachable_members.as_ref().is_some_and(is_seen)
     }
 }
 
-/// The last drill that worked, or the check in its place.
+/// The last successful drill, or the check that replaced it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct BackupProof {
+pub(super) struct BackupVerification {
     pub(super) time: UtcTimestamp,
     pub(super) method: String,
 }
@@ -165,8 +167,8 @@ pub(super) struct MaintenanceState {
     form: u32,
     pub(super) last_run: Option<UtcTimestamp>,
     pub(super) last_backup: Option<UtcTimestamp>,
-    pub(super) last_proof: Option<BackupProof>,
-    /// The open problems, the gravest first.
+    pub(super) last_proof: Option<BackupVerification>,
+    /// The open problems, the most severe first.
     pub(super) problems: Vec<ProblemRow>,
 }
 
@@ -189,12 +191,12 @@ impl MaintenanceState {
                 // A clock may have jumped back.
                 let span = Some(now.0.saturating_sub(known.since.0)).filter(|span| *span >= 0);
                 let span = span.map(|span| format!(" after {}", ElapsedTime(span).to_words())).unwrap_or_default();
-                let (message, severity) = (format!("over{span}: {}", known.message), ReleaseSeverity::Info);
+                let (message, severity) = (format!("resolved{span}: {}", known.message), ReleaseSeverity::Info);
                 ended.push(ProblemRow {
                     state: ProblemState::Ended,
                     severity,
                     message,
-                    remedy: "none is needed".to_owned(),
+                    remedy: "no action is needed".to_owned(),
                     ..known
                 });
             } else {
@@ -202,41 +204,44 @@ impl MaintenanceState {
             }
         }
         self.problems.sort_by_key(|problem| problem.severity);
-        (self.form, self.last_run) = (MEMORY_FORMAT, Some(now));
+        (self.form, self.last_run) = (STATE_FORMAT, Some(now));
         self.problems.iter().filter(|problem| problem.state != ProblemState::Open).cloned().chain(ended).collect()
     }
 
-    /// Adds the problem that this memory is lost, and returns it.
+    /// Adds the problem that the state could not be saved, and returns it.
     pub(super) fn add_write_failure(&mut self, error: &Error) -> Option<ProblemRow> {
-        let message = format!("the next run will report all problems again: {}", error.to_single_line());
-        let remedy = "give it a state folder that lasts and has room, with XDG_STATE_HOME".to_owned();
+        let message = format!(
+            "the state could not be saved, so the next run will report all problems again: {}",
+            error.to_single_line()
+        );
+        let remedy = "set XDG_STATE_HOME to a persistent directory with free space".to_owned();
         self.problems.push(ProblemRow::new(ReleaseSeverity::Warning, STATE_NOT_SAVED, message, remedy));
         self.problems.last().cloned()
     }
 }
 
-/// The file with the memory of a cluster. It is named after the profile, because a silent cluster tells no ID.
-pub(super) struct MemoryFile {
+/// The state file of a cluster. It is named after the profile, because an unreachable cluster reports no ID.
+pub(super) struct StateFile {
     directory: PathBuf,
     key: String,
 }
 
-impl MemoryFile {
+impl StateFile {
     pub(super) fn new(dirs: &CallerDirs, cluster: &str) -> Self {
-        MemoryFile { directory: dirs.state.join("maintain"), key: to_hex(digest(&SHA256, cluster.as_bytes()).as_ref()) }
+        StateFile { directory: dirs.state.join("maintain"), key: to_hex(digest(&SHA256, cluster.as_bytes()).as_ref()) }
     }
 
     fn path(&self) -> PathBuf {
         self.directory.join(format!("{}.json", self.key))
     }
 
-    /// Returns the name of its lock in the state folder.
+    /// Returns the name of its lock in the state directory.
     pub(super) fn lock_name(&self) -> String {
         format!("maintain-{}.lock", self.key)
     }
 
-    /// Reads the memory. The error is a note for the report.
-    pub(super) fn read_memory(&self) -> Result<MaintenanceState, String> {
+    /// Reads the state. The error is a warning for the report.
+    pub(super) fn read_state(&self) -> Result<MaintenanceState, String> {
         let read = match std::fs::read(self.path()) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 return Ok(MaintenanceState::default());
@@ -244,18 +249,21 @@ impl MemoryFile {
             Err(error) => Err(error.to_string()),
             Ok(bytes) => serde_json::from_slice::<MaintenanceState>(&bytes).map_err(|error| error.to_string()),
         };
-        let known = read.and_then(|memory| match memory.form {
-            MEMORY_FORMAT => Ok(memory),
-            form => Err(format!("it has format {form}, but this etcdsh supports only {MEMORY_FORMAT}")),
+        let known = read.and_then(|state| match state.form {
+            STATE_FORMAT => Ok(state),
+            form => {
+                Err(format!("the file has format version {form}, but this etcdsh supports only version {STATE_FORMAT}"))
+            }
         });
         known.map_err(|why| {
-            format!("all problems count as new, because {} cannot be read: {why}", self.path().display())
+            format!("all problems are reported as new, because {} cannot be read: {why}", self.path().display())
         })
     }
 
-    /// Replaces the file in one step. On a full disk it is overwritten in place: that is when problems begin.
-    pub(super) fn write_memory(&self, memory: &MaintenanceState) -> Result<()> {
-        let (path, mut bytes) = (self.path(), serde_json::to_vec(memory).map_err(Error::internal)?);
+    /// Replaces the file atomically. On a full disk it is overwritten in place, because that is when new problems must
+    /// be recorded.
+    pub(super) fn write_state(&self, state: &MaintenanceState) -> Result<()> {
+        let (path, mut bytes) = (self.path(), serde_json::to_vec(state).map_err(Error::internal)?);
         let (length, had) = (bytes.len(), path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0)));
         bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(had), b' ');
         let replace = || {
@@ -276,46 +284,46 @@ impl MemoryFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ReleaseSeverity::{Error as Grave, Warning};
+    use ReleaseSeverity::{Error as Severe, Warning};
 
     /// Returns the news of a run that finds these problems of infra1.
     fn run_once(
-        memory: &mut MaintenanceState,
+        state: &mut MaintenanceState,
         problems: &[(ReleaseSeverity, &str)],
-        silent: Option<&[&str]>,
+        unreachable: Option<&[&str]>,
     ) -> String {
-        let silent_members = silent.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
-        let mut found = FoundProblems { silent_members, ..FoundProblems::default() };
+        let unreachable_members = unreachable.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
+        let mut found = FoundProblems { unreachable_members, ..FoundProblems::default() };
         problems.iter().for_each(|(severity, code)| found.add_problem(*severity, code, String::new(), ""));
         found.problems.iter_mut().for_each(|problem| problem.member = Some("infra1".to_owned()));
-        let news = memory.update_problems(&found, UtcTimestamp(5));
+        let news = state.update_problems(&found, UtcTimestamp(5));
         news.iter().map(|row| format!("{} {}", row.state, row.code)).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn problem_ends_only_when_it_is_seen_to_be_gone() {
-        let (memory, slow) = (&mut MaintenanceState::default(), "disk_slow");
-        assert_eq!(run_once(memory, &[(Warning, slow), (Warning, slow)], Some(&[])), "new disk_slow");
-        assert_eq!(run_once(memory, &[(Warning, slow)], Some(&[])), "");
-        assert_eq!(run_once(memory, &[(Grave, slow)], Some(&[])), "worse disk_slow");
-        assert_eq!(run_once(memory, &[], Some(&["infra1"])), "");
-        assert_eq!(run_once(memory, &[(Grave, "no_quorum")], None), "new no_quorum");
-        assert_eq!(memory.problems.len(), 2);
-        assert_eq!(run_once(memory, &[], Some(&["infra2"])), "ended no_quorum, ended disk_slow");
-        assert_eq!(run_once(memory, &[], Some(&[])), "");
+        let (state, slow) = (&mut MaintenanceState::default(), "disk_slow");
+        assert_eq!(run_once(state, &[(Warning, slow), (Warning, slow)], Some(&[])), "new disk_slow");
+        assert_eq!(run_once(state, &[(Warning, slow)], Some(&[])), "");
+        assert_eq!(run_once(state, &[(Severe, slow)], Some(&[])), "worse disk_slow");
+        assert_eq!(run_once(state, &[], Some(&["infra1"])), "");
+        assert_eq!(run_once(state, &[(Severe, "no_quorum")], None), "new no_quorum");
+        assert_eq!(state.problems.len(), 2);
+        assert_eq!(run_once(state, &[], Some(&["infra2"])), "ended no_quorum, ended disk_slow");
+        assert_eq!(run_once(state, &[], Some(&[])), "");
     }
 
     #[test]
-    fn unreadable_memory_is_a_note_and_is_replaced() {
+    fn unreadable_state_file_is_a_warning_and_is_replaced() {
         let home = tempfile::tempdir().unwrap();
-        let file = MemoryFile::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), "prod");
-        let mut memory = file.read_memory().unwrap();
-        run_once(&mut memory, &[(Grave, "disk_slow")], Some(&[]));
-        for damage in ["{\"form\": 1, \"probl", "{\"form\": 2, \"problems\": []}"] {
-            file.write_memory(&memory).unwrap();
-            assert_eq!(file.read_memory().unwrap().problems[0].describe_subject(), "disk_slow of infra1");
-            std::fs::write(file.path(), damage).unwrap();
-            assert!(file.read_memory().unwrap_err().contains("count as new"));
+        let file = StateFile::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), "prod");
+        let mut state = file.read_state().unwrap();
+        run_once(&mut state, &[(Severe, "disk_slow")], Some(&[]));
+        for invalid in ["{\"form\": 1, \"probl", "{\"form\": 2, \"problems\": []}"] {
+            file.write_state(&state).unwrap();
+            assert_eq!(file.read_state().unwrap().problems[0].describe_subject(), "disk_slow of infra1");
+            std::fs::write(file.path(), invalid).unwrap();
+            assert!(file.read_state().unwrap_err().contains("reported as new"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The operation `report`. It gathers the results of other operations, and `page` makes one HTML page of them.
+//! The operation `report`. It gathers the results of other operations, and `page` renders them as HTML.
 
 mod page;
 
@@ -26,22 +26,22 @@ use crate::wait::await_response;
 
 args! {
     pub struct Args(
-        /// File to write. An earlier report is replaced, but no other file.
+        /// The file to write. An existing file is replaced only if it is an earlier report.
         path: PathBuf,
     ) {
-        /// Number of key parts that form a prefix, as for `usage`; 0 shows no part of any key.
+        /// The number of key components that form a prefix, as in `usage`. With 0, the report contains no key prefixes.
         depth: i64 = 2,
-        /// Time between the two looks at the members, as for `doctor`.
+        /// The interval between the two samples of the members, as in `doctor`.
         sample: ElapsedTime = "4s",
-        /// Folder with the backups; by default `backups` of the profile.
+        /// The backup location. Defaults to `backups` in the profile.
         backups: Option<PathBuf>,
     }
 }
 
 record! {
-    /// A page that was written.
+    /// The result of `report`.
     pub struct PageReport {
-        /// The result in a sentence.
+        /// A one-sentence summary of the result.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
         /// The file.
@@ -50,7 +50,7 @@ record! {
         /// The size of the file.
         #[role(Detail)]
         size: ByteSize,
-        /// The parts of the page that could not be read.
+        /// The sections whose data could not be read.
         #[role(Detail)]
         unread: Vec<String>,
     }
@@ -58,38 +58,40 @@ record! {
 
 pub(crate) struct ReportOperation;
 
-/// Time limit for the list of backups. A silent store takes minutes to fail.
+/// Time limit for the list of backups. A request to unreachable object storage takes minutes to fail.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The content of a page. Each part is there, or has the reason why it is not.
+/// The content of a page. Each section has either its data or the reason why it is missing.
 struct PageContent {
     name: String,
     cluster_id: Option<ClusterId>,
     time: UtcTimestamp,
     findings: Fact<Vec<DoctorRow>>,
-    /// The facts of `doctor`, with the certificates and its earlier visits.
+    /// The facts of `doctor`, with the certificates and the samples of earlier runs.
     facts: Fact<ClusterFacts>,
     members: Fact<Vec<(HealthRow, Option<StatusRow>)>>,
     prefixes: Fact<Vec<UsageRow>>,
     changes: Fact<Vec<ChangeRunRow>>,
-    /// None if no folder is configured.
+    /// `None` if no backup location is configured.
     backups: Option<Fact<Vec<BackupRow>>>,
-    /// The sentences of `backup list`, such as the times that can be restored.
+    /// The messages of `backup list`, such as the recovery window.
     backup_notes: Vec<String>,
 }
 
 impl Operation for ReportOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "report",
-        summary: "Write one HTML page about the cluster, for a colleague or a ticket.",
-        details: "The page shows findings, members, space by key prefix, growth, certificates, and the last changes and backups. It has \
-                  no scripts, and loads nothing from elsewhere. It has no values, passwords or private keys, and of the keys only \
-                  prefixes. A part that cannot be read says why, so a sick cluster gets its page too. The members are asked as by \
-                  `doctor`, and all keys are read once, as by `usage`. Only its owner can read the file.",
+        summary: "Write an HTML report about the cluster.",
+        details: "The report shows findings, members, space by key prefix, database growth, certificates, and recent \
+                  changes and backups. It runs the checks of `doctor`, and reads all keys once, like `usage`. If the \
+                  data for a section cannot be read, the section shows the reason, so the report also works for an \
+                  unhealthy cluster.\n\n\
+                  The report is a single file without scripts or external resources. It shows keys only as prefixes, \
+                  and contains no values, passwords or private keys. The file is readable only by its owner.",
         search: &["html", "page", "ticket", "share", "overview", "browser"],
         capability: Capability::Snapshot,
         target: OperationTarget::Settings(&[]),
-        examples: &[example!("Write a page about the cluster", path = "prod.html")],
+        examples: &[example!("Write a report about the cluster", path = "prod.html")],
         ..READS
     };
     type Args = Args;
@@ -105,7 +107,8 @@ impl Operation for ReportOperation {
         file.write(text.as_bytes())?;
         file.finish()?;
         let path = args.path.to_string_lossy().into_owned();
-        let missing = if unread.is_empty() { String::new() } else { format!("; not read: {}", unread.join(", ")) };
+        let missing =
+            if unread.is_empty() { String::new() } else { format!("; missing sections: {}", unread.join(", ")) };
         let summary = format!("wrote {path}: {}{missing}", page::describe_state(&content.findings).1);
         Ok(PageReport { summary, path, size: ByteSize::new(text.len() as u64), unread })
     }
@@ -117,7 +120,11 @@ fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
     if !path.is_file() || (is_readable(&mut head) && (head.is_empty() || page::is_own_page(&head))) {
         return Ok(());
     }
-    Err(BadArgument::invalid("path", "is a file, but not a report", "pass another path, or delete the file first"))
+    Err(BadArgument::invalid(
+        "path",
+        "is an existing file that is not an etcdsh report",
+        "pass another path, or delete the file first",
+    ))
 }
 
 async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
@@ -139,18 +146,18 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
         join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, directory)).await;
     let (findings, facts) = split_exam(exam);
     let (members, prefixes) = match members {
-        // The keys are read last, so that this load is not among the findings.
+        // The keys are read last, so that this load does not affect the findings.
         Ok((Ok(members), live)) => {
             let usage = run_part::<UsageOperation>(&live, [("depth", args.depth.into())].into_iter().collect());
-            (Ok(members), await_response(ctx, "all keys are read", "their sizes are summed up", usage).await)
+            (Ok(members), await_response(ctx, "all keys are read", "adding up key sizes", usage).await)
         }
-        Ok((Err(why), _)) | Err(why) => (Err(why), Err("no member could be asked".to_owned())),
+        Ok((Err(why), _)) | Err(why) => (Err(why), Err("no member could be queried".to_owned())),
     };
     let remembered = || Some(read_remembered_members(&ctx.caller_dirs().state, profile)?.cluster_id);
     let cluster_id = facts.as_ref().ok().map(|facts| facts.view.cluster_id).or(profile.cluster_id).or_else(remembered);
     let changes = match cluster_id {
         Some(id) => keep_rows(run_part::<ChangeList>(ctx, Record::new()).await, |run| run.cluster_id == id),
-        None => Err("the ID of the cluster is not known".to_owned()),
+        None => Err("the cluster ID is unknown".to_owned()),
     };
     let is_own = |backup: &BackupRow| backup.cluster_id.zip(cluster_id).is_none_or(|(its, own)| its == own);
     let (name, backups) = (profile.display_name(), backups.map(|backups| keep_rows(backups, is_own)));
@@ -191,7 +198,7 @@ fn keep_rows<T>(rows: Fact<Vec<T>>, is_wanted: impl Fn(&T) -> bool) -> Fact<Vec<
 
 /// Returns the rows of `doctor`, and its facts.
 fn split_exam(exam: Result<ClusterExam>) -> (Fact<Vec<DoctorRow>>, Fact<ClusterFacts>) {
-    let no_facts = || "no member could be asked".to_owned();
+    let no_facts = || "no member could be queried".to_owned();
     match exam {
         Ok(ClusterExam { mut findings, facts, .. }) => {
             findings.retain(|finding| finding.code != FindingCode::CORRUPTION_CHECKS_OFF);
@@ -218,5 +225,5 @@ async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<Stat
 async fn read_backups(ctx: &CallContext<'_>, directory: Option<PathBuf>) -> Option<Fact<Vec<BackupRow>>> {
     let directory = directory?.to_string_lossy().into_owned();
     let list = run_part::<BackupList>(ctx, [("folder", directory.as_str().into())].into_iter().collect());
-    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{directory} does not answer in time"))))
+    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{directory} did not respond in time"))))
 }

@@ -16,7 +16,7 @@ use crate::rpc::CertificateFacts;
 use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, UtcTimestamp, escape_text, escape_word, format_minutes};
 
 const STYLE: &str = include_str!("page.css");
-/// The browser loads and runs nothing, whatever the page has in it.
+/// Prevents the browser from loading or running anything, whatever the page contains.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 /// The number of prefixes with their own row; `page.css` has a colour for each.
 const MAX_PREFIXES: usize = 12;
@@ -34,11 +34,11 @@ fn render_generator() -> Markup {
     html! { meta name="generator" content="etcdsh report"; }
 }
 
-/// Returns the page, and the titles of the parts that could not be read.
+/// Returns the page, and the titles of the sections that could not be read.
 pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
     let PageContent { name, cluster_id, time, findings, facts, members, prefixes, changes, backups, backup_notes } =
         content;
-    let no_backups = || Ok(html! { p.note { "The profile names no folder with backups." } });
+    let no_backups = || Ok(html! { p.note { "No backup location is configured in the profile." } });
     let parts = [
         ("Findings", findings.as_deref().map(render_findings)),
         ("Members", members.as_deref().map(render_members)),
@@ -80,7 +80,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
                         h2 { (title) }
                         @match part {
                             Ok(part) => (part),
-                            Err(why) => p.unread { strong { "This part could not be read: " } (render_message(why)) },
+                            Err(why) => p.unread { strong { "The data for this section could not be read: " } (render_message(why)) },
                         }
                     }
                 }
@@ -88,7 +88,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
         }
     };
     let unread = parts.iter().filter(|(_, part)| part.is_err()).map(|(title, _)| title.to_lowercase());
-    // No character that controls or reorders text gets into the file, from whichever part it comes.
+    // Escapes control and bidirectional characters in all sections at once.
     (escape_text(&page.0) + "\n", unread.collect())
 }
 
@@ -112,7 +112,7 @@ fn render_name(name: &str) -> Markup {
     html! { bdi { (escape_word(name)) } }
 }
 
-/// Renders a sentence of etcdsh, whose commands are in backticks.
+/// Renders a message of etcdsh, whose commands are in backticks.
 fn render_message(text: &str) -> Markup {
     let has_pairs = text.matches('`').count().is_multiple_of(2);
     html! {
@@ -158,7 +158,7 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
 
 fn render_findings(findings: &[DoctorRow]) -> Markup {
     html! {
-        p.note { @if findings.is_empty() { "Nothing was found." } @else { "The commands are those of etcdsh." } }
+        p.note { @if findings.is_empty() { "No problems were found." } @else { "The commands below are etcdsh commands." } }
         @for finding in findings {
             article {
                 p {
@@ -166,7 +166,7 @@ fn render_findings(findings: &[DoctorRow]) -> Markup {
                     @if let Some(member) = &finding.member { " · " (render_name(member)) }
                 }
                 p { (render_message(&finding.message)) }
-                p.note { "What to do: " (render_message(&finding.remedy)) }
+                p.note { "Remedy: " (render_message(&finding.remedy)) }
             }
         }
     }
@@ -199,11 +199,11 @@ fn render_members(members: &[(HealthRow, Option<StatusRow>)]) -> Markup {
 }
 
 fn render_prefix(row: &UsageRow) -> Markup {
-    let Some(prefix) = &row.prefix else { return html! { "further prefixes" } };
+    let Some(prefix) = &row.prefix else { return html! { "other prefixes" } };
     let text = std::str::from_utf8(&prefix.0).map_or_else(|_| prefix.0.escape_ascii().to_string(), str::to_owned);
     let shown: String = text.chars().take(MAX_PREFIX_LENGTH).collect();
     html! {
-        @if text.is_empty() { "without a prefix" } @else { code { (render_name(&shown)) } }
+        @if text.is_empty() { "no prefix" } @else { code { (render_name(&shown)) } }
         @if shown.len() < text.len() { "…" }
     }
 }
@@ -239,7 +239,7 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
         ]
     };
     html! {
-        p { "Keys: " (keys) ". Their newest revisions take " (ByteSize(total)) "." }
+        p { "Keys: " (keys) ". Total size of their latest revisions: " (ByteSize(total)) "." }
         @if !groups.is_empty() {
             svg.shares role="img" aria-label="The share of each prefix, as in the table below" {
                 @for (number, (start, size)) in starts.enumerate() {
@@ -249,28 +249,29 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
             (render_table(["Prefix", "Size", "Share", "Keys", "Growth"], groups.iter().enumerate().map(render_row)))
         }
         @if let Some(since) = prefixes.iter().find_map(|row| row.growth_since) {
-            p.note { "The growth is that since " (format_minutes(since.0)) "." }
+            p.note { "Growth is measured since " (format_minutes(since.0)) "." }
         }
     }
 }
 
 fn render_growth(facts: &ClusterFacts) -> Markup {
-    let visits = facts.visits.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
+    let samples = facts.visits.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
     let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
-    let points: Vec<(i64, i64)> = visits.chain(current.map(|size| (facts.now.0, size))).collect();
+    let points: Vec<(i64, i64)> = samples.chain(current.map(|size| (facts.now.0, size))).collect();
     let [(start, first), .., (end, last)] = points.as_slice() else {
-        let note = "This machine has no earlier size of the database. Each `doctor` or `report` notes one, at most once an hour.";
+        let note = "No earlier database size is recorded on this host. `doctor` and `report` record the size at most \
+                    once an hour.";
         return html! { p.note { (render_message(note)) } };
     };
     let highest = points.iter().map(|(_, size)| *size).max().unwrap_or_default();
     let scale = |part, whole| ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0);
-    let place = |(time, size): &(i64, i64)| {
+    let format_point = |(time, size): &(i64, i64)| {
         format!("{:.2},{:.2}", scale(time - start, end - start), 100.0 - scale(*size, highest))
     };
-    let line = points.iter().map(place).collect::<Vec<_>>().join(" ");
+    let line = points.iter().map(format_point).collect::<Vec<_>>().join(" ");
     html! {
         p {
-            "The part of the database in use went from " (ByteSize(*first)) " to " (ByteSize(*last)) " in "
+            "The database size in use changed from " (ByteSize(*first)) " to " (ByteSize(*last)) " in "
             (ElapsedTime(end - start).to_words()) ": " (format_change(last - first)) "."
         }
         p.note { (ByteSize(highest)) }
@@ -302,7 +303,7 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
             .authorities
             .iter()
             .filter(|it| list_used_authorities(facts).contains(it))
-            .map(|authority| (html! { "authority" }, authority)),
+            .map(|authority| (html! { "CA" }, authority)),
     );
     all.sort_by_key(|(_, certificate)| certificate.not_after);
     let render_row = |(owner, certificate): &(Markup, &CertificateFacts)| {
@@ -315,11 +316,11 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
         [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, left]
     };
     html! {
-        @if all.is_empty() && unread.is_empty() { p.note { "No certificate was seen." } }
+        @if all.is_empty() && unread.is_empty() { p.note { "No certificates were found." } }
         @if !all.is_empty() {
-            (render_table(["Of", "Subject", "Issuer", "Valid until", "Days left"], all.iter().map(render_row)))
+            (render_table(["Used by", "Subject", "Issuer", "Valid until", "Days left"], all.iter().map(render_row)))
         }
-        @for name in unread { p.note { "The certificate of the client port of " (name) " could not be read." } }
+        @for name in unread { p.note { "The certificate on the client port of " (name) " could not be read." } }
     }
 }
 
@@ -334,7 +335,7 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
         ]
     };
     html! {
-        p.note { "Changes that etcdsh has made to this cluster, by this user on this machine: " (runs.len()) "." }
+        p.note { "Changes made to this cluster with etcdsh by this user on this host: " (runs.len()) "." }
         @if !runs.is_empty() {
             (render_table(["Started", "Command", "State", "Steps", "Run"], runs.iter().take(MAX_ROWS).map(render_row)))
         }
@@ -343,22 +344,23 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
 
 fn render_backups(backups: &[BackupRow], notes: &[String], now: UtcTimestamp) -> Markup {
     let is_valid = |backup: &&BackupRow| backup.verified && backup.error.is_none();
-    let sound = || backups.iter().filter(is_valid);
+    let valid = || backups.iter().filter(is_valid);
     let render_row = |backup: &BackupRow| {
         let state = match &backup.error {
             Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error)) },
-            None => render_word(if backup.verified { "sound" } else { "damaged" }),
+            None if backup.verified => html! { span.word.good { "valid" } },
+            None => render_word("corrupt"),
         };
         let time = render_value(backup.time.map(|time| format_minutes(time.0)));
         [time, state, render_value(backup.revision), render_value(backup.size), html! { code { (backup.path) } }]
     };
     html! {
-        @match sound().find_map(|backup| backup.time) {
+        @match valid().find_map(|backup| backup.time) {
             Some(time) => p {
-                "Sound backups: " (sound().count()) " of " (backups.len()) ". The newest is "
+                "Valid backups: " (valid().count()) " of " (backups.len()) ". The newest is "
                 (ElapsedTime(now.0.saturating_sub(time.0).max(0)).to_words()) " old."
             },
-            None => p { "The folder has no sound backup of this cluster." },
+            None => p { "The backup location has no valid backup of this cluster." },
         }
         @for note in notes.iter().rev().take(MAX_ROWS) { p { (render_message(note)) } }
         @if !backups.is_empty() {

@@ -23,9 +23,9 @@ use crate::ops::usage::build_grouping;
 args! {
     /// Parameters of `snapshot diff`.
     pub struct Args(
-        /// The first side: a snapshot, or the data dir of a stopped member.
+        /// The first side: a snapshot, or the data directory of a stopped member.
         a: PathBuf,
-        /// The second side. Leave it out to compare with the cluster (`--live`), or with another revision of the first file
+        /// The second side. Omit it to compare with the cluster (`--live`), or with another revision of the first file
         /// (`--revision-b`).
         b: Option<PathBuf>,
     ) {
@@ -37,17 +37,17 @@ args! {
         revision_a: Option<i64>,
         /// The revision of the second side; the newest by default.
         revision_b: Option<i64>,
-        /// The number of key parts that form a prefix in the summary; 0 for a single total.
+        /// The number of key components that form a prefix in the summary; 0 for a single total.
         depth: i64 = 2,
-        /// The separator between key parts.
+        /// The separator between key components.
         separator: String = "/",
     }
 }
 
 record! {
-    /// The differences below one prefix.
+    /// The differences under one prefix.
     pub struct PrefixDiff {
-        /// The prefix; null for the rest after the first 100000 prefixes.
+        /// The prefix; null for the row that sums up all prefixes after the first 100000.
         prefix: Option<KeyBytes>,
         /// The number of keys that exist only on the second side.
         added: i64,
@@ -55,11 +55,11 @@ record! {
         removed: i64,
         /// The number of keys with different values.
         changed: i64,
-        /// The number of keys with the same value, but another revision or lease.
+        /// The number of keys with the same value, but a different revision or lease.
         touched: i64,
         /// The size of these keys and their values on the first side.
         size_a: ByteSize,
-        /// Their size on the second side.
+        /// The size of these keys and their values on the second side.
         size_b: ByteSize,
     }
 }
@@ -77,8 +77,8 @@ record! {
         compact_revision_a: Option<Revision>,
         /// The compacted revision of the second side; null for a cluster.
         compact_revision_b: Option<Revision>,
-        /// The first revision at which the histories of the files differ, or the latest possible one if it is already compacted. Null if
-        /// they do not differ, and for a cluster.
+        /// The first revision at which the histories of the files differ, or an upper bound if that revision is already
+        /// compacted. Null if they do not differ, and for a cluster.
         diverged_revision: Option<Revision>,
         /// The number of keys that exist only on the second side.
         added: i64,
@@ -86,7 +86,7 @@ record! {
         removed: i64,
         /// The number of keys with different values.
         changed: i64,
-        /// The number of keys with the same value, but another revision or lease.
+        /// The number of keys with the same value, but a different revision or lease.
         touched: i64,
         /// The same counts for each prefix with differences.
         prefixes: Vec<PrefixDiff>,
@@ -99,9 +99,10 @@ impl Operation for SnapshotDiff {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot diff",
         summary: "Compare two snapshots, or a snapshot with the cluster.",
-        details: "The result has the number of differences, by prefix. For two files, it also has the first revision at which their \
-                  histories differ. To list the keys, run `snapshot diff keys`. Memory use grows by 8 bytes for each key that differs, \
-                  not with the size of the files.",
+        details: "Counts the differences by key prefix. For two files, the result also includes the first revision \
+                  at which their histories differ. To list the keys, run `snapshot diff keys`.\n\n\
+                  Memory use grows by 8 bytes for each key that differs, and does not depend on the size of the \
+                  files.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["a", "b"],
@@ -146,7 +147,7 @@ impl Args {
     fn parse_query(&self) -> Result<DiffOptions> {
         let revision = |value: Option<i64>, name: &str| match value {
             Some(revision) if revision < 1 => {
-                Err(BadArgument::invalid(name, "must be 1 or more", "leave it out to use the newest revision"))
+                Err(BadArgument::invalid(name, "must be 1 or more", "omit the argument to use the newest revision"))
             }
             value => Ok(value),
         };
@@ -168,7 +169,7 @@ impl Args {
     fn choose_target(&self) -> Result<DiffTarget> {
         match (&self.b, self.live) {
             (Some(_), true) => {
-                let help = "use one of them";
+                let help = "pass either a second file or `--live`";
                 Err(BadArgument::invalid("b", "cannot be combined with `--live`", help).into())
             }
             (Some(b), false) => Ok(DiffTarget::File(b.clone())),
@@ -178,8 +179,8 @@ impl Args {
                 Ok(DiffTarget::File(self.a.clone()))
             }
             (None, false) => {
-                let help = "pass a second file, or `--live` for the cluster, or `--revision-a` or `--revision-b` for two revisions of one \
-                            file";
+                let help = "pass a second file, `--live` to compare with the cluster, or `--revision-a` or \
+                            `--revision-b` to compare two revisions of one file";
                 Err(BadArgument::invalid("b", "is missing", help).into())
             }
         }
@@ -204,7 +205,7 @@ impl DifferenceSink for DiscardDifferences {
     fn finish(&mut self) {}
 }
 
-/// Compares two files. Reading the second one stops with the first one.
+/// Compares two files. Cancelling the read of the first file also cancels that of the second.
 fn compare_files(
     a: &BoltFile,
     b: &DatabaseFile,
@@ -365,13 +366,13 @@ choice! {
 record! {
     /// A key that differs.
     pub struct KeyDiffRow {
-        /// The key, as text or bytes.
+        /// The key, as a string or bytes.
         key: KeyBytes,
         /// The difference: added, removed, changed or touched.
         kind: KeyDiffKind,
-        /// Its mod revision on the first side.
+        /// The key's mod revision on the first side.
         revision_a: Option<Revision>,
-        /// Its mod revision on the second side.
+        /// The key's mod revision on the second side.
         revision_b: Option<Revision>,
         /// The size of key and value on the first side.
         size_a: Option<ByteSize>,
@@ -425,9 +426,10 @@ pub(crate) struct SnapshotDiffKeys;
 impl Operation for SnapshotDiffKeys {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot diff keys",
-        summary: "List the keys that differ.",
-        details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their revisions and values on \
-                  both sides. A key that was written again with the same value is `touched`.",
+        summary: "List the keys that differ between snapshots or from the cluster.",
+        details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their \
+                  revisions and values on both sides.\n\n\
+                  A key that was rewritten with the same value is reported as `touched`.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["a", "b"],
@@ -435,7 +437,7 @@ impl Operation for SnapshotDiffKeys {
         examples: &[
             example!("List the changes between two snapshots", a = "monday.db", b = "tuesday.db"),
             example!(
-                "List the changes below a prefix since a revision, in one snapshot",
+                "List the changes under a prefix since a revision, in one snapshot",
                 a = "backup.db",
                 revision_a = 1200,
                 prefix = "/config/"

@@ -28,14 +28,15 @@ use crate::wait::{MAX_PAUSE, WaitTimedOut, sleep};
 args! {
     /// Parameters of `snapshot drill`.
     pub struct Args(
-        /// The snapshot, or the data dir of a stopped member.
+        /// The snapshot, or the data directory of a stopped member.
         file: PathBuf,
     ) {
-        /// The etcd to run: a version such as 3.5 or 3.5.35, or a path with a slash; the snapshot's minor version by default.
+        /// The etcd binary to run: a version such as 3.5 or 3.5.35, or a path that contains a slash. Defaults to the
+        /// snapshot's minor version.
         etcd: Option<String>,
         /// The number of members, from 1 to 9. Each gets a copy of the data.
         members: i64 = 1,
-        /// Timeout until all members serve.
+        /// How long to wait for all members to become healthy.
         wait: ElapsedTime = "120s",
     }
 }
@@ -48,21 +49,24 @@ record! {
         ok: bool,
         /// The snapshot.
         path: String,
-        /// The size of its data.
+        /// The size of the snapshot's data.
         size: ByteSize,
-        /// The verified SHA-256 of its data, in hex; null if it has none, so that `snapshot restore` needs `--skip-hash-check`.
+        /// The verified SHA-256 of the data, in hex; null if the file has none, in which case `snapshot restore` needs
+        /// `--skip-hash-check`.
         sha256: Option<String>,
-        /// Its revision.
+        /// The revision of the snapshot.
         revision: Revision,
         /// The etcd version that ran.
         etcd: String,
-        /// The `--target-version` that `snapshot restore` needs for this etcd, because the data is from a newer one.
+        /// The `--target-version` that `snapshot restore` needs for this etcd version, if the data is from a newer
+        /// version.
         target_version: Option<String>,
         /// The number of members.
         members: i64,
-        /// The checks.
+        /// The checks of the restored cluster.
         checks: Vec<ClusterCheck>,
-        /// The recovery time: to create the data dirs and start the members, until all of them served.
+        /// The recovery time: how long it took to create the data directories and start the members, until all were
+        /// healthy.
         recovery: ElapsedTime,
         /// The total duration.
         took: ElapsedTime,
@@ -75,11 +79,13 @@ impl Operation for SnapshotDrill {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot drill",
         summary: "Test a restore in a temporary cluster.",
-        details: "The cluster runs on this machine, on free ports of 127.0.0.1. Each member's data is compared with the snapshot by \
-                  hash, then keys, users, roles and leases, and a key is written. The cluster is removed afterwards; leftovers of a \
-                  killed drill are removed by the next one. Each member needs disk space for a copy of the data, in the folder of the \
-                  sandboxes; for an encrypted backup that is memory, in /dev/shm or XDG_RUNTIME_DIR. \
-                  Authentication and alarms are disabled in the copies.",
+        details: "Restores the snapshot to a temporary cluster on this host, on free ports of 127.0.0.1. Compares \
+                  each member's data with the snapshot by hash, checks the keys, users, roles and leases, and writes \
+                  a test key. Authentication and alarms are disabled in the temporary cluster.\n\n\
+                  The cluster is removed afterwards. If a drill is killed, the next drill removes what it left \
+                  behind.\n\n\
+                  Each member needs disk space for a copy of the data in the sandbox directory. Copies of an \
+                  encrypted backup are kept in memory instead, in /dev/shm or XDG_RUNTIME_DIR.",
         search: &["test", "rehearse", "backup", "recover", "rto", "exercise"],
         target: OperationTarget::Nothing,
         read_at: &["file"],
@@ -87,7 +93,7 @@ impl Operation for SnapshotDrill {
         examples: &[
             example!("Test the restore of a snapshot", file = "backup.db"),
             example!(
-                "Test it with three members and another etcd version",
+                "Test the restore with three members and another etcd version",
                 file = "backup.db",
                 members = 3,
                 etcd = "3.7"
@@ -135,7 +141,7 @@ impl Operation for SnapshotDrill {
         };
         let (ephemeral, leftovers) = EphemeralSandbox::new(&dirs).await?;
         for name in leftovers {
-            let message = format!("removed the temporary cluster {name}, left by a killed drill");
+            let message = format!("removed the temporary cluster {name}, which a killed drill had left behind");
             ctx.send_event(&OperationEvent::Warning { message });
         }
         let result = run_on_sandbox(&ctx.with_dirs(&dirs), ephemeral.name(), async |sandbox| {
@@ -149,7 +155,7 @@ impl Operation for SnapshotDrill {
             Ok((checks, recovery))
         })
         .await;
-        // Copies in progress must end before their folder is removed.
+        // Copies in progress must end before their directory is removed.
         drop((options, seeding));
         stopping.read_control().stop_reading();
         while Arc::strong_count(&image) > 1 {
@@ -181,7 +187,10 @@ impl Operation for SnapshotDrill {
 
 /// Warns that a restore of this file needs `--skip-hash-check`.
 fn warn_missing_hash(file: &std::path::Path) -> OperationEvent {
-    let message = format!("{} has no SHA-256: to restore it, use `snapshot restore --skip-hash-check`", file.display());
+    let message = format!(
+        "{} has no SHA-256 checksum: to restore this file, use `snapshot restore --skip-hash-check`",
+        file.display()
+    );
     OperationEvent::Warning { message }
 }
 
@@ -202,15 +211,15 @@ fn check_members(members: i64) -> Result<(), BadArgument> {
     if (1..=9).contains(&members) {
         return Ok(());
     }
-    Err(BadArgument::invalid("members", "must be from 1 to 9", "3 is the usual number"))
+    Err(BadArgument::invalid("members", "must be from 1 to 9", "a typical cluster has 3 members"))
 }
 
-/// Checks that the timeout is not 0: unlike `sandbox start`, the caller needs members that serve.
+/// Checks that the timeout is not 0: unlike `sandbox start`, the caller needs healthy members.
 pub(crate) fn check_wait(wait: ElapsedTime) -> Result<(), BadArgument> {
     if !wait.to_duration().is_zero() {
         return Ok(());
     }
-    let help = "leave it out, or pass the time that a recovery may take";
+    let help = "pass the longest acceptable recovery time, or omit the argument";
     Err(BadArgument::invalid("wait", "must be more than 0", help))
 }
 
@@ -227,11 +236,11 @@ pub(crate) fn find_target_version(etcd: &str, data: &str) -> Option<Version> {
     (etcd < line(data)?).then_some(etcd)
 }
 
-/// Creates the data dirs of a drill.
+/// Creates the data directories of a drill.
 struct DrillSeeder {
     image: Arc<BoltFile>,
     target: Option<Version>,
-    /// The number of data dirs in progress.
+    /// The number of data directories in progress.
     running: Arc<AtomicUsize>,
 }
 
@@ -240,7 +249,7 @@ impl DrillSeeder {
         DrillSeeder { image: Arc::clone(image), target, running: Arc::default() }
     }
 
-    /// Returns the function that creates a member's data dir.
+    /// Returns the function that creates a member's data directory.
     fn build_seed(&self) -> DataSeed {
         let (image, target, running) = (Arc::clone(&self.image), self.target, Arc::clone(&self.running));
         DataSeed(Arc::new(move |member: &SeedTarget| {
@@ -275,7 +284,7 @@ impl DrillSeeder {
                 done = &mut work => return done,
                 () = sleep(file_source::PROGRESS_INTERVAL) => {
                     if self.running.load(Ordering::Relaxed) > 0 {
-                        let (what, done) = ("create data dirs".to_owned(), self.image.read_control().bytes_read().min(size));
+                        let (what, done) = ("creating data directories".to_owned(), self.image.read_control().bytes_read().min(size));
                         ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: Some(ByteSize::new(size)) });
                     }
                 }
@@ -297,7 +306,7 @@ struct DrillFailed {
 }
 
 impl DrillFailed {
-    /// Explains failures of a running etcd. Errors from before its start are not changed.
+    /// Explains failures of a running etcd. Errors from before etcd started are passed on unchanged.
     fn from_start_error(etcd: &str, source: Error) -> Error {
         match source.code() {
             codes::SANDBOX_MEMBER_ENDED | WaitTimedOut::CODE => DrillFailed { etcd: etcd.to_owned(), source }.into(),
@@ -306,7 +315,7 @@ impl DrillFailed {
     }
 }
 
-/// The timeout of each request. Hashing a large database takes long.
+/// The timeout of each request. Hashing a large database is slow.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The key that is written as a test.
 const TEST_KEY: &str = "etcdsh/drill";
@@ -368,8 +377,8 @@ async fn compare_members(ctx: &CallContext<'_>, cluster: &Arc<Cluster>) -> Resul
     Ok(ClusterCheck { ok: check.ok.filter(|_| report.verdict != DataConsistency::NotComparable), ..check })
 }
 
-/// Compares the hash of every member with that of the file at the same compacted revision. It returns none if the newest revision is
-/// compacted: some etcd versions then return no comparable hash.
+/// Compares the hash of every member with that of the file at the same compacted revision. Returns `None` if the newest
+/// revision is compacted: some etcd versions then return no comparable hash.
 async fn compare_hashes(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,

@@ -14,14 +14,15 @@ use crate::ops::prelude::*;
 args! {
     /// Parameters of `snapshot save`.
     pub struct SaveArgs(
-        /// The file to write. A relative path starts in the current folder. In a plain command, - is standard output.
+        /// The file to write. A relative path is resolved against the current directory. On the command line, - means
+        /// standard output.
         path: PathBuf,
     ) {
         /// The member to read from; by default the healthy follower with the newest revision.
         member: Option<MemberRef>,
         /// Replace an existing file.
         force: bool,
-        /// Abort if the member sends nothing for this time.
+        /// Abort if the member sends no data for this long.
         idle: ElapsedTime = "30s",
     }
 }
@@ -32,9 +33,10 @@ impl Operation for SnapshotSave {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot save",
         summary: "Save a snapshot and verify its checksum.",
-        details: "The file gets its name only after its SHA-256 is verified and it is flushed to disk, so a file with that name is always \
-                  complete. Only its owner can read it, because it contains all data of the cluster. An existing file is replaced only \
-                  with `--force`.",
+        details: "The snapshot is written to a temporary file, and renamed only after its SHA-256 is verified and it \
+                  is flushed to disk, so the target file is always complete. An existing file is replaced only with \
+                  `--force`.\n\n\
+                  The file is readable only by its owner, because it contains all data of the cluster.",
         search: &["etcdctl", "backup", "dump", "export"],
         capability: Capability::Snapshot,
         examples: &[
@@ -57,8 +59,8 @@ impl Operation for SnapshotSave {
             .extension()
             .is_some_and(|end| ["gz", "tgz", "zst", "zip", "xz", "bz2"].iter().any(|packed| end == *packed))
         {
-            let message =
-                "the file is not compressed, despite its name; for that, run `etcdsh snapshot save - | gzip > FILE`";
+            let message = "the file is not compressed, despite its extension; to compress a snapshot, run \
+                           `etcdsh snapshot save - | gzip > FILE`";
             ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
         }
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
@@ -69,7 +71,7 @@ impl Operation for SnapshotSave {
 args! {
     /// Parameters of `snapshot status`.
     pub struct StatusArgs(
-        /// The snapshot, or the data dir of a stopped member.
+        /// The snapshot, or the data directory of a stopped member.
         file: PathBuf,
     ) {}
 }
@@ -81,9 +83,9 @@ record! {
         path: String,
         /// The size of the data, without the SHA-256 at the end or preallocated space.
         size: ByteSize,
-        /// The CRC-32C of its content, as in `etcdutl snapshot status`.
+        /// The CRC-32C of the content, as in `etcdutl snapshot status`.
         hash: u32,
-        /// The newest revision in it.
+        /// The newest revision in the snapshot.
         revision: Revision,
         /// The number of existing keys: "total keys" of etcdutl 3.6 and later.
         total_keys: i64,
@@ -91,7 +93,7 @@ record! {
         total_revisions: i64,
         /// The number of rows in all buckets: "total keys" of etcdutl up to 3.5.
         total_rows: i64,
-        /// The etcd version that the data is for. Data from before 3.6 do not state it, so it is derived from their content.
+        /// The storage version of the data. Before etcd 3.6 it is not recorded, and is inferred from the content.
         version: String,
     }
 }
@@ -101,9 +103,10 @@ pub(crate) struct SnapshotStatus;
 impl Operation for SnapshotStatus {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot status",
-        summary: "Show hash, revision, key count and size of a snapshot.",
-        details: "The values are those of `etcdutl snapshot status`. The SHA-256 at the end of the file is verified, and a damaged file \
-                  is refused. To list everything that is wrong with it, run `snapshot verify`.",
+        summary: "Show the hash, revision, key count and size of a snapshot.",
+        details: "Shows the same values as `etcdutl snapshot status`.\n\n\
+                  The SHA-256 at the end of the file is verified, and a corrupt file is rejected. To list all \
+                  problems in a file, run `snapshot verify`.",
         search: &["etcdutl", "backup", "hash", "revision", "size"],
         target: OperationTarget::Nothing,
         read_at: &["file"],

@@ -1,7 +1,7 @@
-//! `snapshot verify`: checks a snapshot or data dir for corruption.
+//! `snapshot verify`: checks a snapshot or data directory for corruption.
 //!
-//! After the pages and rows come etcd's own records, then the WAL and the `.snap` files, which etcd assumes to match the database, and last
-//! the comparison of the history with another store.
+//! The checks run in this order: pages and rows; etcd's own records; the WAL and the `.snap` files, which etcd assumes
+//! to match the database; and the comparison of the history with another store.
 
 #[cfg(test)]
 mod tests;
@@ -29,26 +29,26 @@ use crate::rpc::AlarmKind;
 args! {
     /// Parameters of `snapshot verify`.
     pub struct Args(
-        /// The snapshot, or the data dir of a stopped member.
+        /// The snapshot, or the data directory of a stopped member.
         file: PathBuf,
     ) {
-        /// Also compare it with this file: which one is newer, and if both have the same history.
+        /// Also compare with this file: check which is newer, and whether both have the same history.
         against: Option<PathBuf>,
-        /// Also compare it with the cluster: how far it is behind, and if both have the same history.
+        /// Also compare with the cluster: check how far the file is behind, and whether both have the same history.
         live: bool,
-        /// The WAL dir, if it is not in the data dir.
+        /// The WAL directory, if it is not in the data directory.
         wal_dir: Option<PathBuf>,
     }
 }
 
 choice! {
-    /// The verdict on a snapshot or data dir.
+    /// The verdict on a snapshot or data directory.
     pub enum SnapshotVerdict {
         /// No problems were found.
         Sound = "sound",
-        /// No damage was found, but the findings have warnings to read before it is used.
+        /// No corruption was found, but there are warnings to read before you use the file.
         Usable = "usable",
-        /// No damage was found, but the data has another history than the cluster or file that they were compared with.
+        /// No corruption was found, but the history differs from that of the cluster or file that it was compared with.
         Other = "other",
         /// Data is missing or corrupt.
         Damaged = "damaged",
@@ -104,19 +104,19 @@ record! {
         sha256: Option<String>,
         /// The SHA-256 of the whole file, in hex, as sha256sum prints it.
         file_sha256: String,
-        /// The SHA-256 of the data, in hex, which a snapshot also has at its end.
+        /// The SHA-256 of the data, in hex, as appended to a snapshot file.
         data_sha256: Option<String>,
-        /// The CRC-32C of its content, as in `etcdutl snapshot status`.
+        /// The CRC-32C of the content, as in `etcdutl snapshot status`.
         hash: Option<u32>,
-        /// The newest revision in it.
+        /// The newest revision in the file.
         revision: Option<Revision>,
-        /// The compacted revision; null if it was never compacted.
+        /// The compacted revision; null if the store was never compacted.
         compact_revision: Option<Revision>,
         /// The number of existing keys.
         total_keys: Option<i64>,
-        /// The etcd version that the data is for.
+        /// The storage version of the data.
         version: String,
-        /// The names of the members in it, or their IDs if they have no names.
+        /// The names of the members in the file, or their IDs if they have no names.
         members: Vec<String>,
         /// The findings, most severe first.
         findings: Vec<SnapshotFinding>,
@@ -128,10 +128,12 @@ pub(crate) struct SnapshotVerify;
 impl Operation for SnapshotVerify {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot verify",
-        summary: "Check a snapshot or data dir for corruption.",
-        details: "Checks the SHA-256, all pages and rows, and etcd's own records: revisions, compactions, leases, users, roles, members, \
-                  alarms and versions. For a data dir, the WAL and the .snap files are checked too. The file is never changed. A file in \
-                  use by a running etcd is refused: save a snapshot of that member instead.",
+        summary: "Check a snapshot or data directory for corruption.",
+        details: "Checks the SHA-256, all pages and rows, and etcd's own records: revisions, compactions, leases, \
+                  users, roles, members, alarms and versions. For a data directory, the WAL and the .snap files are \
+                  checked too.\n\n\
+                  The file is never modified. A file that is in use by a running etcd is rejected: save a snapshot of \
+                  that member instead.",
         search: &["etcdutl", "backup", "check", "corruption", "sha256", "integrity", "bbolt"],
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["file", "against"],
@@ -156,11 +158,11 @@ impl Operation for SnapshotVerify {
         }
         let (checked, mut findings) = file_source::inspect_file(ctx, "file", &file, move |image| {
             let mut checked = check_file(image)?;
-            let surprising = check_records(&checked);
+            let record_findings = check_records(&checked);
             let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
-            findings.extend(surprising);
-            let sound = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
-            if sound && checked.figures.as_ref().is_some_and(|figures| figures.leased > 0) {
+            findings.extend(record_findings);
+            let is_valid = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
+            if is_valid && checked.figures.as_ref().is_some_and(|figures| figures.leased > 0) {
                 findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
             }
             match directory {
@@ -175,17 +177,17 @@ impl Operation for SnapshotVerify {
             Ok((checked, findings))
         })
         .await?;
-        let damaged = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
-        let damaged = damaged || checked.figures.is_none();
+        let is_corrupt = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
+        let is_corrupt = is_corrupt || checked.figures.is_none();
         let own = VerifiedFile { span: &checked.span, records: &checked.records };
         if let Some(other) = &against {
-            findings.push(match damaged {
+            findings.push(match is_corrupt {
                 true => report_not_compared(&other.display().to_string()),
                 false => compare_with_file(ctx, &file, own, other).await?,
             });
         }
         if live {
-            findings.push(match damaged {
+            findings.push(match is_corrupt {
                 true => report_not_compared(CLUSTER),
                 false => explain_failure(compare_with_cluster(ctx, &file, own).await)?,
             });
@@ -194,7 +196,7 @@ impl Operation for SnapshotVerify {
     }
 }
 
-/// Suggests the newest snapshot in a folder that has no etcd database.
+/// Suggests the newest snapshot in a directory that has no etcd database.
 fn suggest_snapshot(findings: &mut [SnapshotFinding], directory: &std::path::Path) {
     if let Some(finding) = findings.iter_mut().find(|finding| finding.code == codes::STORE_MISSING)
         && let Some(snapshot) = find_snapshots(directory).next()
@@ -203,10 +205,10 @@ fn suggest_snapshot(findings: &mut [SnapshotFinding], directory: &std::path::Pat
     }
 }
 
-/// Returns the error for a WAL dir without a data dir.
+/// Returns the error for a WAL directory without a data directory.
 fn wal_without_data_dir() -> BadArgument {
-    let help = "leave it out, or pass the data dir that the WAL belongs to";
-    BadArgument::invalid("wal_dir", "needs a data dir, not a file", help)
+    let help = "pass the data directory that the WAL belongs to, or omit the argument";
+    BadArgument::invalid("wal_dir", "needs a data directory, not a file", help)
 }
 
 fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<SnapshotFinding>) -> VerifyReport {
@@ -243,15 +245,15 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
 
 /// Converts the findings of pages and rows. Frequent ones are only counted after the first few.
 fn convert_findings(file_findings: Vec<check::FileFinding>, checked: &FileCheckReport) -> Vec<SnapshotFinding> {
-    let grave = |severity| match severity {
+    let convert_severity = |severity| match severity {
         check::CorruptionSeverity::Warning => VerifySeverity::Warning,
         check::CorruptionSeverity::Error => VerifySeverity::Error,
     };
     let findings = file_findings
         .into_iter()
-        .map(|check::FileFinding { severity, problem }| finding_from_problem(grave(severity), &problem));
+        .map(|check::FileFinding { severity, problem }| finding_from_problem(convert_severity(severity), &problem));
     let more = checked.unlisted.iter().map(|((severity, code), count)| SnapshotFinding {
-        severity: grave(*severity),
+        severity: convert_severity(*severity),
         code: (*code).to_owned(),
         r#where: String::new(),
         message: format!("{count} more findings of this kind"),
@@ -318,8 +320,8 @@ fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
         found.push(new_finding(VerifySeverity::Warning, "foreign_data", message, remedy));
     }
     if checked.records.applied.consistent_index.is_none() {
-        let message = "the applied index is missing".to_owned();
-        let remedy = "restore the file with `snapshot restore`, which creates a new one";
+        let message = "the database has no applied index".to_owned();
+        let remedy = "restore the file with `snapshot restore`, which writes a new applied index";
         found.push(new_finding(VerifySeverity::Warning, "applied_index_missing", message, remedy));
     }
     found
@@ -335,8 +337,8 @@ fn check_compactions(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     let newest = span.last.map_or(0, |rev| rev.main);
     if let Some(compacted) = span.compacted_revision().filter(|compacted| *compacted > newest) {
         let message = format!("the newest stored revision is {newest}, but the compacted revision is {compacted}");
-        let remedy = "this is normal after the last changes were deletions. A revision bump must start from the compacted revision, as in \
-                      `snapshot restore`";
+        let remedy = "no action is needed: this is normal if the last writes were deletions. A revision bump must \
+                      start from the compacted revision, as it does in `snapshot restore`";
         found.push(new_finding(VerifySeverity::Info, "newest_change_compacted", message, remedy));
     }
     found
@@ -348,7 +350,7 @@ fn check_alarms(records: &ClusterRecords) -> Vec<SnapshotFinding> {
         let member = member.map_or_else(|| format!("{}, which is not a member,", alarm.member_id), Member::display_name);
         let kind = alarm.kind;
         let message = format!(
-            "the alarm {kind} of {member} is active; a restored cluster starts with it"
+            "{member} has an active {kind} alarm, which a restored cluster inherits"
         );
         let remedy = match kind {
             // Disarming alone does not help: the next write raises the alarm again.
@@ -366,7 +368,7 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
     let mut found = Vec::new();
     let root = records.users.iter().find(|user| user.name == "root");
     if records.auth_enabled == Some(true) && !root.is_some_and(|root| root.roles.iter().any(|role| role == "root")) {
-        let message = "authentication is enabled, but no user root with the role root exists to manage it".to_owned();
+        let message = "authentication is enabled, but there is no root user with the root role to manage it".to_owned();
         let remedy = "use another backup, or log in as a user with the permissions that you need";
         found.push(new_finding(VerifySeverity::Warning, "root_missing", message, remedy));
     }
@@ -387,30 +389,29 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
 fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
     let mut found = Vec::new();
     if records.members.is_empty() {
-        let message = "there are no members".to_owned();
+        let message = "the database lists no members".to_owned();
         found.push(new_finding(
             VerifySeverity::Info,
             "members_missing",
             message,
-            "`snapshot restore` always creates new ones",
+            "no action is needed: `snapshot restore` always creates new members",
         ));
     }
     if !records.promoted.is_empty() {
         let labels =
             records.members.iter().filter(|member| records.promoted.contains(&member.id)).map(Member::display_name);
         let message = format!(
-            "these voters are stored as learners, a bug of etcd 3.5 before 3.5.20: {}",
+            "these voters are stored as learners because of a bug in etcd 3.5 before 3.5.20: {}",
             labels.collect::<Vec<_>>().join(", ")
         );
-        let remedy = "upgrade all members to the newest 3.5, which corrects this, before you upgrade to 3.6. `snapshot restore` is \
-                      not affected";
+        let remedy = "upgrade all members to the newest 3.5 release, which corrects the stored roles, before you \
+                      upgrade to 3.6. `snapshot restore` is not affected";
         found.push(new_finding(VerifySeverity::Warning, "promotion_missing", message, remedy));
     }
     let removed: BTreeSet<&MemberId> = records.removed.iter().collect();
     for member in records.members.iter().filter(|member| removed.contains(&member.id)) {
-        let message = format!("{} is stored both as a member and as removed", member.display_name());
-        let remedy =
-            "do not start a member with these data. `snapshot restore` is not affected: it creates new members";
+        let message = format!("{} is listed both as a current and as a removed member", member.display_name());
+        let remedy = "do not start a member with this data. `snapshot restore` is not affected: it creates new members";
         found.push(new_finding(VerifySeverity::Warning, "member_removed", message, remedy));
     }
     found
@@ -429,7 +430,7 @@ fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             NEWEST_SUPPORTED.major,
             NEWEST_SUPPORTED.minor
         );
-        let remedy = "use a newer etcdsh: this one may miss problems";
+        let remedy = "upgrade etcdsh: this version may miss problems";
         found.push(new_finding(VerifySeverity::Warning, "version_unknown", message, remedy));
     }
     if let Some(downgrade) = records.downgrade.as_ref().filter(|downgrade| downgrade.enabled) {
@@ -452,9 +453,9 @@ const NO_SNAP_FILES_SINCE: Version = Version::new(3, 7, 0);
 
 /// The remedy for a member that cannot start, even if its database is readable.
 const DOES_NOT_START: &str =
-    "etcd does not start with these data: replace the member with `member replace`, or restore from a snapshot";
+    "etcd cannot start with this data: replace the member with `member replace`, or restore from a snapshot";
 
-/// Checks the WAL and the `.snap` files of a data dir.
+/// Checks the WAL and the `.snap` files of a data directory.
 ///
 /// # Errors
 /// The WAL cannot be read at all. Other problems are findings.
@@ -473,8 +474,8 @@ fn check_wal_and_snap(
         Ok(summary) => summary,
         Err(problem) if problem.code() == codes::NO_LOG || !wal_dir.exists() => {
             let message = format!("there is no WAL in {}", wal_dir.display());
-            let remedy = "pass its folder with `--wal-dir`. Without its WAL a member does not start, and its database may lack the last \
-                          changes";
+            let remedy = "pass the WAL directory with `--wal-dir`. Without its WAL a member cannot start, and its \
+                          database may lack the latest writes";
             found.push(new_finding(VerifySeverity::Warning, "log_missing", message, remedy));
             return Ok(found);
         }
@@ -504,15 +505,15 @@ fn check_wal_and_snap(
     Ok(found)
 }
 
-/// Reads the newest readable `.snap` file, and reports damaged ones.
+/// Reads the newest readable `.snap` file, and reports corrupt ones.
 fn newest_snap(directory: &Path) -> (Option<SnapFile>, Vec<SnapshotFinding>) {
-    let (snap, damaged) = SnapFile::find_newest(directory);
+    let (snap, corrupt) = SnapFile::find_newest(directory);
     let finding = |(file, problem): (PathBuf, StorageError)| SnapshotFinding {
         r#where: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        remedy: Some("etcd uses the previous .snap file, and needs the WAL from that entry on".to_owned()),
+        remedy: Some("etcd uses the previous .snap file, and needs all WAL entries since that file".to_owned()),
         ..finding_from_problem(VerifySeverity::Warning, &problem)
     };
-    (snap, damaged.into_iter().map(finding).collect())
+    (snap, corrupt.into_iter().map(finding).collect())
 }
 
 /// Returns true if the WAL ends with an incomplete entry, as after a crash.
@@ -543,24 +544,24 @@ fn check_positions(
     let mut found = Vec::new();
     let applied = records.applied.consistent_index.unwrap_or(0);
     let last = log.last.max(log.find_valid_snapshot().map(|snapshot| snapshot.index)).unwrap_or(0);
-    // The end of a damaged WAL is unknown.
+    // The end of a corrupt WAL is unknown.
     let is_whole = log.read_error.as_ref().is_none_or(is_torn);
     if applied > last && is_whole {
         let message = format!("the database has applied entry {applied}, but the WAL ends with entry {last}");
-        let remedy = "database and WAL do not match, as after only one of them was restored: replace the member with `member replace`, or \
-                      restore from a snapshot";
+        let remedy = "the database and the WAL do not match, for example because only one of them was restored: \
+                      replace the member with `member replace`, or restore from a snapshot";
         found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
     }
     let behind = snap.filter(|snap| snap.index > applied);
     if let Some(snap) = behind.filter(|snap| !directory.join(format!("{:016x}.snap.db", snap.index)).exists()) {
         let message =
-            format!("the .snap file has entry {}, but the database has only applied entry {applied}", snap.index);
+            format!("the .snap file is at entry {}, but the database has only applied entry {applied}", snap.index);
         found.push(new_finding(VerifySeverity::Error, "database_behind", message, DOES_NOT_START));
     }
     if let Some(term) = records.applied.term.filter(|term| is_whole && *term > log.hard_state.term) {
         let message = format!("the database has raft term {term}, but the WAL has term {}", log.hard_state.term);
-        let remedy =
-            "database and WAL do not match: replace the member with `member replace`, or restore from a snapshot";
+        let remedy = "the database and the WAL do not match: replace the member with `member replace`, or restore \
+                      from a snapshot";
         found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
     }
     found
@@ -569,8 +570,9 @@ fn check_positions(
 /// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
 fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<SnapshotFinding> {
     let (needed, first) = (snap.map_or(0, |snap| snap.index), log.segments.first()?.index);
-    let reason = snap.map_or("there is no .snap file", |_| "the newest .snap file ends there");
-    let message = format!("the WAL starts with entry {first}, but etcd needs it from entry {needed} on: {reason}");
+    let reason = snap.map_or("there is no .snap file", |_| "the newest .snap file ends at that entry");
+    let message =
+        format!("the WAL starts with entry {first}, but etcd needs all entries starting at {needed}: {reason}");
     (first > needed).then(|| new_finding(VerifySeverity::Error, "log_incomplete", message, DOES_NOT_START))
 }
 
@@ -592,8 +594,8 @@ fn check_v2_store(
     let after = snap.map_or(0, |snap| snap.index);
     if is_v2_store_used(store.as_ref(), after, wal_dir)? {
         let message = "the v2 store or the WAL has keys or users of the v2 API".to_owned();
-        let remedy = "etcd 3.6 does not start with v2 data: remove them before an upgrade, or restore from a snapshot, which does not \
-                      contain them";
+        let remedy = "etcd 3.6 does not start with v2 data: remove the v2 data before an upgrade, or restore from a \
+                      snapshot, which contains none";
         found.push(new_finding(VerifySeverity::Warning, "old_store_used", message, remedy));
     }
     // Without a .snap file, the WAL has all member changes if it starts with the first entry.
@@ -605,7 +607,7 @@ fn check_v2_store(
     let mut members: BTreeMap<_, _> =
         store.into_iter().flat_map(|store| store.members).map(|member| (member.id, member)).collect();
     let upto = records.applied.consistent_index.unwrap_or(0);
-    // Of a rewritten entry the last version counts. A damaged end of the WAL is already reported.
+    // If an entry was overwritten, its last version counts. A corrupt end of the WAL is already reported.
     for (index, change) in wal::collect_entries(wal_dir, after, |entry| entry.decode_change().ok().flatten())? {
         // etcd 3.4 saves its members immediately, but the applied index only with the next write of a key.
         if index > upto && stored.iter().eq(members.keys()) {
@@ -616,9 +618,14 @@ fn check_v2_store(
     let expected = members.into_keys().collect();
     if stored != expected {
         let list = |ids: &BTreeSet<MemberId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let message = format!("the database has the members {}, but raft has {}", list(&stored), list(&expected));
-        let remedy = "etcd up to 3.5 uses the members in raft, and 3.6 those in the database, so an upgrade would bring back removed \
-                      members. Replace this member with `member replace` before an upgrade, or restore from a snapshot";
+        let message = format!(
+            "the database lists the members {}, but the raft configuration lists {}",
+            list(&stored),
+            list(&expected)
+        );
+        let remedy = "etcd up to 3.5 reads the members from the raft configuration, and 3.6 reads them from the \
+                      database, so an upgrade would bring back removed members. Replace this member with \
+                      `member replace` before an upgrade, or restore from a snapshot";
         found.push(new_finding(VerifySeverity::Warning, "members_differ", message, remedy));
     }
     Ok(found)
@@ -800,35 +807,36 @@ fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFin
         return found;
     }
     let message = format!(
-        "both sides have no common members: they are different clusters, one was restored from a snapshot of the other, or all members were \
-         replaced; {}",
+        "the two sides have no members in common: either they are different clusters, one was restored from a \
+         snapshot of the other, or all members were replaced; {}",
         found.message
     );
     new_finding(
         VerifySeverity::Error,
         OTHER_CLUSTER,
         message,
-        "do not replace that cluster with this file, unless the file is from the lost cluster that you want to recover",
+        "do not restore this file over the other cluster, unless the file is from the lost cluster that you want to \
+         recover",
     )
 }
 
-/// Reports that a damaged file was not compared.
+/// Reports that a corrupt file was not compared.
 fn report_not_compared(name: &str) -> SnapshotFinding {
-    let message = format!("not compared with {name}, because the file is damaged");
+    let message = format!("the file was not compared with {name}, because the file is corrupt");
     new_finding(VerifySeverity::Info, "not_compared", message, "")
 }
 
 /// Reports different data at the same revision.
 fn report_different(name: &str, revision: i64, is_unrelated: bool) -> SnapshotFinding {
     let (code, reason) = match is_unrelated {
-        true => (OTHER_CLUSTER, "they have no common members, so these are different clusters"),
-        false => (OTHER_HISTORY, "these are different clusters, or their histories have diverged"),
+        true => (OTHER_CLUSTER, "the two sides have no members in common, so they are different clusters"),
+        false => (OTHER_HISTORY, "the two sides are different clusters, or their histories have diverged"),
     };
-    let remedy = "do not replace that cluster with this file. To see the differences, run `snapshot diff`";
+    let remedy = "do not restore this file over the other cluster. To see the differences, run `snapshot diff`";
     new_finding(
         VerifySeverity::Error,
         code,
-        format!("the data differ from {name} at revision {revision}: {reason}"),
+        format!("the data differs from {name} at revision {revision}: {reason}"),
         remedy,
     )
 }
@@ -848,10 +856,15 @@ fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions,
                 VerifySeverity::Warning,
                 "ahead",
                 message,
-                "the other side lacks changes: find out why before you use it",
+                "the other file or cluster lacks writes that this file has: find out why before you rely on it",
             )
         }
-        _ => new_finding(VerifySeverity::Info, "same_history", format!("{history}, the newest one of both"), ""),
+        _ => new_finding(
+            VerifySeverity::Info,
+            "same_history",
+            format!("{history}, which is the newest revision of both"),
+            "",
+        ),
     }
 }
 
@@ -859,7 +872,7 @@ fn report_compacted(name: &str, revision: i64, compacted: Option<i64>) -> Snapsh
     let to = compacted.map_or_else(String::new, |compacted| format!(" to revision {compacted}"));
     let message =
         format!("cannot compare with {name}: the newest common revision is {revision}, and one side is compacted{to}");
-    new_finding(VerifySeverity::Info, NOT_COMPARABLE, message, "use a newer snapshot to compare")
+    new_finding(VerifySeverity::Info, NOT_COMPARABLE, message, "use a newer snapshot for the comparison")
 }
 
 fn report_not_comparable(name: &str, reason: &str) -> SnapshotFinding {

@@ -1,4 +1,4 @@
-//! Errors of each side, and incomplete answers of a cluster.
+//! Errors of each side, and incomplete responses from a cluster.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The restore on the members' hosts: all that is checked before its first step, and its plan. The engine of changes runs the steps.
+//! Restore on the members' hosts: the preflight checks and the plan. The change engine runs the steps.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,7 +35,7 @@ use crate::value::{Record, Value};
 use crate::version::Version;
 use crate::wait::sleep_cancellable;
 
-/// The time for which a process must run. Processes in a restart loop do not serve.
+/// How long a process must stay up to count as running. A process in a restart loop serves no requests.
 const STABLE_PERIOD: Duration = Duration::from_secs(3);
 
 impl PlannedRestore {
@@ -62,10 +62,10 @@ impl PlannedRestore {
         run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
     }
 
-    /// Returns the arguments with all decisions made. The cluster that `--live` reads is stopped later.
+    /// Returns the arguments with all defaults resolved, because the cluster that `--live` reads is stopped later.
     fn list_resume_args(&self, ctx: &CallContext<'_>) -> Record {
         let Args { file, target_version, rewrite, scrub_alarms, scrub_auth, skip_hash_check, wait, .. } = &self.args;
-        let file = ctx.find_point_in_time(file).map_or_else(|| file.clone(), |moment| moment.pinned);
+        let file = ctx.find_point_in_time(file).map_or_else(|| file.clone(), |point| point.pinned);
         let members = self.new.members.iter().take(1).flat_map(|member| &member.spec.initial_cluster);
         let args = [
             ("file", file.to_string_lossy().into_owned().into()),
@@ -81,7 +81,7 @@ impl PlannedRestore {
         args.into_iter().filter(|(_, value)| *value != Value::Null).collect()
     }
 
-    /// Finds the run of this machine that the token resumes, so that `change list` does not offer it any more.
+    /// Finds the local run that the token resumes, so that `change list` does not offer it any more.
     fn find_interrupted_run(&self, ctx: &CallContext<'_>) -> Option<ResumeState> {
         let state = &ctx.caller_dirs().state;
         let mut runs = list_runs(state).into_iter();
@@ -94,7 +94,7 @@ impl PlannedRestore {
         self.args.initial_cluster_token.as_ref() == Some(&self.new.token)
     }
 
-    /// Checks what the members' answers and the snapshot show.
+    /// Runs the checks that need only the members' responses and the snapshot.
     async fn check_old_cluster(&self, ctx: &CallContext<'_>) -> Result<()> {
         if ctx.resume_state().is_some() && !self.is_resumed() {
             return Err(RestoreRefusal::SnapshotChanged { path: self.args.file.clone() }.into());
@@ -112,7 +112,8 @@ impl PlannedRestore {
         }
         if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
             let message = format!(
-                "{member} has revision {revision}, which is newer than the snapshot: restoring from its data would lose less"
+                "{member} has revision {revision}, which is newer than the snapshot: restoring from that member's \
+                 data would lose fewer writes"
             );
             ctx.send_event(&OperationEvent::Warning { message });
         }
@@ -165,7 +166,7 @@ impl PlannedRestore {
             .map_or(Ok(()), |url| Err(RestoreRefusal::OldMemberRuns { url }.into()))
     }
 
-    /// Checks what the hosts show, and finds the members that are restored already.
+    /// Runs the checks on the hosts, and finds the members that are already restored.
     async fn check_hosts(&mut self, ctx: &CallContext<'_>) -> Result<()> {
         let hosts = self.inspect_hosts(ctx).await?;
         let (cluster_id, mut replaced) = (self.new.cluster_id, Vec::new());
@@ -176,8 +177,10 @@ impl PlannedRestore {
         }
         let on_disk: Vec<ClusterId> = replaced.iter().map(|(_, cluster)| *cluster).collect();
         self.check_same_as_first_run(ctx, &on_disk)?;
-        if let Some(silence) = self.silence.take().filter(|_| !self.allows(RestoreRefusalCode::ClusterServes)) {
-            self.check_no_quorum_running(ctx, &hosts, silence).await?;
+        if let Some(unreachable_error) =
+            self.unreachable_error.take().filter(|_| !self.allows(RestoreRefusalCode::ClusterServes))
+        {
+            self.check_no_quorum_running(ctx, &hosts, unreachable_error).await?;
         }
         self.check_same_cluster(ctx, &replaced)?;
         let lost: Vec<&str> = self.new.list_pending().map(|member| &*member.spec.name).collect();
@@ -204,8 +207,8 @@ impl PlannedRestore {
             let locate = |host: &MemberDriver| (host.machine_name(), host.data_dir());
             let is_same = |other: &&RestoreMember| other.host.as_ref().map(locate) == Some(locate(host));
             if let Some(other) = members.iter().take(at).find(is_same) {
-                let ((place, data_dir), other) = (locate(host), other.spec.name.clone());
-                return Err(HostMismatch::SharedDataDir { member, other, data_dir, place }.into());
+                let ((host_name, data_dir), other) = (locate(host), other.spec.name.clone());
+                return Err(HostMismatch::SharedDataDir { member, other, data_dir, host_name }.into());
             }
         }
         let old = self.old.iter().flat_map(|old| &old.members).map(|view| &view.member);
@@ -215,7 +218,7 @@ impl PlannedRestore {
             let host = new.require_host()?;
             let view = host.inspect_member(ctx).await.map_err(|error| match error.code() {
                 codes::HOST_UNREACHABLE => error
-                    .with_help("if that machine is permanently lost, list the other members with `--initial-cluster`"),
+                    .with_help("if the host is permanently lost, list the remaining members with `--initial-cluster`"),
                 _ => error,
             })?;
             check_host_identity(&new.spec.name, &view.data, host.configured_name(ctx).await?.as_deref(), &known)?;
@@ -224,8 +227,8 @@ impl PlannedRestore {
         .await
     }
 
-    /// Checks that `change resume` replaces only clusters that the interrupted run was to replace. What the user allowed then was not meant
-    /// for the cluster of a later restore, or for that of another profile.
+    /// Checks that `change resume` replaces only clusters that the interrupted run planned to replace. The user's
+    /// overrides were not meant for the cluster of a later restore, or for that of another profile.
     fn check_same_as_first_run(&self, ctx: &CallContext<'_>, on_disk: &[ClusterId]) -> Result<(), RestoreRefusal> {
         let Some(resumed) = ctx.resume_state() else { return Ok(()) };
         let planned = resumed.planned.iter().flat_map(|step| match RestoreStep::deserialize(step) {
@@ -243,7 +246,7 @@ impl PlannedRestore {
         let read_process_id = async |host: &MemberDriver| match self.new.find_member(host.member_name()) {
             Some(member) if member.is_restored => Ok(None),
             Some(_) => host.process_id(ctx).await,
-            // This member is left out, perhaps because its machine is lost.
+            // This member is omitted, perhaps because its host is lost.
             None => Ok(host.process_id(ctx).await.unwrap_or_default()),
         };
         let before = run_on_all(&hosts, &read_process_id).await?;
@@ -262,8 +265,8 @@ impl PlannedRestore {
         Ok(())
     }
 
-    /// Checks that the data to replace come from the snapshot's cluster, or from a cluster that was restored from it on this machine. A
-    /// member's ID never changes.
+    /// Checks that the data to replace comes from the snapshot's cluster, or from a cluster that was restored from it
+    /// on this host. A member's ID never changes.
     fn check_same_cluster(
         &self,
         ctx: &CallContext<'_>,
@@ -287,7 +290,8 @@ impl PlannedRestore {
         self.checked.records.members.iter().any(|member| member.id == id)
     }
 
-    /// Checks that no member that does not respond has newer data on disk than the snapshot. Starting the members would recover that data.
+    /// Checks that no unreachable member has newer data on disk than the snapshot. Starting the members would recover
+    /// that data.
     ///
     /// Newer data on a running member is accepted if too few members have usable data for a quorum: that cluster cannot recover.
     async fn check_newer_data(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -338,7 +342,7 @@ impl PlannedRestore {
         Ok(Some(DiskData { revision: stored.revision, pending, member, limit, is_stopped }))
     }
 
-    /// Checks that a host can take the data, and that its etcd version can read it.
+    /// Checks that a host can receive the data, and that its etcd version can read it.
     async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember) -> Result<()> {
         let (host, member) = (new.require_host()?, new.spec.name.clone());
         host.check_unit_loaded(ctx).await?;
@@ -361,13 +365,14 @@ struct DiskData {
     /// The number of writes that only the WAL has.
     pending: usize,
     member: String,
-    /// The revision above which data of this cluster is newer. For a cluster that was restored on this machine, it is its first one.
+    /// The revision above which data of this cluster is newer. For a cluster that was restored on this host, it is its
+    /// initial revision.
     limit: Revision,
     is_stopped: bool,
 }
 
 /// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error is set if too few
-/// members respond to know that the cluster does not serve.
+/// members respond to know that the cluster is down.
 pub(super) async fn observe_old_cluster(
     ctx: &CallContext<'_>,
     args: &Args,
@@ -375,7 +380,7 @@ pub(super) async fn observe_old_cluster(
     if !args.live && !args.hosts {
         return Ok((None, None));
     }
-    // A cached auth token of a previous cluster would delay the members' answers.
+    // A cached auth token of a previous cluster would delay the members' responses.
     ctx.require_cluster()?.drop_token();
     // With a token, this may be the new cluster of an interrupted restore.
     let may_be_new = args.hosts && args.initial_cluster_token.is_some();
@@ -385,8 +390,8 @@ pub(super) async fn observe_old_cluster(
             if args.hosts && !may_be_new {
                 check_replaceable(&view, args)?;
             }
-            let silence = find_silent_quorum(&view);
-            Ok((Some(view), silence))
+            let unreachable_error = find_unreachable_quorum(&view);
+            Ok((Some(view), unreachable_error))
         }
         Err(error) if args.live || error.code() == CallInterrupted::CODE => Err(error),
         Err(error) => Ok((None, Some(error))),
@@ -405,27 +410,29 @@ pub(super) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
     MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())
 }
 
-/// Creates the folder in which the data dirs are made, with enough space for all members.
+/// Creates the staging directory for the data directories, and checks that it has enough space for all members.
 fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
     let directory = dirs.state.join("restore");
     let staging = StagingDir::create_beside(&directory.join("made"))?;
-    let help = "all data dirs are created in that folder first. It may be a link to a folder on another disk";
+    let help = "all data directories are first created in this staging directory; free up space, or replace it with \
+                a symbolic link to another disk";
     check_free_space(&directory, members, size).map_err(|error| error.for_argument("hosts").with_help(help))?;
     Ok(staging)
 }
 
 /// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other clients.
-fn find_silent_quorum(old: &ClusterView) -> Option<Error> {
+fn find_unreachable_quorum(old: &ClusterView) -> Option<Error> {
     // etcd 3.4 returns its status without authentication, but not reads.
     let is_known = |m: &&MemberView| {
         m.known_status().is_some() && m.first_failure().is_none_or(|f| f.code != codes::UNAUTHENTICATED)
     };
-    let mut silent = old.voters().filter(|m| m.member.has_started() && !is_known(m));
-    let first = silent.next()?.first_failure()?.clone();
-    (silent.count() + 1 >= old.quorum_size()).then(|| first.into())
+    let mut unreachable = old.voters().filter(|m| m.member.has_started() && !is_known(m));
+    let first = unreachable.next()?.first_failure()?.clone();
+    (unreachable.count() + 1 >= old.quorum_size()).then(|| first.into())
 }
 
-/// Checks that a host belongs to its member. The name of its process decides if it is a member's name, otherwise the data do.
+/// Checks that a host belongs to its member. The name of its process decides if it is a member's name, otherwise the
+/// data does.
 fn check_host_identity(
     name: &str,
     data: &DataOwner,
@@ -468,17 +475,16 @@ pub(super) enum RestoreRefusal {
         "the cluster may still serve clients: too few members respond, but {running} of {members} etcd processes are running"
     )]
     #[info(code = "cluster_serves")]
-    #[help(
-        "run `health` from a machine that reaches all members. If the cluster does not serve, add `--allow cluster_serves`"
-    )]
+    #[help("run `health` from a host that can reach all members. If the cluster is down, add `--allow cluster_serves`")]
     ClusterMayServe { running: usize, members: usize, source: Error },
     #[error("peer URL {url} is still in use by a member that is not part of the new cluster")]
     #[info(code = "member_answers")]
     #[help(
-        "stop that member, or include it with `--initial-cluster`. To continue while it runs, add `--allow member_answers`"
+        "stop the old member, or include it in `--initial-cluster`. To continue while it is running, add \
+         `--allow member_answers`"
     )]
     OldMemberRuns { url: String },
-    #[error("the members have data of cluster {cluster_id}, and none of them is in the snapshot")]
+    #[error("the members have data from cluster {cluster_id}, and none of them is a member in the snapshot")]
     #[info(code = "other_cluster", argument = "file")]
     #[help(
         "check the snapshot and the profile. If this cluster was restored from the snapshot's cluster, or should be replaced by \
@@ -489,55 +495,68 @@ pub(super) enum RestoreRefusal {
     #[error("{}", describe_newer_data(member, *revision, *pending, *snapshot))]
     #[info(code = "newer_data", argument = "file", member)]
     #[help(
-        "start the members with `rolling-restart`: they keep their data, and nothing is lost. To replace the newer data anyway, \
-         add `--allow newer_data`"
+        "start the members with `rolling-restart` to recover the cluster without data loss. To replace the newer \
+         data anyway, add `--allow newer_data`"
     )]
     NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
-    #[error("restored cluster {cluster_id} has already run, and these members lack its data: {lost}")]
+    #[error(
+        "the restored cluster {cluster_id} has already been started, and these members do not have its data: {lost}"
+    )]
     #[info(code = "cluster_has_run")]
     #[help(
-        "if these members were restored again, they could outvote the others, and newer writes would be lost. Replace them one \
-         at a time with `member replace`; add `--allow data_in_use` where old data exist. If the quorum is permanently lost, \
-         restore all members: run the restore without `--initial-cluster-token`"
+        "if these members were restored again, they could outvote the others, and newer writes would be lost. \
+         Replace them one at a time with `member replace`; add `--allow data_in_use` for members that still have old \
+         data. If quorum is permanently lost, restore all members: run the restore without `--initial-cluster-token`"
     )]
     RestoredClusterHasRun { cluster_id: ClusterId, lost: String },
-    #[error("snapshot {} is damaged", path.display())]
+    #[error("snapshot {} is corrupt", path.display())]
     #[info(code = "snapshot_unsound", argument = "file")]
-    #[help("run `snapshot verify` for details, and use another backup. If there is none, add `--skip-hash-check`")]
+    #[help(
+        "run `snapshot verify` for details, and use another backup. If there is no other backup, add \
+         `--skip-hash-check`"
+    )]
     SnapshotCorrupt { path: PathBuf },
-    #[error("{member} runs etcd {etcd}, which does not start with data of etcd {data}")]
+    #[error("{member} runs etcd {etcd}, which cannot start with data from etcd {data}")]
     #[info(code = "invalid_argument", argument = "target_version", member)]
     #[help("add `--target-version {}.{}`, or upgrade the members first", target.major, target.minor)]
     DataTooNew { member: String, etcd: String, data: String, target: Version },
     #[error("the restored cluster will require authentication, and no user is configured to check its health")]
     #[info(code = "unauthenticated")]
-    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
+    #[help(
+        "configure the root user in the profile, or pass `--user`. Use the password that was valid when the snapshot \
+         was taken"
+    )]
     NoUser,
-    #[error("user {user} does not have the role root in the snapshot, which is needed to compare the restored members")]
+    #[error(
+        "user {user} does not have the root role in the snapshot; that role is needed to compare the restored members"
+    )]
     #[info(code = "permission_denied")]
-    #[help("set the user root in the profile, or pass `--user`. Use the password from the time of the snapshot")]
+    #[help(
+        "configure the root user in the profile, or pass `--user`. Use the password that was valid when the snapshot \
+         was taken"
+    )]
     NotRoot { user: String },
-    #[error("{member} would get the peer URLs {new_urls}, but its host starts it with {host_urls}")]
+    #[error("{member} would get the peer URLs {new_urls}, but is configured with {host_urls} on its host")]
     #[info(code = "invalid_argument", argument = "initial_cluster", member)]
-    #[help("pass the URLs that the members are started with")]
+    #[help("pass the peer URLs that are configured on the members' hosts")]
     PeerUrlsDiffer { member: String, new_urls: String, host_urls: String },
     #[error("{member} has the peer URLs {snapshot_urls} in the snapshot, but {current_urls} in the current cluster")]
     #[info(code = "invalid_argument", argument = "initial_cluster", member)]
     #[help("add `--live` to use the current members, or list them with `--initial-cluster`")]
     PeerUrlsChanged { member: String, snapshot_urls: String, current_urls: String },
-    #[error("{} already exists and is not an empty folder", path.display())]
+    #[error("{} already exists and is not an empty directory", path.display())]
     #[info(code = "file_exists", argument = "data_dirs")]
-    #[help("choose a folder that is empty or does not exist")]
+    #[help("choose a directory that is empty or does not exist")]
     DirNotEmpty { path: PathBuf },
-    #[error("{} is no longer the snapshot that the interrupted restore used", path.display())]
+    #[error("{} has changed since the interrupted restore used it", path.display())]
     #[info(code = "file_changed")]
-    #[help("put that snapshot back, or restore all members from this one with `restore cluster`")]
+    #[help("put the original snapshot back, or restore all members from the current file with `restore cluster`")]
     SnapshotChanged { path: PathBuf },
-    #[error("the members have data of cluster {cluster_id}, which run {run} was not to replace")]
+    #[error("the members have data from cluster {cluster_id}, which run {run} did not plan to replace")]
     #[info(code = "cluster_mismatch")]
     #[help(
-        "check the profile, and look for a later restore in `change list`. To replace that cluster too, run the restore itself \
-         again with `--initial-cluster-token {}`",
+        "check the profile, and look for a later restore in `change list`. To replace the members' current data \
+         anyway, repeat the restore command with `--initial-cluster-token {}`",
         quote_argument(token)
     )]
     ClusterChanged { cluster_id: ClusterId, run: String, token: String },
@@ -552,19 +571,19 @@ fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapsho
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "data_in_use", member, sent = SendState::Never)]
 enum HostMismatch {
-    #[error("{member} and {other} have the same data dir, {data_dir} on {place}")]
-    #[help("correct `hosts` in the profile: each member needs its own data dir")]
-    SharedDataDir { member: String, other: String, data_dir: String, place: String },
-    #[error("the etcd process on the host of {member} has the name {called}")]
+    #[error("{member} and {other} have the same data directory, {data_dir} on {host_name}")]
+    #[help("correct `hosts` in the profile: each member needs its own data directory")]
+    SharedDataDir { member: String, other: String, data_dir: String, host_name: String },
+    #[error("the etcd process on the host of {member} is named {called}")]
     #[help(
-        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
-         change the name of its etcd process first"
+        "check each member's host and directories in the profile. If they are correct and that host should run \
+         {member}, first change the member name in its etcd configuration"
     )]
     OtherProcess { member: String, called: String },
-    #[error("the data on the host of {member} belong to {owner}")]
+    #[error("the data on the host of {member} belongs to {owner}")]
     #[help(
-        "check the host and folders of each member in the profile. If they are right, and this machine should become {member}, \
-         change the name of its etcd process first"
+        "check each member's host and directories in the profile. If they are correct and that host should run \
+         {member}, first change the member name in its etcd configuration"
     )]
     OtherData { member: String, owner: String },
 }
@@ -585,16 +604,16 @@ mod tests {
     }
 
     #[test]
-    fn silent_quorum_may_still_serve() {
+    fn unreachable_quorum_may_still_serve() {
         let states = [[Cut, Down, Down], [Cut, Cut, Down], [Cut, Cut, Cut], [Cut, Unstarted, Down]];
-        assert_eq!(states.map(|states| find_silent_quorum(&view(states)).is_some()), [true, false, false, false]);
+        assert_eq!(states.map(|states| find_unreachable_quorum(&view(states)).is_some()), [true, false, false, false]);
         // A refused login says nothing about the quorum.
         let mut refused_view = view([Cut, Cut, Cut]);
         for member in &mut refused_view.members {
             let refused = Some(Err(MemberFailure::without_request("unauthenticated", "user name is empty")));
             (member.serializable, member.linearizable) = (refused.clone(), refused);
         }
-        assert_eq!(find_silent_quorum(&refused_view).map(|error| error.code()), Some("unauthenticated"));
+        assert_eq!(find_unreachable_quorum(&refused_view).map(|error| error.code()), Some("unauthenticated"));
     }
 
     #[test]
@@ -618,7 +637,7 @@ mod tests {
         }
         let shared = || {
             let (member, other) = ("a".to_owned(), "b".to_owned());
-            HostMismatch::SharedDataDir { member, other, data_dir: "/data".to_owned(), place: "root@a".to_owned() }
+            HostMismatch::SharedDataDir { member, other, data_dir: "/data".to_owned(), host_name: "root@a".to_owned() }
         };
         let wrong = [
             is_own(&build_owner(1), Some("b")),

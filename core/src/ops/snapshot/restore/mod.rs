@@ -1,4 +1,4 @@
-//! `snapshot restore`: creates one member's data dir from a snapshot.
+//! `snapshot restore`: creates one member's data directory from a snapshot.
 
 mod hosts;
 pub mod plan;
@@ -33,15 +33,15 @@ args! {
     ) {
         /// The member's name.
         name: String = "default",
-        /// Name and peer URL of every member, as NAME=URL; a cluster of one member by default.
+        /// Name and peer URL of every member, as NAME=URL; a single-member cluster by default.
         initial_cluster: Vec<String>,
         /// Cluster token, the same for every member. For a single member it is random by default.
         initial_cluster_token: Option<String>,
         /// The member's peer URLs; by default those in `--initial-cluster`, or http://localhost:2380.
         initial_advertise_peer_urls: Vec<String>,
-        /// The data dir to create; NAME.etcd in the current folder by default. It must be empty or not exist.
+        /// The data directory to create; NAME.etcd in the current directory by default. It must be empty or not exist.
         data_dir: Option<PathBuf>,
-        /// A separate folder for the WAL, which must not exist yet.
+        /// A separate directory for the WAL, which must not exist yet.
         wal_dir: Option<PathBuf>,
         /// Raise the revision by this number, so that clients never see a revision twice with different data.
         bump_revision: Option<i64>,
@@ -53,7 +53,7 @@ args! {
         rewrite: bool,
         /// Remove all alarms.
         scrub_alarms: bool,
-        /// Disable authentication, for a cluster whose root password is lost. Users and roles stay.
+        /// Disable authentication, for example if the root password is lost. Users and roles are kept.
         scrub_auth: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
@@ -65,21 +65,21 @@ args! {
 record! {
     /// A member of the new cluster.
     pub struct NewMember {
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// Its ID, in hex.
+        /// The member's ID, in hex.
         member_id: MemberId,
-        /// Its peer URLs.
+        /// The member's peer URLs.
         peer_urls: Vec<String>,
     }
 }
 
 record! {
-    /// A data dir created from a snapshot.
+    /// A data directory created from a snapshot.
     pub struct RestoredDataDir {
-        /// The data dir.
+        /// The data directory.
         data_dir: String,
-        /// The folder with the WAL.
+        /// The WAL directory.
         wal_dir: String,
         /// The member's name.
         name: String,
@@ -91,7 +91,7 @@ record! {
         token: String,
         /// All members of the new cluster.
         members: Vec<NewMember>,
-        /// For a past second, its time in UTC and in local time.
+        /// For a point-in-time recovery, the recovery target in UTC and in local time.
         moment: Option<String>,
         /// The revision of the snapshot.
         snapshot_revision: Revision,
@@ -103,7 +103,7 @@ record! {
         size: ByteSize,
         /// The number of removed alarms.
         alarms_dropped: i64,
-        /// Recommendations before the member is started.
+        /// Recommendations to read before you start the member.
         #[serde(serialize_with = "crate::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.
@@ -116,17 +116,19 @@ pub(crate) struct SnapshotRestore;
 impl Operation for SnapshotRestore {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot restore",
-        summary: "Restore one member's data dir from a snapshot.",
-        details: "The parameters are those of `etcdutl snapshot restore`. The snapshot's SHA-256 is verified, and the file is never \
-                  changed. The data dir appears only when it is complete, and only its owner can read it. The restore is refused while a \
-                  peer URL of the new cluster is in use: the two clusters could mix. Restore every member from the same file, with the \
-                  same `--initial-cluster` and `--initial-cluster-token`.",
+        summary: "Restore one member's data directory from a snapshot.",
+        details: "Takes the same parameters as `etcdutl snapshot restore`. Restore every member from the same file, \
+                  with the same `--initial-cluster` and `--initial-cluster-token`.\n\n\
+                  The snapshot's SHA-256 is verified, and the file is never modified. The data directory appears only \
+                  when it is complete, and is readable only by its owner.\n\n\
+                  The restore is refused while a peer URL of the new cluster is in use, because members of the old \
+                  and the new cluster could connect to each other.",
         search: &["etcdutl", "recover", "backup", "disaster"],
         target: OperationTarget::Nothing,
         read_at: &["file"],
         reads_backup: true,
         examples: &[
-            example!("Restore a cluster of one member", file = "backup.db", data_dir = "restored"),
+            example!("Restore a single-member cluster", file = "backup.db", data_dir = "restored"),
             example!(
                 "Restore one of three members, and make watchers resync",
                 file = "backup.db",
@@ -153,44 +155,46 @@ impl Operation for SnapshotRestore {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;
-        let moment = ctx.find_point_in_time(&args.file);
+        let point = ctx.find_point_in_time(&args.file);
         warn_of_losses(ctx, &args.file);
-        moment.iter().filter_map(|moment| warn_of_low_revision(moment, &spec)).for_each(|it| ctx.send_event(&it));
+        point.iter().filter_map(|point| warn_of_low_revision(point, &spec)).for_each(|it| ctx.send_event(&it));
         let wanted_spec = spec.clone();
         let restored =
             file_source::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
-        let origins = moment.iter().map(|moment| moment.cluster_id.to_string()).chain([restored.sha256.clone()]);
+        let origins = point.iter().map(|point| point.cluster_id.to_string()).chain([restored.sha256.clone()]);
         if let Err(error) = record_restore(ctx.caller_dirs(), origins, restored.cluster, Revision(restored.revision)) {
             ctx.send_event(&revision::warn_not_recorded(&error));
         }
         if args.initial_cluster.is_empty() {
             warn_of_single_member(restored.members_before).iter().for_each(|warning| ctx.send_event(warning));
         }
-        let moment = moment.map(|moment| format_with_local_time(moment.time.0));
+        let moment = point.map(|point| format_with_local_time(point.time.0));
         Ok(RestoredDataDir { moment, ..build_report(&spec, restored, start.elapsed()) })
     }
 }
 
-/// Returns a warning if a past second would not start above all revisions of its cluster. There is no default number: all members need the
-/// same, and the follower may still be running.
-fn warn_of_low_revision(moment: &PointInTime, spec: &RestoreSpec) -> Option<OperationEvent> {
-    let (newest, _) = moment.newest;
-    let ahead = u64::try_from(newest.0.saturating_sub(moment.revision.0)).ok().filter(|ahead| *ahead > 0)?;
+/// Returns a warning if a point-in-time recovery would not start above all revisions of its cluster. There is no
+/// default bump: all members need the same one, and `backup follow` may still be running.
+fn warn_of_low_revision(point: &PointInTime, spec: &RestoreSpec) -> Option<OperationEvent> {
+    let (newest, _) = point.newest;
+    let ahead = u64::try_from(newest.0.saturating_sub(point.revision.0)).ok().filter(|ahead| *ahead > 0)?;
     let message = format!(
-        "the cluster went on from revision {} to {newest}, and its clients may mistake old values for new ones. Add \
-         `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`, which raises the revision",
-        moment.revision,
+        "the cluster advanced from revision {} to {newest} after the recovery target, so its clients may mistake old \
+         values for new ones. Add `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`, which raises \
+         the revision",
+        point.revision,
         ahead.saturating_add(revision::MIN_BUMP)
     );
     (spec.bump_revision.unwrap_or(0) <= ahead).then_some(OperationEvent::Warning { message })
 }
 
-/// Returns a warning if the snapshot's cluster had several members: the default is a cluster of one.
+/// Returns a warning if the snapshot's cluster had several members: the default is a single-member cluster.
 fn warn_of_single_member(members_before: usize) -> Option<OperationEvent> {
     let message = format!(
-        "the snapshot's cluster had {members_before} members, but this data dir starts a new cluster of one. To recover a single member, \
-         use `member replace`; to restore the whole cluster, use `snapshot restore plan`"
+        "the snapshot's cluster had {members_before} members, but this data directory starts a new single-member \
+         cluster. To recover one member of a running cluster, use `member replace`; to restore the whole cluster, use \
+         `snapshot restore plan`"
     );
     (members_before > 1).then_some(OperationEvent::Warning { message })
 }
@@ -218,11 +222,16 @@ fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
                 "restore every member with the same token, for example `--initial-cluster-token {}`",
                 generate_token()
             );
-            return Err(BadArgument::invalid("initial_cluster_token", "is required for several members", help).into());
+            return Err(BadArgument::invalid(
+                "initial_cluster_token",
+                "is required for a cluster with more than one member",
+                help,
+            )
+            .into());
         }
     };
     let data_dir = choose_data_dir(args, directory)?;
-    // The WAL's default place is not a separate folder.
+    // The default WAL path does not count as a separate directory.
     let wal_dir = args.wal_dir.clone().filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
     Ok(RestoreSpec {
         name: args.name.clone(),
@@ -242,12 +251,12 @@ fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
     })
 }
 
-/// Returns the path of the data dir. A default path is always in the current folder.
+/// Returns the path of the data directory. A default path is always in the current directory.
 fn choose_data_dir(args: &Args, directory: &std::path::Path) -> Result<PathBuf, BadArgument> {
     match &args.data_dir {
         Some(given) => Ok(given.clone()),
         None if args.name.contains('/') => {
-            let problem = format!("is {:?}, which is not a valid folder name", args.name);
+            let problem = format!("is {:?}, which is not a valid directory name", args.name);
             Err(BadArgument::invalid("name", problem, "add `--data-dir`, or choose another name"))
         }
         None => Ok(directory.join(format!("{}.etcd", args.name))),
@@ -265,7 +274,7 @@ fn parse_initial_cluster(entries: &[String]) -> Result<Vec<(String, String)>, Ba
     let entries = entries.iter().flat_map(|entry| entry.split(',')).map(str::trim);
     let pair = |entry: &str| {
         if entry.is_empty() {
-            let help = "check for an unset variable, or leave it out for a single member";
+            let help = "check for an unset shell variable, or omit the argument for a single-member cluster";
             return Err(BadArgument::invalid("initial_cluster", "has an empty item", help));
         }
         let problem = || {
@@ -314,7 +323,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
     }
 }
 
-/// Returns the recommendations that apply to a restored data dir.
+/// Returns the recommendations that apply to a restored data directory.
 fn list_recommendations(
     bump_revision: Option<u64>,
     alarms: usize,
@@ -324,8 +333,9 @@ fn list_recommendations(
     let mut advice = Vec::new();
     if bump_revision.is_none() {
         advice.push(
-            "clients that have seen newer revisions, such as Kubernetes controllers, may mistake old values for new ones: restore with \
-             `--bump-revision`, which `snapshot restore` accepts only with `--mark-compacted`, or restart all clients"
+            "clients that have seen newer revisions, such as Kubernetes controllers, may mistake old values for new \
+             ones: restore with `--bump-revision` (`snapshot restore` also needs `--mark-compacted`), or restart all \
+             clients"
                 .to_owned(),
         );
     }
@@ -336,13 +346,13 @@ fn list_recommendations(
     }
     if was_full {
         advice.push(
-            "the old cluster had exceeded its space quota, and so will the new one: run `space recover` once it serves, or it rejects \
-             writes"
+            "the old cluster had exceeded its space quota, and so will the new one: run `space recover` after \
+             starting the new cluster, or it will reject writes"
                 .to_owned(),
         );
     }
     if let Some(wal_dir) = wal_dir {
-        advice.push(format!("start etcd with --wal-dir {}: without it, etcd creates a new WAL", wal_dir.display()));
+        advice.push(format!("start etcd with --wal-dir {}: otherwise etcd creates a new WAL", wal_dir.display()));
     }
     advice
 }
@@ -355,7 +365,7 @@ fn read_owner(path: &Path) -> Option<OwnerIds> {
     path.metadata().ok().map(|meta| (meta.uid(), meta.gid()))
 }
 
-/// Suggests a `chown` if root created a data dir in another user's folder: etcd could not write to it.
+/// Suggests a `chown` if root created a data directory in another user's directory: etcd could not write to it.
 fn suggest_chown(data_dir: &Path, wal_dir: Option<&Path>, owner: impl Fn(&Path) -> Option<OwnerIds>) -> Option<String> {
     const ROOT: u32 = 0;
     let member = data_dir.join("member");
@@ -367,8 +377,8 @@ fn suggest_chown(data_dir: &Path, wal_dir: Option<&Path>, owner: impl Fn(&Path) 
     let paths = [Some(created), wal_dir.filter(|wal_dir| !wal_dir.starts_with(created))].into_iter().flatten();
     let paths = paths.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ");
     Some(format!(
-        "the data dir belongs to root, but {} belongs to another user. If etcd runs as that user, run `chown -R {user}:{group} {paths}` \
-         first",
+        "the data directory belongs to root, but {} belongs to another user. If etcd runs as that user, run \
+         `chown -R {user}:{group} {paths}` first",
         within.display()
     ))
 }

@@ -1,4 +1,4 @@
-//! `snapshot restore plan` and `restore cluster`: the restore of a whole cluster from one snapshot, up to the point where hosts matter.
+//! `snapshot restore plan` and `restore cluster`: the parts of a cluster restore that need no access to the hosts.
 
 use futures_util::future::join_all;
 
@@ -23,7 +23,7 @@ use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use crate::value::to_value;
 
-/// The base name of the staging dir inside an existing folder.
+/// The base name of the staging directory inside an existing directory.
 const STAGING_NAME: &str = "members";
 
 choice! {
@@ -33,9 +33,9 @@ choice! {
         MemberAnswers = "member_answers",
         /// The cluster to replace still serves clients.
         ClusterServes = "cluster_serves",
-        /// The hosts have data of another cluster than the snapshot.
+        /// The data on the hosts is from a different cluster than the snapshot.
         OtherCluster = "other_cluster",
-        /// Members that do not respond have newer data on disk than the snapshot.
+        /// Unreachable members have newer data on disk than the snapshot.
         NewerData = "newer_data",
     }
 }
@@ -50,10 +50,10 @@ args! {
         initial_cluster: Vec<String>,
         /// Use the members of the running cluster instead of those in the snapshot.
         live: bool,
-        /// Cluster token; random by default. To resume a restore, pass the token it printed. On the members' machines, another value becomes the
-        /// prefix of a random token.
+        /// Cluster token; random by default. To resume a restore, pass the token that it printed. When restoring on the
+        /// members' hosts, any other value is used as the prefix of a random token.
         initial_cluster_token: Option<String>,
-        /// Raise the revision by this number; the recommended number by default, 0 to keep the revision.
+        /// Raise the revision by this number, or pass 0 to keep it. Defaults to the recommended bump.
         bump_revision: Option<i64>,
         /// The etcd version that will use the data, such as 3.6; the snapshot's version by default.
         target_version: Option<VersionSpec>,
@@ -61,21 +61,21 @@ args! {
         rewrite: bool,
         /// Remove all alarms.
         scrub_alarms: bool,
-        /// Disable authentication, for a cluster whose root password is lost. Users and roles stay.
+        /// Disable authentication, for example if the root password is lost. Users and roles are kept.
         scrub_auth: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
-        /// Timeout of each step on a member's machine, and until all members serve.
+        /// Timeout for each step on a member's host, and for all members to become healthy.
         wait: ElapsedTime = "2min",
         /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data.
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
         // These two stay last: `restore cluster` has all others.
-        /// Create the data dirs in this folder, each as NAME.etcd. It must be empty or not exist.
+        /// Create the data directories in this directory, each as NAME.etcd. It must be empty or not exist.
         data_dirs: Option<PathBuf>,
-        /// Restore on the members' machines, with the host drivers in the profile: stop all members, rename the old data dirs, install the
-        /// new ones, start all members, and compare them.
+        /// Restore on the members' hosts, with the host drivers in the profile: stop all members, rename the old data
+        /// directories, install the new ones, start all members, and compare them.
         hosts: bool,
     }
 }
@@ -83,25 +83,25 @@ args! {
 record! {
     /// A member of the new cluster, and how to restore it.
     pub struct PlannedMember {
-        /// Its name.
+        /// The member's name.
         name: String,
         /// The outcome: made, restored, or already if an earlier run restored it; null for a plan.
         outcome: Option<String>,
-        /// The host driver that stops and starts it; null if the profile has none.
+        /// The host driver that stops and starts the member; null if the profile has none.
         host: Option<String>,
-        /// Its data dir: the one created, or the one that the command creates.
+        /// The data directory that was created, or that the command will create.
         data_dir: String,
-        /// The new path of its old data dir.
+        /// The path to which the old data directory was archived.
         data_dir_aside: Option<String>,
         /// The command that restores this member alone: etcdutl 3.5.10 or later, or etcdsh for options that etcdutl lacks.
         command: String,
-        /// Its peer URLs.
+        /// The member's peer URLs.
         #[role(Detail)]
         peer_urls: Vec<String>,
-        /// Its ID, in hex.
+        /// The member's ID, in hex.
         #[role(Detail)]
         member_id: MemberId,
-        /// Environment variables for etcd. etcd ignores them if it has data already.
+        /// Environment variables for etcd. etcd ignores them if its data directory is already initialized.
         #[role(Detail)]
         start: Value,
     }
@@ -117,7 +117,7 @@ record! {
         ok: Option<bool>,
         /// The snapshot.
         path: String,
-        /// For a past second, its time in UTC and in local time.
+        /// For a point-in-time recovery, the recovery target in UTC and in local time.
         moment: Option<String>,
         /// The new cluster's ID, in hex.
         cluster_id: ClusterId,
@@ -129,10 +129,10 @@ record! {
         revision: Revision,
         /// The number by which the revision is raised. Older revisions are then marked as compacted.
         bump_revision: i64,
-        /// The recommended number.
+        /// The recommended revision bump.
         #[role(Detail)]
         recommended_bump: i64,
-        /// The reason for that number.
+        /// The reason for the recommended revision bump.
         #[serde(serialize_with = "crate::value::serialize_message")]
         reason: String,
         /// The members.
@@ -153,13 +153,17 @@ impl Operation for SnapshotRestorePlan {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot restore plan",
         summary: "Restore a whole cluster from a snapshot.",
-        details: "Without `--data-dirs` and `--hosts` nothing is changed: the result lists the members, and the command to run on each \
-                  machine. The snapshot is checked like in `snapshot verify`, and must not be damaged. The revision is raised above all \
-                  revisions that clients may have seen, and older ones are marked as compacted, so that Kubernetes and other watchers \
-                  resync. With `--hosts`, members are stopped only after all data dirs are created on this machine. A cluster that still \
-                  serves clients, or newer data of members that do not respond, are replaced only if you allow it. Old data dirs are \
-                  renamed, never deleted. To resume an interrupted restore, run it again with its token: members that are already \
-                  restored keep their data.",
+        details: "By default nothing is changed: the result lists the members and the command to run on each host. \
+                  `--data-dirs` creates the data directories locally, and `--hosts` restores the cluster on its \
+                  hosts.\n\n\
+                  The snapshot is checked as in `snapshot verify`, and must not be corrupt. The revision is raised \
+                  above all revisions that clients may have seen, and older revisions are marked as compacted, so \
+                  that Kubernetes and other watchers resync.\n\n\
+                  With `--hosts`, members are stopped only after all data directories have been created on this host. \
+                  Old data directories are renamed, never deleted. Replacing a cluster that still serves clients, or \
+                  newer data on unreachable members, requires `--allow`.\n\n\
+                  To resume an interrupted restore, run it again with its token. Members that are already restored \
+                  keep their data.",
         search: &["etcdutl", "recover", "disaster", "quorum loss", "backup", "cluster"],
         target: OperationTarget::ClusterIf(&["live", "hosts"]),
         read_at: &["file"],
@@ -167,22 +171,18 @@ impl Operation for SnapshotRestorePlan {
         examples: &[
             example!("Show how to restore the cluster of a snapshot", file = "backup.db"),
             example!(
-                "Show how to go back to 14:05 UTC, from the folder of `backup follow`",
+                "Plan a point-in-time recovery to 14:05 UTC from a continuous backup",
                 file = "/backup/etcd",
                 at = "14:05"
             ),
             example!(
-                "Create the data dirs of three new members",
+                "Create the data directories of three new members",
                 file = "backup.db",
                 initial_cluster =
                     &["infra1=https://10.0.0.1:2380", "infra2=https://10.0.0.2:2380", "infra3=https://10.0.0.3:2380",],
                 data_dirs = "restored"
             ),
-            example!(
-                "Restore a cluster that has lost its quorum, on all its machines",
-                file = "backup.db",
-                hosts = true
-            ),
+            example!("Restore a cluster that has lost quorum, on all its hosts", file = "backup.db", hosts = true),
         ],
         ..changes(Capability::Restore)
     };
@@ -217,16 +217,18 @@ impl Operation for RestoreCluster {
     const SPEC: OperationSpec = OperationSpec {
         name: "restore cluster",
         summary: "Stop all members, and replace their data with a snapshot.",
-        details: "It needs `hosts` in the profile. Members are stopped only after the new data is on all machines. A cluster that still \
-                  serves clients is replaced only if you allow it. Old data dirs are renamed, never deleted. The revision is raised, so \
-                  that watchers resync. To resume an interrupted restore, run it again with its token, or use `change resume`. \
-                  `snapshot restore plan FILE --hosts` does the same.",
+        details: "Restores the cluster on its hosts, like `snapshot restore plan FILE --hosts`. Requires `hosts` in \
+                  the profile.\n\n\
+                  Members are stopped only after the new data has been copied to all hosts. Old data directories are \
+                  renamed, never deleted. The revision is raised so that watchers resync. Replacing a cluster that \
+                  still serves clients requires `--allow`.\n\n\
+                  To resume an interrupted restore, run it again with its token, or use `change resume`.",
         search: &["disaster", "quorum loss"],
         target: OperationTarget::Cluster,
         reads_backup: true,
         examples: &[
             example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
-            example!("Restore a cluster that has lost its quorum", file = "backup.db"),
+            example!("Restore a cluster that has lost quorum", file = "backup.db"),
         ],
         ..SnapshotRestorePlan::SPEC
     };
@@ -244,8 +246,8 @@ pub(super) struct PlannedRestore {
     pub(super) checked: FileCheckReport,
     /// The cluster that responds. It may already be the new one.
     pub(super) old: Option<ClusterView>,
-    /// The reason why the old cluster's state is unknown, if it might still serve.
-    pub(super) silence: Option<Error>,
+    /// The reason why the old cluster's state is unknown, if it might still serve clients.
+    pub(super) unreachable_error: Option<Error>,
     pub(super) recommended: RevisionBump,
     /// The number by which the revision is raised.
     pub(super) bump: u64,
@@ -273,7 +275,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
     };
     warn_of_losses(ctx, &args.file);
     let plan = Box::pin(run(Args { hosts: false, data_dirs: None, ..args })).await;
-    // The advice is for a restore by hand.
+    // The advice is for a manual restore.
     let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
     Err(refusal.with_refused_plan(plan))
 }
@@ -303,7 +305,7 @@ pub(crate) async fn resume_restore(
     Ok(ChangeReport { ok: report.ok && result.ok != Some(false), summary: lines.join("\n"), ..report })
 }
 
-/// Returns true if a check has refused, and false if it could not be made.
+/// Returns true if a check failed, and false if it could not be run.
 fn is_refusal(error: &Error) -> bool {
     RestoreRefusalCode::ALL.iter().any(|check| check.word() == error.code())
         || matches!(error.code(), codes::NO_HOST | codes::CLUSTER_HAS_RUN | codes::DISK_FULL | codes::FILE_EXISTS)
@@ -314,7 +316,7 @@ impl PlannedRestore {
         check_arguments(&args)?;
         let given_bump = parse_bump(args.bump_revision)?;
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
-        let (old, silence) = observe_old_cluster(ctx, &args).await?;
+        let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
         let figures = checked.figures.as_ref().filter(|_| checked.is_valid() || args.skip_hash_check);
@@ -345,7 +347,7 @@ impl PlannedRestore {
             replaces: old.iter().map(|view| view.cluster_id).collect(),
             progress: RestoreProgress::default(),
         };
-        Ok(PlannedRestore { args, checked, old, silence, recommended, bump, new })
+        Ok(PlannedRestore { args, checked, old, unreachable_error, recommended, bump, new })
     }
 
     pub(super) fn allows(&self, check: RestoreRefusalCode) -> bool {
@@ -357,19 +359,20 @@ impl PlannedRestore {
         self.checked.figures.as_ref().map_or(0, |figures| figures.size)
     }
 
-    /// Creates the data dirs of all members in one folder, which gets its name when all of them are complete.
+    /// Creates the data directories of all members in a staging directory, which is renamed when all of them are
+    /// complete.
     async fn create_in_dir(&self, ctx: &CallContext<'_>, directory: &Path) -> Result<()> {
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
             check_urls_free(self.new.peer_urls()).await?;
         }
-        // An existing folder is not replaced: it may be a mount point or a link.
+        // An existing directory is not replaced: it may be a mount point or a link.
         let exists = directory.symlink_metadata().is_ok();
-        let place = if exists { directory.join(STAGING_NAME) } else { directory.to_owned() };
+        let target_dir = if exists { directory.join(STAGING_NAME) } else { directory.to_owned() };
         let not_empty = || Err(RestoreRefusal::DirNotEmpty { path: directory.to_owned() }.into());
         if exists && !directory.is_dir() {
             return not_empty();
         }
-        let staging = StagingDir::create_beside(&place).map_err(|error| error.for_argument("data_dirs"))?;
+        let staging = StagingDir::create_beside(&target_dir).map_err(|error| error.for_argument("data_dirs"))?;
         let staged = staging.path();
         if exists && !is_empty_dir(directory, staged) {
             return not_empty();
@@ -389,7 +392,7 @@ impl PlannedRestore {
         } else {
             std::fs::rename(staged, directory).map_err(failed)?;
         }
-        let parent = place.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = target_dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         sync_dir(parent).map_err(failed)?;
         self.new.record_origins(ctx).unwrap_or_else(|error| ctx.send_event(&warn_not_recorded(&error)));
         Ok(())
@@ -407,7 +410,7 @@ fn build_members(
     let (mut cluster_id, mut members) = (ClusterId(0), Vec::<RestoreMember>::new());
     let is_path = |name: &&String| name.contains('/') || Path::new(name).components().count() != 1;
     if let Some(name) = initial.iter().map(|(name, _)| name).find(is_path) {
-        let problem = format!("has the name {name:?}, which is not a valid folder name");
+        let problem = format!("contains the member name {name:?}, which is not a valid directory name");
         let help = "choose another name with `--initial-cluster`";
         return Err(BadArgument::invalid("initial_cluster", problem, help).into());
     }
@@ -444,7 +447,7 @@ fn build_members(
     Ok((cluster_id, members))
 }
 
-/// Returns true if a folder contains only the staging dir and lost+found.
+/// Returns true if a directory contains only the staging directory and lost+found.
 fn is_empty_dir(directory: &Path, own: &Path) -> bool {
     let entries = std::fs::read_dir(directory).map(|entries| entries.flatten().map(|entry| entry.path()));
     entries.is_ok_and(|mut paths| paths.all(|path| path == own || path.ends_with(LOST_AND_FOUND)))
@@ -465,11 +468,11 @@ async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckR
 /// Checks that the arguments do not contradict each other.
 fn check_arguments(args: &Args) -> Result<(), BadArgument> {
     if args.hosts && args.data_dirs.is_some() {
-        let help = "use one of them: with `--hosts`, the data dirs are created in a temporary folder";
+        let help = "pass only one of the two options: `--hosts` creates the data directories in a temporary directory";
         return Err(BadArgument::invalid("data_dirs", "cannot be combined with `--hosts`", help));
     }
     if args.live && !args.initial_cluster.is_empty() {
-        let help = "use one of them: both define the members";
+        let help = "pass only one of the two options: both define the members";
         return Err(BadArgument::invalid("initial_cluster", "cannot be combined with `--live`", help));
     }
     Ok(())
@@ -484,7 +487,7 @@ fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBum
         && let Some(by) = content.find_bump(resumed, given)
     {
         // Revisions seen since then may be those of the restored cluster itself.
-        *bump = RevisionBump { by, reason: "the interrupted restore used this number".to_owned(), ahead: 0 };
+        *bump = RevisionBump { by, reason: "the interrupted restore used this revision bump".to_owned(), ahead: 0 };
         return (by, resumed.clone());
     }
     let by = given.unwrap_or(bump.by);
@@ -536,14 +539,15 @@ fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member> {
     members.iter().map(add_name).collect()
 }
 
-/// Returns name and peer URL of each voter. Learners are left out: as voters they would raise the quorum, and they may not run.
+/// Returns name and peer URL of each voter. Learners are omitted: as voters they would raise the quorum, and they may
+/// not run.
 ///
 /// # Errors
 /// A member has no name, a duplicate name, or no peer URL.
 fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<(String, String)>> {
     let voters = || members.iter().filter(|member| !member.is_learner);
     if voters().next().is_none() {
-        return Err(UnusableMembers { source_name, reason: "it has no voters".to_owned() }.into());
+        return Err(UnusableMembers { source_name, reason: "there are no voters".to_owned() }.into());
     }
     // etcd 3.5.0 to 3.5.19 does not save changed peer URLs, such as those of a member that started with etcd's defaults.
     if let Some(local) = find_local_only(voters()) {
@@ -598,7 +602,7 @@ mod tests {
     use etcdsh_storage::fixtures::small_snapshot;
 
     #[test]
-    fn a_disk_of_its_own_is_an_empty_directory() {
+    fn dedicated_disk_counts_as_an_empty_directory() {
         let disk = tempfile::tempdir().unwrap();
         let own = disk.path().join("own");
         for (name, empty) in [("own", true), (LOST_AND_FOUND, true), ("other", false)] {

@@ -22,11 +22,11 @@ use crate::value::Value;
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
         let (mut database, mut advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
-        let moment = ctx.find_point_in_time(&self.args.file);
-        if let Some(moment) = &moment {
-            database.clone_from(&moment.pinned);
-            // A restore has said this before it began.
-            advice.splice(..0, moment.losses.iter().filter(|_| !self.is_executed()).cloned());
+        let point = ctx.find_point_in_time(&self.args.file);
+        if let Some(point) = &point {
+            database.clone_from(&point.pinned);
+            // An executed restore has already sent these as warnings.
+            advice.splice(..0, point.losses.iter().filter(|_| !self.is_executed()).cloned());
         }
         let checks = self.new.progress.checks.take();
         Ok(RestorePlan {
@@ -34,7 +34,7 @@ impl PlannedRestore {
             ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
             path: self.args.file.to_string_lossy().into_owned(),
             members: self.new.members.iter().map(|member| self.build_member_row(member, &database)).collect(),
-            moment: moment.map(|moment| format_with_local_time(moment.time.0)),
+            moment: point.map(|point| format_with_local_time(point.time.0)),
             cluster_id: self.new.cluster_id,
             token: self.new.token,
             snapshot_revision: Revision(self.checked.span.newest_revision()),
@@ -85,7 +85,7 @@ impl PlannedRestore {
     /// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
     /// cluster are raised, and cannot be compared with the snapshot's.
     pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
-        // To go back to a past second is to drop newer data.
+        // A point-in-time recovery discards newer data on purpose.
         let old = self.old.as_ref().filter(|_| split_point_in_time(&self.args.file).is_none())?;
         let known = old.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
         let known = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
@@ -107,16 +107,17 @@ impl PlannedRestore {
             let new = self.new.find_member(&member);
             let (instruction, more) =
                 match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
-                    None => ("Stop it, and pass its data dir".to_owned(), ""),
-                    Some((archive, place)) => {
+                    None => ("Stop the member, and pass its data directory".to_owned(), ""),
+                    Some((archive, host_name)) => {
                         // The cluster ID is in the WAL.
                         let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
-                        (format!("It is in {} on {place}: pass that folder", archive.data), more)
+                        (format!("The data is archived in {} on {host_name}: pass that directory", archive.data), more)
                     }
                 };
             advice.push(format!(
-                "{member} had revision {revision}, which is newer than the snapshot: restoring from its data loses less. {instruction} \
-                 in place of the snapshot, with `--skip-hash-check` and `--allow cluster_serves`{more}"
+                "{member} had revision {revision}, which is newer than the snapshot: restoring from that member's \
+                 data loses fewer writes. {instruction} instead of the snapshot, with `--skip-hash-check` and \
+                 `--allow cluster_serves`{more}"
             ));
         }
         let is_left = |name: &&String| !name.is_empty() && self.new.find_member(name).is_none();
@@ -124,7 +125,8 @@ impl PlannedRestore {
         if !left.is_empty() {
             let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
             advice.push(format!(
-                "former members are not part of the new cluster: {left}. Make sure that they never start again with their old data"
+                "these former members are not part of the new cluster: {left}. Make sure that they never start again \
+                 with their old data"
             ));
         }
         let is_in_snapshot =
@@ -134,15 +136,15 @@ impl PlannedRestore {
             && members.iter().all(is_in_snapshot)
         {
             advice.push(
-                "etcd 3.4 keeps members from before a restore in its snapshots: check that all of these are current members, or list the \
-                 members with `--initial-cluster`"
+                "etcd 3.4 keeps members from before a restore in its snapshots: check that all restored members are \
+                 current members, or list the members with `--initial-cluster`"
                     .to_owned(),
             );
         }
         if checked.records.auth_enabled == Some(true) {
             advice.push(
-                "restart clients that have logged in: the new cluster does not answer auth tokens of the old one until it has had as many \
-                 changes"
+                "restart clients that have logged in: requests with an auth token of the old cluster get no response \
+                 until the new cluster has applied as many writes as the old one"
                     .to_owned(),
             );
         }
@@ -151,8 +153,8 @@ impl PlannedRestore {
         }
         if !self.args.hosts && self.args.data_dirs.is_none() && self.args.initial_cluster_token.is_none() {
             advice.push(format!(
-                "run the commands of one plan on all members: each plan has its own token. To show this plan again, add \
-                 `--initial-cluster-token {}`",
+                "use the commands from the same plan for all members, because each plan has its own token. To show \
+                 this plan again, add `--initial-cluster-token {}`",
                 quote_argument(&self.new.token)
             ));
         }
@@ -161,7 +163,8 @@ impl PlannedRestore {
             ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
         {
             advice.push(format!(
-                "change `cluster_id` in the profile from {old} to {new}: otherwise the new cluster is refused"
+                "change `cluster_id` in the profile from {old} to {new}: otherwise etcdsh refuses to work with the \
+                 new cluster"
             ));
         }
         advice
@@ -172,8 +175,8 @@ fn join_initial_cluster(spec: &RestoreSpec) -> String {
     spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }
 
-/// Returns the command that creates the same data dir. It uses etcdutl unless that lacks an option, or would compute a lower revision:
-/// etcdutl counts from the newest row, which may be compacted.
+/// Returns the command that creates the same data directory. It uses etcdutl unless that lacks an option, or would
+/// compute a lower revision: etcdutl counts from the newest row, which may be compacted.
 fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     let is_local = !crate::caller_dirs::is_bucket_url(file) && !file.ends_with(crate::file::INPUT_COPY);
     let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();

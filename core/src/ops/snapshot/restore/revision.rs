@@ -1,4 +1,4 @@
-//! The first revision of a restored cluster, and the token that a resumed restore takes it from.
+//! The initial revision of a restored cluster, and the token from which a resumed restore reads it.
 //!
 //! A client remembers the last revision that it has seen. If the restored cluster reaches that revision a second time, the client mistakes
 //! old values for new ones, without any error. So the revision must start above everything that clients have seen: the newest known
@@ -60,8 +60,8 @@ fn recommend_bump(
 ) -> RevisionBump {
     let Some(newest) = known.iter().max_by_key(|known| known.revision) else {
         let reason = format!(
-            "the snapshot has revision {snapshot}, and the last revision of the old cluster is unknown; {MIN_BUMP} is enough for a week of \
-             1500 writes per second"
+            "the snapshot has revision {snapshot}, and the last revision of the old cluster is unknown; a bump of \
+             {MIN_BUMP} is enough for a week of 1500 writes per second"
         );
         return RevisionBump { by: MIN_BUMP, reason, ahead: 0 };
     };
@@ -84,30 +84,30 @@ fn recommend_bump(
     } else {
         ahead.saturating_add(doubled(guess).max(MIN_BUMP)).min(MAX_BUMP)
     };
-    let missed = missed.map_or_else(String::new, |missed| format!(", about {missed} at the previous rate"));
+    let missed = missed.map_or_else(String::new, |missed| format!(" (about {missed} at the previous write rate)"));
     let KnownRevision { revision, time, by: source } = newest;
     let reason = if unseen < SECOND {
-        format!("the snapshot has revision {snapshot}, and the old cluster has {revision} ({source})")
+        format!("the snapshot has revision {snapshot}, and the old cluster is at revision {revision} ({source})")
     } else {
         let unseen = ElapsedTime::from(Duration::from_secs(unseen / SECOND));
         format!(
-            "the snapshot has revision {snapshot}, and the old cluster had {revision} at {} ({source}); its writes in the {unseen} since \
-             then are unknown{missed}",
+            "the snapshot has revision {snapshot}, and the old cluster was at revision {revision} at {} ({source}); \
+             the number of writes in the {unseen} since then is unknown{missed}",
             format_rfc3339(time.0),
         )
     };
     RevisionBump { by, reason, ahead }
 }
 
-/// Returns the names under which a snapshot's origin is recorded: its cluster ID, if a backup note or the WAL has it, and the SHA-256 of
-/// its data.
+/// Returns the names under which a snapshot's origin is recorded: its cluster ID, if the backup's metadata file or the
+/// WAL has it, and the SHA-256 of its data.
 pub(super) fn list_origin_names(file: &Path, backup: Option<&BackupLineage>, sha256: &str) -> Vec<String> {
-    let from_note = backup.map(|backup| backup.cluster_id);
+    let from_metadata = backup.map(|backup| backup.cluster_id);
     let from_wal = || match read_wal_owner(&file_source::find_wal(&file_source::find_database(file).ok()?)?) {
         DataOwner::Member { cluster, .. } => Some(cluster),
         _ => None,
     };
-    from_note.or_else(from_wal).map(|cluster| cluster.to_string()).into_iter().chain([sha256.to_owned()]).collect()
+    from_metadata.or_else(from_wal).map(|cluster| cluster.to_string()).into_iter().chain([sha256.to_owned()]).collect()
 }
 
 /// Warns that the restore could not be recorded. The restored data is complete.
@@ -119,7 +119,7 @@ pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
     OperationEvent::Warning { message }
 }
 
-/// Recommends a bump from all that this machine knows about the revisions of a snapshot's cluster.
+/// Recommends a bump from all locally known revisions of a snapshot's cluster.
 pub(super) fn recommend_for_snapshot(
     ctx: &CallContext<'_>,
     backup: Option<BackupLineage>,
@@ -133,16 +133,16 @@ pub(super) fn recommend_for_snapshot(
         known.push(KnownRevision { revision, time, by: "recorded by etcdsh".to_owned() });
     }
     if let Some(revision) = old.and_then(ClusterView::newest_revision) {
-        known.push(KnownRevision { revision, time: now, by: "a running member".to_owned() });
+        known.push(KnownRevision { revision, time: now, by: "reported by a running member".to_owned() });
     }
     let snapshot_time = backup.as_ref().map(|backup| backup.time);
     if let Some(backup) = backup {
         let (path, time, revision) = backup.newest;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let by = if ctx.find_point_in_time(&path).is_some() {
-            "seen by the follower".to_owned()
+            "recorded by the continuous backup".to_owned()
         } else {
-            format!("the backup {name}")
+            format!("from the backup {name}")
         };
         known.push(KnownRevision { revision, time, by });
     }
@@ -155,7 +155,7 @@ const FINGERPRINT_DIGITS: usize = 8;
 /// data, by which a resumed restore recognizes restored members.
 ///
 /// The token is `BASE-NONCE-BUMP-FINGERPRINT`. It has the bump, because the recommended one may have grown when the restore is resumed. With
-/// the nonce, only a token from an earlier run resumes a restore: the same base a second time starts a new one.
+/// the nonce, only a token from an earlier run resumes a restore: reusing the same base starts a new restore.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenInputs<'c> {
     /// The SHA-256 of the file's data, in hex.

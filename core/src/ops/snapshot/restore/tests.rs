@@ -29,7 +29,7 @@ fn single_member_from_a_larger_cluster_is_a_warning() {
 fn empty_values_and_invalid_directory_names_are_refused() {
     let plan_data_dir =
         |args: Args| build_spec(&args, "/home".as_ref()).and_then(|spec| plan_cluster(&spec).map(|_| spec.data_dir));
-    let plain = || Args {
+    let default_args = || Args {
         file: "/b.db".into(),
         name: "default".to_owned(),
         initial_cluster: vec![],
@@ -46,10 +46,10 @@ fn empty_values_and_invalid_directory_names_are_refused() {
         skip_hash_check: false,
         allow: vec![],
     };
-    let named = |name: &str| Args { name: name.to_owned(), ..plain() };
-    let build_args = |list: &str| Args { initial_cluster: vec![list.to_owned()], ..plain() };
+    let named = |name: &str| Args { name: name.to_owned(), ..default_args() };
+    let build_args = |list: &str| Args { initial_cluster: vec![list.to_owned()], ..default_args() };
     let refused = [
-        plan_data_dir(Args { initial_cluster_token: Some(String::new()), ..plain() }),
+        plan_data_dir(Args { initial_cluster_token: Some(String::new()), ..default_args() }),
         plan_data_dir(build_args("")),
         plan_data_dir(build_args("default=http://localhost:2380,")),
         plan_data_dir(named("../../esc")),
@@ -68,10 +68,11 @@ fn empty_values_and_invalid_directory_names_are_refused() {
       help: `--data-dir`
     "#);
     let elsewhere = Args { data_dir: Some("/d".into()), ..named("a/b") };
-    // The WAL's default place needs no --wal-dir.
-    let usual = Args { data_dir: Some("/d".into()), wal_dir: Some("/d/member/wal".into()), ..plain() };
+    // The default WAL path needs no --wal-dir.
+    let usual = Args { data_dir: Some("/d".into()), wal_dir: Some("/d/member/wal".into()), ..default_args() };
     assert_eq!(build_spec(&usual, "/home".as_ref()).unwrap().wal_dir, None);
-    let made = [plan_data_dir(named("..")), plan_data_dir(elsewhere), plan_data_dir(plain())].map(Result::unwrap);
+    let made =
+        [plan_data_dir(named("..")), plan_data_dir(elsewhere), plan_data_dir(default_args())].map(Result::unwrap);
     assert_eq!(made, ["/home/...etcd", "/d", "/home/default.etcd"].map(PathBuf::from));
 }
 

@@ -26,9 +26,9 @@ fn checked(buckets: &[(&str, FixtureRows)]) -> FileCheckReport {
 fn format_findings(findings: &[SnapshotFinding]) -> String {
     let line = |finding: &SnapshotFinding| {
         let SnapshotFinding { severity, code, r#where, remedy, .. } = finding;
-        let place = if r#where.is_empty() { String::new() } else { format!(" ({where})") };
+        let position = if r#where.is_empty() { String::new() } else { format!(" ({where})") };
         let remedy = if remedy.is_some() { "" } else { ", no remedy" };
-        format!("{severity} {code}{place}{remedy}\n")
+        format!("{severity} {code}{position}{remedy}\n")
     };
     findings.iter().map(line).collect()
 }
@@ -182,14 +182,14 @@ fn most_severe_finding_decides_the_verdict() {
 }
 
 #[test]
-fn damage_has_a_position() {
+fn corruption_has_a_position() {
     let mut buckets = odd();
     buckets[4].1[0].1 = b"\xff".to_vec();
-    let mut damaged = checked(&buckets);
-    damaged.unlisted.insert((check::CorruptionSeverity::Error, "row_damaged"), 3);
-    damaged.unlisted.insert((check::CorruptionSeverity::Warning, "freelist_damaged"), 2);
-    let findings = std::mem::take(&mut damaged.findings);
-    let findings = convert_findings(findings, &damaged);
+    let mut corrupt = checked(&buckets);
+    corrupt.unlisted.insert((check::CorruptionSeverity::Error, "row_damaged"), 3);
+    corrupt.unlisted.insert((check::CorruptionSeverity::Warning, "freelist_damaged"), 2);
+    let findings = std::mem::take(&mut corrupt.findings);
+    let findings = convert_findings(findings, &corrupt);
     insta::assert_snapshot!(format_findings(&findings), @"
     error row_damaged (bucket key, element 0)
     warning freelist_damaged, no remedy

@@ -1,4 +1,4 @@
-//! Findings about data dirs: a WAL or `.snap` file that does not match the database.
+//! Findings about data directories: a WAL or `.snap` file that does not match the database.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::id::{ClusterId, MemberId};
 use crate::tests::summarize_errors;
 use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
-/// A data dir with the log of member 7.
+/// A data directory with the log of member 7.
 fn data_dir() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let (wal, snap) = (directory.path().join("member/wal"), directory.path().join("member/snap"));
@@ -69,8 +69,8 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     ");
     assert_mentions(&elsewhere[1..], &["no such wal"]);
     std::fs::write(wal.join(FIRST), b"damaged and more than one frame long").unwrap();
-    let damaged = check_wal_and_snap(directory.path(), None, &records).unwrap();
-    assert_eq!(damaged[1].severity, VerifySeverity::Error, "{damaged:?}");
+    let corrupt = check_wal_and_snap(directory.path(), None, &records).unwrap();
+    assert_eq!(corrupt[1].severity, VerifySeverity::Error, "{corrupt:?}");
     // With a missing file, a WAL that ends before the database is no separate finding.
     let (first, second, _) = two_wal_files();
     std::fs::write(wal.join(FIRST), first).unwrap();
@@ -84,7 +84,7 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
 }
 
 #[test]
-fn v2_data_are_a_finding() {
+fn v2_data_is_a_finding() {
     let directory = data_dir();
     let store = br#"{"Root":{"Children":{"1":{"Children":{"a":{"Value":"x"}}}}}}"#.to_vec();
     let snap = SnapFile { term: 2, index: 3, conf_state: ConfState::default(), store };
