@@ -12,7 +12,8 @@ record! {
         member_id: MemberId,
         /// Member name; null if the member was removed.
         name: Option<String>,
-        /// Alarm type. nospace: only reads, deletions and compaction are served. corrupt: the member's data differ from the others'.
+        /// Alarm type. With nospace, etcd accepts only reads, deletions and compactions. With corrupt, the member's
+        /// data differs from that of the other members.
         alarm: AlarmKind,
     }
 }
@@ -23,8 +24,9 @@ impl Operation for AlarmList {
     const SPEC: OperationSpec = OperationSpec {
         name: "alarm list",
         summary: "List active alarms.",
-        details: "An alarm stays active when its member is removed; its name is null then. The alarms are read from \
-                  the members' status, which writes nothing and needs no quorum.",
+        details: "The alarms are read from the status of each member, so the command writes nothing and works \
+                  without quorum.\n\n\
+                  An alarm stays active after its member is removed. The member name of such an alarm is null.",
         search: &["etcdctl", "nospace", "corrupt", "quota"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -60,7 +62,7 @@ choice! {
     pub enum DisarmKind {
         /// The database exceeded its quota.
         NoSpace = "nospace",
-        /// The data of a member differ from the others'.
+        /// The member's data differs from that of the other members.
         Corrupt = "corrupt",
     }
 }
@@ -72,7 +74,7 @@ args! {
     ) {
         /// Alarm type: nospace or corrupt.
         kind: DisarmKind = "nospace",
-        /// Database quota. Only needed before etcd 3.6, which is the first to report it.
+        /// Database quota. Only needed before etcd 3.6, because older versions do not report it.
         quota: Option<ByteSize>,
     }
 }
@@ -83,10 +85,10 @@ impl ClusterChange for AlarmDisarm {
     const SPEC: OperationSpec = OperationSpec {
         name: "alarm disarm",
         summary: "Disarm an alarm after checking that its cause is gone.",
-        details: "A NOSPACE alarm is disarmed only if every database is below nine tenths of its quota. Otherwise \
-                  the next write would raise it again. A CORRUPT alarm is disarmed only for a named member, and only \
-                  if the data of all members are equal. To disarm an alarm of a removed member, pass the ID that \
-                  `alarm list` shows.",
+        details: "A NOSPACE alarm is disarmed only if every database is below 90% of its quota, because otherwise \
+                  the next write would raise the alarm again.\n\n\
+                  A CORRUPT alarm is disarmed only if you name the member and all members have the same data.\n\n\
+                  To disarm an alarm of a removed member, pass the member ID that `alarm list` shows.",
         search: &["etcdctl", "nospace", "corrupt", "clear", "quota", "deactivate"],
         examples: &[
             example!("Disarm every NOSPACE alarm"),
@@ -109,7 +111,7 @@ impl ClusterChange for AlarmDisarm {
         }
         if kind == DisarmKind::Corrupt {
             if only.is_none() {
-                let help = "name the member; `alarm list` and `hash` show which one differs";
+                let help = "name the member; `alarm list` and `hash` show which member has different data";
                 return Err(BadArgument::invalid("member", "is required to disarm a CORRUPT alarm", help).into());
             }
             plan = plan.with_step(CompareHashes { all: true }, "check that all members hold the same data");

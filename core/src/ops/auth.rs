@@ -7,11 +7,11 @@ use crate::change::access::{
 use crate::rpc::AccessChange;
 
 record! {
-    /// Authentication of a cluster.
+    /// Authentication status of a cluster.
     pub struct AuthReport {
-        /// True if authentication is enabled. Otherwise everybody who reaches the members has full access.
+        /// True if authentication is enabled. If it is disabled, any client that can connect has full access.
         enabled: bool,
-        /// User of this connection; null if it has none.
+        /// User of this connection; null if no user is configured.
         user: Option<String>,
     }
 }
@@ -22,7 +22,7 @@ impl Operation for AuthStatus {
     const SPEC: OperationSpec = OperationSpec {
         name: "auth status",
         summary: "Show whether authentication is enabled.",
-        details: "`user list` and `role list` show who may do what.",
+        details: "To see the users and their permissions, run `user list` and `role list`.",
         search: &["etcdctl", "login", "rbac", "security"],
         examples: &[example!("Check whether users need a password")],
         ..READS
@@ -45,11 +45,13 @@ impl ClusterChange for AuthEnable {
     const SPEC: OperationSpec = OperationSpec {
         name: "auth enable",
         summary: "Enable authentication, after checking that root can log in.",
-        details: "Every program then needs a user. The user root must exist and have the role root. The user of this connection \
-                  must have the role root, and its password must be right. etcd checks no passwords while authentication is \
-                  disabled, so the password is compared with a snapshot, which reads the whole database once. A login with a \
-                  certificate cannot be checked: it needs `--allow login_unverified`. If Kubernetes uses the cluster, its \
-                  API servers must have a user.",
+        details: "Once authentication is enabled, every client must authenticate as a user. If Kubernetes uses the \
+                  cluster, its API servers need a user too.\n\n\
+                  To prevent a lockout, the command checks that the user root exists and has the role root, that \
+                  the user of this connection has the role root, and that the password is correct. etcd does not \
+                  check passwords while authentication is disabled, so the password is verified against a snapshot, \
+                  which reads the whole database once.\n\n\
+                  A login with a client certificate cannot be verified and requires `--allow login_unverified`.",
         search: &["etcdctl", "login", "rbac", "security", "on"],
         examples: &[
             example!(
@@ -77,7 +79,7 @@ impl ClusterChange for AuthEnable {
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
-        let reason = format!("every program then needs one of the {} users", access.users.len());
+        let reason = format!("every client must then authenticate as one of the {} users", access.users.len());
         let plan = ChangePlan::new(Self::SPEC.name, view);
         let mut plan = plan.with_step(AccessChange::EnableAuth, reason);
         plan.refusals.extend(refuse_lockout(access));
@@ -93,10 +95,11 @@ impl ClusterChange for AuthDisable {
     const SPEC: OperationSpec = OperationSpec {
         name: "auth disable",
         summary: "Disable authentication.",
-        details: "Everybody who can connect to a member then reads and writes all keys, and changes members and users. Users \
-                  and roles are kept for the next `auth enable`.",
+        details: "Any client that can connect to a member can then read and write all keys, and change members and \
+                  users.\n\n\
+                  Users and roles are kept, and apply again after the next `auth enable`.",
         search: &["etcdctl", "login", "rbac", "security", "off"],
-        examples: &[example!("Show what it opens", dry_run = true), example!("Disable authentication")],
+        examples: &[example!("Show who would get full access", dry_run = true), example!("Disable authentication")],
         ..changes(Capability::Auth)
     };
     type Args = NoArgs;
@@ -109,10 +112,10 @@ impl ClusterChange for AuthDisable {
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         let urls: Vec<&str> = view.members.iter().flat_map(|m| &m.member.client_urls).map(String::as_str).collect();
         let who = match urls.iter().all(|url| url.starts_with("https://")) {
-            true => "everybody with a certificate that the members accept",
-            false => "everybody",
+            true => "any client with a trusted certificate",
+            false => "any client",
         };
-        let reason = format!("{who} who reaches {} then has full access to all keys and members", urls.join(", "));
+        let reason = format!("{who} that can reach {} will have full access to all keys and members", urls.join(", "));
         let action = AccessChange::DisableAuth;
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
@@ -134,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_locked_out() {
+    fn lockout_is_refused() {
         let keep = |_: &mut ClusterView| {};
         let remove_root = |view: &mut ClusterView| drop(view.inputs.access.as_mut().unwrap().users.remove("root"));
         let remove_role =
@@ -168,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn plan_names_what_it_opens() {
+    fn plan_names_who_gains_access() {
         let view = view_with_users(true, "root");
         let step = approve(&view, AuthDisable::plan(&view, NoArgs {})).unwrap();
-        assert!(step.starts_with("disable_auth: everybody who reaches http://10.0.0.1:2379, "), "{step}");
+        assert!(step.starts_with("disable_auth: any client that can reach http://10.0.0.1:2379, "), "{step}");
     }
 }

@@ -16,7 +16,7 @@ use crate::ops::rolling_restart::plan_member_steps;
 choice! {
     /// Change to check.
     pub enum CheckedChange {
-        /// Add a learner with a peer URL.
+        /// Add a learner with the given peer URL.
         Add = "add",
         /// Remove the member.
         Remove = "remove",
@@ -50,17 +50,17 @@ record! {
         allowed: bool,
         /// True if etcd itself would accept the change, which does not mean that it is safe.
         server_accepts: bool,
-        /// Checked change.
+        /// Change that was checked.
         action: CheckedChange,
         /// Affected member.
         member: String,
-        /// Quorum before the change.
+        /// Quorum size before the change.
         quorum_before: i64,
-        /// Quorum after the change.
+        /// Quorum size after the change.
         quorum_after: i64,
-        /// Number of voters that may fail after the change; negative if there would be no quorum.
+        /// Number of voter failures that the cluster tolerates after the change; negative if it would have no quorum.
         tolerance_after: i64,
-        /// Reasons to refuse the change. The change itself waits for members that only have to catch up.
+        /// Reasons why the change would be refused. If a member only needs to catch up, the actual change waits for it.
         refusals: Vec<StepRefusal>,
         /// Steps of the change.
         #[role(Detail)]
@@ -78,8 +78,8 @@ impl Operation for CanOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "can",
         summary: "Check whether a change is safe, without making it.",
-        details: "The command uses the plan and the safety checks of the change itself, and the rules of etcd. \
-                  Nothing is changed.",
+        details: "The command plans the change and runs the same safety checks as the change itself. It also \
+                  reports whether etcd would accept the change. Nothing is changed.",
         search: &["preflight", "check", "safe", "guard", "allowed"],
         examples: &[
             example!("Check whether a member can be restarted now", action = "restart", member = "infra2"),
@@ -149,7 +149,7 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
             // `can` takes the URL in the argument `member`, so the error names that argument.
             member::MemberAdd::plan(view, args).map_err(|error| {
                 let help = error.help().unwrap_or_default();
-                BadArgument::invalid("member", format!("is not a peer URL: {error}"), help).into()
+                BadArgument::invalid("member", format!("is not a valid peer URL: {error}"), help).into()
             })
         }
         CheckedChange::Remove => member::MemberRemove::plan(view, member::MemberRemoveArgs { member: member.clone() }),

@@ -7,15 +7,16 @@ use crate::ops::prelude::*;
 
 args! {
     pub struct Args() {
-        /// Revision to compact to, which is the oldest that stays readable.
+        /// Revision to compact to. It becomes the oldest readable revision.
         revision: Option<i64>,
         /// Number of revisions to keep before the newest.
         keep: Option<i64>,
-        /// Age up to which revisions are kept.
+        /// Keep the revisions that are newer than this age.
         age: Option<ElapsedTime>,
         /// Wait until all members have removed the old revisions from their databases. Use this before `defrag`.
         physical: bool,
-        /// Time to compact to. Like `--age`, it uses the revisions that this machine recorded.
+        /// Point in time to compact to. As with `--age`, the revision is looked up in the revisions recorded on this
+        /// host.
         at: Option<UtcTimestamp>,
     }
 }
@@ -26,10 +27,12 @@ impl ClusterChange for CompactOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "compact",
         summary: "Compact the key history up to a revision.",
-        details: "Pass exactly one of `--revision`, `--keep`, `--age` and `--at`. Compacted revisions cannot be read any \
-                  more, and watchers that still need them must start again. The current value of every key stays. \
-                  The database files do not shrink; run `defrag` for that. etcd does not store the time of a \
-                  revision. For `--age`, the command uses the revisions that this machine records with every change.",
+        details: "Pass exactly one of `--revision`, `--keep`, `--age` and `--at`.\n\n\
+                  The current value of every key is kept. Compacted revisions can no longer be read, and watches \
+                  that still need them must be restarted. Compaction does not shrink the database files; run \
+                  `defrag` for that.\n\n\
+                  etcd does not store the time of a revision. `--age` and `--at` therefore rely on the revisions \
+                  that etcdsh records on this host with every change.",
         search: &["etcdctl", "compaction", "history", "revision", "space", "mvcc"],
         examples: &[
             example!("Keep the last 10,000 revisions", keep = 10_000),
@@ -60,30 +63,30 @@ impl ClusterChange for CompactOperation {
         let (revision, reason) = match (args.revision, args.keep, args.age) {
             _ if args.at.is_some() => {
                 let help = "pass exactly one of `--revision`, `--keep`, `--age` and `--at`";
-                return Err(BadArgument::invalid("at", "is combined with revision, keep or age", help).into());
+                return Err(BadArgument::invalid("at", "cannot be combined with revision, keep or age", help).into());
             }
             (Some(revision), None, None) => (revision, "the older history is no longer needed".to_owned()),
             (None, Some(keep), None) if keep < 0 => {
                 return Err(BadArgument::invalid("keep", "is negative", "use 0 or more").into());
             }
             (None, Some(keep), None) => {
-                // No member has to compact a revision that it has not reached yet.
+                // Count back from the revision that all voters have, because a member cannot compact a future revision.
                 let newest = view.common_revision().map_or(newest, |revision| revision.0);
                 (
                     newest - keep,
                     format!(
-                        "{newest} is the newest revision that all voters have, and {keep} revisions before it are kept"
+                        "keep {keep} revisions before revision {newest}, the newest that all voters have"
                     ),
                 )
             }
             _ => {
                 let help = "pass exactly one of `--revision`, `--keep` and `--age`";
-                return Err(BadArgument::invalid("revision", "is missing, or combined with keep or age", help).into());
+                return Err(BadArgument::invalid("revision", "is missing or conflicts with keep or age", help).into());
             }
         };
         if args.revision.is_some_and(|revision| revision < 1) {
             let problem = format!("is {revision}, but revisions start at 1");
-            return Err(BadArgument::invalid("revision", problem, "use the oldest revision to keep").into());
+            return Err(BadArgument::invalid("revision", problem, "pass the oldest revision to keep").into());
         }
         if revision > newest {
             let problem = format!("is {revision}, but the newest revision is {newest}");
@@ -103,9 +106,9 @@ impl ClusterChange for CompactOperation {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the revision of cluster {cluster} {age} ago is unknown on this machine")]
+#[error("this host has no record of the revision that cluster {cluster} had {age} ago")]
 #[info(code = "age_unknown", argument = "age")]
-#[help("every change records the revision from now on; run the command again later, or pass `--keep` or `--revision`")]
+#[help("pass `--keep` or `--revision`, or try again later; etcdsh records the current revision with every change")]
 struct RevisionAgeUnknown {
     age: ElapsedTime,
     cluster: ClusterId,

@@ -16,11 +16,12 @@ args! {
     pub struct Args() {
         /// Members to defragment: names, IDs in hex, or URLs; by default all voters.
         members: Option<Vec<MemberRef>>,
-        /// Condition that a member must meet, for example `db_free > 200MB && db_free / db_size > 0.4`.
+        /// Defragment only members that meet this condition, for example `db_free > 200MB && db_free / db_size > 0.4`.
         rule: Option<Rule>,
-        /// Database quota for the rule. Only needed before etcd 3.6, which is the first to report it.
+        /// Database quota for the rule. Only needed before etcd 3.6, because older versions do not report it.
         quota: Option<ByteSize>,
-        /// Defragment each member while it restarts. Its clients move to other members instead of waiting. It needs `hosts` in the profile.
+        /// Defragment each member during a restart, so that its clients fail over instead of blocking. Requires `hosts`
+        /// in the profile.
         restart: bool,
     }
 }
@@ -31,23 +32,26 @@ impl ClusterChange for DefragOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "defrag",
         summary: "Defragment members one at a time, leader last.",
-        details: "While clients write, members with less than 1 % free space are skipped, because the copy would \
-                  block clients for nothing. To defragment such members anyway, pass `--members` or `--rule`. A \
-                  member does not serve while its database is copied, so leadership is transferred away from it \
-                  first. The next member follows only when this one serves again and all other voters follow \
-                  closely. If an answer is lost, the defragmentation counts as running until the member serves \
-                  again. A rule is an expression over db_free, quota_usage, and the columns of `status` that contain \
-                  sizes, numbers and words. It may also use the variables of etcd-defrag (dbSize, dbSizeInUse, \
-                  dbSizeFree, dbQuota, dbQuotaUsage). The expected downtime is estimated from the last \
-                  defragmentation that this machine measured. With `--restart`, each member is restarted with a setting \
-                  that makes it defragment before it serves, from etcd 3.5 on. A static pod keeps that setting in its \
-                  manifest.",
+        details: "A member does not serve requests while it is defragmented, so leadership is transferred away from \
+                  it first. The next member is defragmented only when the previous one is healthy again and all \
+                  other voters have caught up. If a response is lost, the defragmentation is assumed to be running \
+                  until the member serves requests again. The plan estimates the downtime from the last \
+                  defragmentation that was measured on this host.\n\n\
+                  While clients are writing, members with less than 1% free space are skipped, because \
+                  defragmenting them would block clients for no gain. To defragment such members anyway, pass \
+                  `--members` or `--rule`.\n\n\
+                  A rule is an expression over db_free, quota_usage, and the columns of `status` that contain \
+                  sizes, numbers or strings. The variables of etcd-defrag are also accepted: dbSize, dbSizeInUse, \
+                  dbSizeFree, dbQuota and dbQuotaUsage.\n\n\
+                  With `--restart`, each member is restarted with a setting that makes it defragment its database \
+                  before it serves requests. This requires etcd 3.5 or later. For a static pod, the setting remains \
+                  in the manifest.",
         many: on_multiple_clusters(ClusterPace::InTurn, &[]),
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
         examples: &[
-            example!("Show the order and the result of the safety checks", dry_run = true),
-            example!("Defragment members with much free space", rule = "db_free > 200MB && db_free / db_size > 0.4"),
-            example!("Defragment so that clients notice as little as of a restart", restart = true),
+            example!("Show the order of the members and the results of the safety checks", dry_run = true),
+            example!("Defragment only members with a lot of free space", rule = "db_free > 200MB && db_free / db_size > 0.4"),
+            example!("Defragment during a restart, so that clients fail over instead of blocking", restart = true),
             example!("Defragment one member", members = &["infra2"]),
         ],
         ..changes(Capability::Maintain)
@@ -74,7 +78,7 @@ impl ClusterChange for DefragOperation {
         // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
         let chosen = chosen.into_iter().filter(|m| members.is_some() || !m.member.is_learner);
         for member in chosen {
-            // The rule cannot be checked for a member that does not serve. The guard refuses such a member.
+            // The rule cannot be checked for an unavailable member. The guard refuses such a member.
             if let Some(rule) = rule.as_ref().filter(|_| member.is_serving())
                 && !rule.is_fulfilled(&MemberVariables::new(view, member, quota))?
             {
@@ -86,7 +90,7 @@ impl ClusterChange for DefragOperation {
                 continue;
             }
             let (action, reason) = if restart {
-                (plan_restart(view, member)?, "it defragments its database before it serves again".to_owned())
+                (plan_restart(view, member)?, "the database is defragmented during startup".to_owned())
             } else {
                 (ChangeAction::from(DefragmentMember::new(id)), describe_downtime(view, member))
             };
@@ -96,7 +100,7 @@ impl ClusterChange for DefragOperation {
     }
 }
 
-/// Time for which a restarted member must serve before the next one is restarted.
+/// Time for which a restarted member must stay healthy before the next one is restarted.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the restart that defragments a member.
@@ -106,8 +110,8 @@ fn plan_restart(view: &ClusterView, member: &MemberView) -> Result<ChangeAction>
         return Err(NoHostDriver { member: member.member.display_name() }.into());
     }
     if member.etcd_version().is_some_and(|version| defragment_flag(version).is_none()) {
-        let problem = format!("needs etcd 3.5, and {} runs an older version", member.member.display_name());
-        return Err(BadArgument::invalid("restart", problem, "leave it out").into());
+        let problem = format!("requires etcd 3.5 or later, but {} runs an older version", member.member.display_name());
+        return Err(BadArgument::invalid("restart", problem, "omit `--restart`").into());
     }
     Ok(RestartMember { id, name, defragment: true }.into())
 }
@@ -147,35 +151,35 @@ async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<
 
 /// Describes the free space and the estimated downtime of a member.
 pub(crate) fn describe_downtime(view: &ClusterView, member: &MemberView) -> String {
-    let Some(status) = member.known_status() else { return "the size of its database is unknown".to_owned() };
+    let Some(status) = member.known_status() else { return "the database size is unknown".to_owned() };
     let free = ByteSize((status.db_size - status.db_in_use).max(0));
     let size = ByteSize(status.db_size);
     // Without a measurement, a slow disk is assumed.
     let speed = view.inputs.copy_speed.filter(|speed| *speed > 0).unwrap_or(ASSUMED_COPY_SPEED);
     let can_restart = member.etcd_version().is_some_and(|version| defragment_flag(version).is_some());
     let effect = if status.db_in_use > speed && can_restart {
-        "; its clients wait that long, which `defrag --restart` avoids"
+        "; clients of the member are blocked meanwhile, which `defrag --restart` avoids"
     } else {
-        "; its clients wait that long"
+        "; clients of the member are blocked meanwhile"
     };
     match view.inputs.copy_speed.filter(|speed| *speed > 0) {
         Some(speed) => {
             let seconds =
                 Duration::from_millis(u64::try_from(status.db_in_use.saturating_mul(1000) / speed).unwrap_or(0));
             let pause = ElapsedTime::from(seconds);
-            format!("{free} of {size} are free; the member will not serve for about {pause}{effect}")
+            format!("{free} of {size} are free; the expected downtime is about {pause}{effect}")
         }
-        None => format!("{free} of {size} are free; the downtime is unknown, because none was measured yet{effect}"),
+        None => format!("{free} of {size} are free; the downtime has not been measured yet{effect}"),
     }
 }
 
 /// Copy speed of a slow disk in bytes per second.
 const ASSUMED_COPY_SPEED: i64 = 50_000_000;
 
-/// The name of the following result in a recording.
+/// The name under which a recording stores the result of `find_copy_speed`.
 pub(crate) const COPY_SPEED: &str = "copy speed";
 
-/// Finds the copy speed in bytes per second of the last defragmentation that this machine measured in the cluster.
+/// Finds the copy speed, in bytes per second, of the cluster's last defragmentation that was measured on this host.
 pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
     if let Some(replay) = ctx.replay() {
         return replay.recall(COPY_SPEED).ok().flatten();

@@ -19,13 +19,14 @@ args! {
     ) {
         /// Prefix of the keys to delete.
         prefix: Option<KeyBytes>,
-        /// Several keys to delete. In a plain command, repeat the option for each: a comma is part of the key.
+        /// List of keys to delete. On the command line, repeat the option for each key; a comma is treated as part of
+        /// the key.
         keys: Option<Vec<KeyBytes>>,
-        /// Text file with the keys to delete, one in each line.
+        /// Text file with the keys to delete, one per line.
         file: Option<PathBuf>,
-        /// Read the keys from standard input, one in each line. Only plain commands have one.
+        /// Read the keys from standard input, one per line. Only available on the command line.
         stdin: bool,
-        /// Number of keys that will be deleted. Needed for more than 10; a dry run shows it.
+        /// Expected number of keys to delete. Required for more than 10 keys; a dry run shows the number.
         expect: Option<i64>,
         /// Save a snapshot first, so that the keys can be restored even after a compaction.
         snapshot_first: bool,
@@ -38,17 +39,18 @@ impl ClusterChange for DeleteOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "delete",
         summary: "Delete a key, a list of keys, or all keys with a prefix.",
-        details: "All keys are deleted in one transaction, and only if no other client wrote one of them after they \
-                  were counted. Otherwise nothing is deleted. A dry run shows the number of keys and the first of \
-                  them. `change undo` or `undelete` restores the keys until etcd compacts its history. Objects of \
-                  Kubernetes are refused: delete them through its API server. A list takes one transaction for \
-                  128 keys, and stops at the first one that fails.",
+        details: "The keys are deleted in one transaction. If another client writes one of them after they were \
+                  counted, nothing is deleted. A dry run shows the number of keys and lists the first few. A list \
+                  of keys is deleted in transactions of 128 keys each, and the command stops at the first \
+                  transaction that fails.\n\n\
+                  `change undo` or `undelete` can restore the keys until etcd compacts its history.\n\n\
+                  Kubernetes objects are refused; delete them through the API server.",
         search: &["etcdctl", "remove", "rm", "prefix"],
         examples: &[
             example!("Delete a key", key = "/config/limit"),
             example!("Show what would be deleted", prefix = "/sessions/", dry_run = true),
             example!("Delete the 1,200 keys with a prefix", prefix = "/sessions/", expect = 1200),
-            example!("Delete the 300 keys that a file names", file = "orphans.txt", expect = 300),
+            example!("Delete the 300 keys listed in a file", file = "orphans.txt", expect = 300),
         ],
         ..destroys(Capability::Write)
     };
@@ -68,7 +70,7 @@ impl ClusterChange for DeleteOperation {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not counted"))?;
         if args.expect.is_some_and(|count| count < 0) {
-            return Err(BadArgument::invalid("expect", "is negative", "use the number of keys").into());
+            return Err(BadArgument::invalid("expect", "is negative", "pass the number of keys to delete").into());
         }
         let keys = args.keys.map_or_else(|| select_keys(args.key, args.prefix), |keys| Ok(KeySelection::List(keys)))?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
@@ -83,7 +85,7 @@ impl ClusterChange for DeleteOperation {
         plan.refusals.extend(refuse_unexpected_count(observed, args.expect));
         if args.snapshot_first {
             let action = SaveSnapshot { path: None, except: None };
-            plan = plan.with_step(action, "keep the deleted keys, also after a compaction");
+            plan = plan.with_step(action, "keep a copy of the deleted keys that survives a compaction");
         }
         Ok(plan.with_step(DeleteKeys { keys, revision: observed.revision }, observed.describe()))
     }
@@ -97,13 +99,13 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
         if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
             let (missing, first) = (listed.len() - existing.len(), label_key(&first.0));
             let message =
-                format!("the cluster lacks {missing} of the {} listed keys, such as \"{first}\"", listed.len());
+                format!("the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"", listed.len());
             ctx.send_event(&OperationEvent::Warning { message });
         }
         view.inputs.keys = Some(observed);
         return Ok(Args { keys: Some(existing), ..args });
     };
-    // The rest is deleted as it was approved: only with the values of that time.
+    // The remaining keys are deleted only if they still have the values that they had when the plan was approved.
     let planned = state.planned.iter().find_map(|step| match ChangeAction::deserialize(step) {
         Ok(ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(keys), revision })) => Some((keys, revision)),
         _ => None,
@@ -115,7 +117,7 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
     Ok(Args { keys: Some(existing), expect, ..args })
 }
 
-/// Returns the listed keys, sorted and each once. Blanks are part of a key, and empty lines are skipped.
+/// Returns the listed keys, sorted and deduplicated. Spaces are part of a key, and empty lines are skipped.
 fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
     let argument = if args.stdin {
         "stdin"
@@ -127,16 +129,16 @@ fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
     let given = [args.key.is_some(), args.prefix.is_some(), args.keys.is_some(), args.file.is_some(), args.stdin];
     if given.into_iter().filter(|given| *given).count() > 1 {
         let help = "pass only one of a key, `--prefix`, `--keys`, `--file` and `--stdin`";
-        return Err(BadArgument::invalid(argument, "is combined with other keys", help).into());
+        return Err(BadArgument::invalid(argument, "cannot be combined with another way to select keys", help).into());
     }
     let mut keys = match &args.keys {
         Some(keys) => keys.clone(),
         None => {
             let bytes = read_input(ctx, args.file.as_deref(), "keys")?;
-            let bytes = bytes.ok_or_else(|| BadArgument::invalid(argument, "is too large", "divide the list"))?;
-            let help = "pass keys that are not text with `--keys`";
+            let bytes = bytes.ok_or_else(|| BadArgument::invalid(argument, "is too large", "split the list into smaller ones"))?;
+            let help = "pass binary keys with `--keys`";
             let text = decode_text(&bytes)
-                .map_err(|error| BadArgument::invalid(argument, format!("is no list of keys: {error}"), help))?;
+                .map_err(|error| BadArgument::invalid(argument, format!("is not a list of keys: {error}"), help))?;
             text.lines().map(|line| KeyBytes(line.into())).collect()
         }
     };
@@ -177,9 +179,10 @@ impl KeySink for SizeCounter {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the keys {} are too large to be deleted at once: more than {}", keys.label(), ByteSize(MAX_DELETED_BYTES))]
+#[error("the keys {} are too large to delete in one transaction: their total size exceeds {}", keys.label(), ByteSize(MAX_DELETED_BYTES))]
 #[info(code = "too_large", argument = "prefix", sent = SendState::Never)]
-#[help("the members would load all of them into memory; use longer prefixes, which `usage` shows")]
+#[help("the members would have to load all these keys into memory; delete them in parts by longer prefixes, which \
+        `usage` lists")]
 struct TooMuchAtOnce {
     keys: KeySelection,
 }
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_refused_without_their_number() {
+    fn large_deletion_requires_the_expected_count() {
         assert_eq!(plan(12, None).unwrap_err().code(), RefusalCode::UnexpectedCount.word());
         assert_eq!(plan(12, Some(-1)).unwrap_err().code(), "invalid_argument");
         assert_eq!((plan(10, None).unwrap().steps.len(), plan(0, None).unwrap().steps.len()), (1, 0));

@@ -1,4 +1,4 @@
-//! The operation `doctor`. It gathers facts about all members at once, and judges them with pure functions.
+//! The operation `doctor`. It gathers facts about all members at once, and evaluates them with pure functions.
 
 use tokio::time::timeout;
 
@@ -22,43 +22,47 @@ use crate::rpc::{CertificateFacts, read_certificate_file};
 
 args! {
     pub struct Args() {
-        /// Findings to leave out, by code.
+        /// Codes of the findings to omit.
         ignore: Vec<FindingCode>,
-        /// Time between the two looks at the members. A longer one sees slow disks with few writes.
+        /// Time between the two samples of each member. A longer time also detects slow disks on clusters with few
+        /// writes.
         sample: ElapsedTime = "4s",
-        /// Folder with the backups; by default `backups` of the profile.
+        /// Backup location to check; by default the profile's `backups` setting.
         backups: Option<PathBuf>,
-        /// Also show advice about etcd's defaults, which concerns nearly every cluster.
+        /// Also show advice about etcd's default settings, which applies to nearly every cluster.
         all: bool,
     }
 }
 
 pub(crate) struct DoctorOperation;
 
-/// Time limits of the first look. A member that hangs then costs less than the time between the looks.
+/// Timeouts of the first sample. They keep a hanging member from costing more than the time between the samples.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for reading the current keys of a database near its quota, to tell them from old revisions.
 const KEY_SCAN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Shortest and longest time between the looks.
+/// Shortest and longest time between the samples.
 const SAMPLE_LIMITS: [i64; 2] = [500_000_000, 3_600_000_000_000];
 
 impl Operation for DoctorOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "doctor",
-        summary: "Find out whether anything is wrong, or about to go wrong.",
-        details: "It checks health, quorum, data, alarms, space, certificates, disks, network, clocks, versions, settings and backups, \
-                  the gravest finding first. An error is broken now, or breaks at the next restart or within a week. A warning is a \
-                  risk that somebody has to decide about. What could not be checked is listed as not_checked. All members are asked \
-                  at once, and again after `--sample`. Nothing is written to the cluster. Some counters of each run are kept on \
-                  this machine, so that the next run can tell how fast the database grows.",
+        summary: "Check the cluster for current and upcoming problems.",
+        details: "The command checks health, quorum, data consistency, alarms, space, certificates, disks, network, \
+                  clocks, versions, settings and backups. The most severe findings are listed first.\n\n\
+                  An error means that something is broken now, or will break at the next restart or within a week. \
+                  A warning is a risk that needs a decision. Checks that could not be run are listed as \
+                  not_checked.\n\n\
+                  All members are queried in parallel, and again after the time given by `--sample`. Nothing is \
+                  written to the cluster. A few counters are saved on this host, so that the next run can report \
+                  how fast the database is growing.",
         many: on_multiple_clusters(ClusterPace::AtOnce, &["backups"]),
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
         target: OperationTarget::Settings(&[]),
         examples: &[
             example!("Check the whole cluster"),
-            example!("Leave out what is known", ignore = &["backup_old", "traffic_unencrypted"]),
-            example!("Watch the disks for a minute", sample = "1min"),
+            example!("Ignore known findings", ignore = &["backup_old", "traffic_unencrypted"]),
+            example!("Measure the disks for a minute", sample = "1min"),
         ],
         ..READS
     };
@@ -68,7 +72,7 @@ impl Operation for DoctorOperation {
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
         let ClusterExam { mut findings, facts, mut reading } =
             examine_cluster(ctx, check_sample(sample)?, backups).await?;
-        // With an expired certificate nobody was asked.
+        // An expired client certificate cannot be ignored, because it prevents all other checks.
         let is_ignored =
             |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
@@ -80,8 +84,8 @@ impl Operation for DoctorOperation {
         reading.findings = findings.iter().filter_map(convert_finding).collect();
         if reading.findings.is_empty() && members > 0 {
             let message = match members {
-                1 => format!("nothing is wrong with the only member of {name}"),
-                _ => format!("nothing is wrong with the {members} members of {name}"),
+                1 => format!("no problems found in the only member of {name}"),
+                _ => format!("no problems found in the {members} members of {name}"),
             };
             ctx.send_event(&OperationEvent::Summary { message });
         }
@@ -90,10 +94,10 @@ impl Operation for DoctorOperation {
     }
 }
 
-/// All that `doctor` has learned.
+/// The results of examining a cluster.
 pub(super) struct ClusterExam {
     pub(super) findings: Vec<ClusterFinding>,
-    /// None if no member could be asked.
+    /// None if no member could be queried.
     pub(super) facts: Option<ClusterFacts>,
     /// The name and the gauges of the cluster, without findings.
     pub(super) reading: ClusterReading,
@@ -138,14 +142,14 @@ pub(super) async fn examine_cluster(
         }
         Err(error) if is_no_answer(&error) => {
             is_unreachable = true;
-            vec![checks::diagnose_no_response(&error.to_single_line(), has_asked_all(cluster))]
+            vec![checks::diagnose_no_response(&error.to_single_line(), has_queried_all_members(cluster))]
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
             refused if refused.is_empty() => return Err(error),
             refused => refused,
         },
     };
-    // The backups matter most while the cluster is silent.
+    // The backups matter most while the cluster is unreachable.
     if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
         gauges.extend(describe_backups(ctx, &read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
     }
@@ -153,7 +157,7 @@ pub(super) async fn examine_cluster(
     Ok(ClusterExam { findings, facts: None, reading })
 }
 
-/// Returns an error or a warning as monitoring systems get it.
+/// Converts an error or a warning to the format for monitoring systems.
 fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
     (found.severity != ReleaseSeverity::Info).then(|| ReadingFinding {
         is_error: found.severity == ReleaseSeverity::Error,
@@ -163,12 +167,12 @@ fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
     })
 }
 
-/// Lists the figures for monitoring systems. `docs/scheduled-maintenance.md` has a row for each.
+/// Lists the metrics for monitoring systems. `docs/scheduled-maintenance.md` has a row for each.
 fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge> {
     let serving = facts.view.members.iter().filter(|member| facts.is_serving(member)).count();
     let mut gauges = vec![
         ReadingGauge::new("members", "Number of members.", facts.members.len()),
-        ReadingGauge::new("members_serving", "Number of members that serve this machine.", serving),
+        ReadingGauge::new("members_serving", "Number of members that serve requests from this host.", serving),
     ];
     gauges.extend(describe_backups(ctx, &facts.backups));
     for (member, known) in facts.each_member() {
@@ -182,7 +186,8 @@ fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge>
         }
     }
     gauges.extend(facts.own_certificates.first().into_iter().flat_map(|own| describe_certificate("client", "", own)));
-    // Of an authority that was renewed under its name, the first series counts.
+    // A CA that was renewed under the same name yields duplicate series. Only the first is used, so the newest comes
+    // first.
     let mut authorities = checks::list_used_authorities(facts);
     authorities.sort_by_key(|authority| std::cmp::Reverse(authority.not_after));
     gauges.extend(authorities.into_iter().flat_map(|authority| describe_certificate("authority", "", authority)));
@@ -200,7 +205,7 @@ fn describe_certificate(kind: &str, member: &str, certificate: &CertificateFacts
     })
 }
 
-/// The gauge that tells whether the last attempt to save a backup has worked.
+/// The gauge that tells whether the last attempt to save a backup succeeded.
 pub(super) fn describe_backup_result(is_saved: bool) -> ReadingGauge {
     ReadingGauge::new(
         "backup_last_result",
@@ -209,16 +214,16 @@ pub(super) fn describe_backup_result(is_saved: bool) -> ReadingGauge {
     )
 }
 
-/// The gauge with the time of the newest sound backup.
+/// The gauge with the time of the newest valid backup.
 pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
-    ReadingGauge::from_time("backup_last_success_timestamp_seconds", "Time of the newest sound backup, or 0.", time)
+    ReadingGauge::from_time("backup_last_success_timestamp_seconds", "Time of the newest valid backup, or 0.", time)
 }
 
 fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<ReadingGauge> {
-    let BackupFacts::Listed { location: directory, valid: sound, restorable } = backups else { return Vec::new() };
+    let BackupFacts::Listed { location: directory, valid, restorable } = backups else { return Vec::new() };
     let (newest, failure) =
-        (sound.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), directory.as_ref()));
-    // Another machine may have saved one since.
+        (valid.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), directory.as_ref()));
+    // Another host may have saved a backup since the failure.
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
     if let Some(times) = restorable {
         let (from, to) = times.find_current_span().unzip();
@@ -226,11 +231,11 @@ fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<Reading
         gauges.extend([
             ReadingGauge::from_time(
                 "restorable_from_timestamp_seconds",
-                "First restorable second after the last gap, or 0.",
+                "Start of the recovery window after the last gap, or 0.",
                 from,
             ),
-            ReadingGauge::from_time("restorable_to_timestamp_seconds", "Last restorable second, or 0.", to),
-            ReadingGauge::new("restorable_gaps", "Number of gaps in the restorable time.", times.list_gaps().len()),
+            ReadingGauge::from_time("restorable_to_timestamp_seconds", "End of the recovery window, or 0.", to),
+            ReadingGauge::new("restorable_gaps", "Number of gaps in the recovery window.", times.list_gaps().len()),
         ]);
     }
     gauges
@@ -239,7 +244,7 @@ fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<Reading
 pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument> {
     let [shortest, longest] = SAMPLE_LIMITS;
     if !(shortest..=longest).contains(&sample.0) {
-        return Err(BadArgument::invalid("sample", "is out of range", "use a time from 500ms to 1hr"));
+        return Err(BadArgument::invalid("sample", "is out of range", "use a duration from 500ms to 1hr"));
     }
     Ok(sample.to_duration())
 }
@@ -252,7 +257,7 @@ pub(super) async fn assess_recording(ctx: &CallContext<'_>, recording: Recording
         .map(|(findings, facts)| build_rows(findings, facts.members.len()))
 }
 
-/// Completes the facts and notes the visit. Returns the findings, and the facts.
+/// Completes the facts and records a sample for the next run. Returns the findings and the facts.
 async fn assess_and_record(
     ctx: &CallContext<'_>,
     mut facts: ClusterFacts,
@@ -264,7 +269,7 @@ async fn assess_and_record(
     {
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
-    // A lower revision would replace the note that shows the loss.
+    // A lower revision would replace the revision sample that shows the loss.
     if ctx.replay().is_none() && !has_finding(&facts, FindingCode::REVISION_LOST) {
         record_revision(ctx.caller_dirs(), facts.newest_view());
     }
@@ -280,19 +285,19 @@ pub(super) async fn read_backups(
     view: &ClusterView,
 ) -> BackupFacts {
     let Some(directory) = directory else { return BackupFacts::NoLocation };
-    let (sound, times) = (
+    let (valid, times) = (
         list_valid_backups(ctx, directory, view.cluster_id),
         super::backup::read_recovery_window(ctx, directory, view.cluster_id),
     );
-    match futures_util::future::try_join(sound, times).await {
-        Ok((sound, restorable)) => {
-            BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid: sound, restorable }
+    match futures_util::future::try_join(valid, times).await {
+        Ok((valid, restorable)) => {
+            BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid, restorable }
         }
         Err(error) => BackupFacts::Unreadable(error.to_single_line()),
     }
 }
 
-/// Lists what the rules of the next minor version have against an upgrade.
+/// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.
 pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
     let Some(oldest) = view.oldest_version() else { return Vec::new() };
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
@@ -307,7 +312,7 @@ pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
     report.findings.into_iter().filter(|found| found.code == codes::PATCH_TOO_OLD).map(|found| found.message).collect()
 }
 
-/// Resolves the endpoints, and limits the time for an answer.
+/// Resolves the endpoints, and shortens the timeouts.
 async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Profile> {
     let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
     Ok(Profile {
@@ -323,13 +328,13 @@ fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
     if error.code() != codes::TLS_FILE_EXPIRED || error.argument_name() != Some("cert") {
         return Err(error);
     }
-    let message = format!("no member can be asked: {}", error.to_single_line());
-    let remedy = "renew the file that `profile show` names as cert";
+    let message = format!("cannot query any member: {}", error.to_single_line());
+    let remedy = "renew the client certificate; `profile show` lists its file as cert";
     Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, remedy))
 }
 
-/// Returns whether the endpoints are those of the members, and not one address in front of them.
-fn has_asked_all(cluster: &Cluster) -> bool {
+/// Returns whether the endpoints are those of the members, and not a load balancer in front of them.
+fn has_queried_all_members(cluster: &Cluster) -> bool {
     let is_seed = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| cluster.seed_endpoints().contains(&url));
     let members = cluster.remembered_members().map(|list| list.members).unwrap_or_default();
     cluster.seed_endpoints().len() > 1 || members.iter().flat_map(|member| &member.client_urls).any(is_seed)

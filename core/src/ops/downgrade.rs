@@ -18,7 +18,8 @@ impl Operation for DowngradeStatus {
         name: "downgrade status",
         summary: "Show the state of a downgrade.",
         details: "After `downgrade enable`, the members prepare their data for the older version. When all members \
-                  are ready, restart them with that version, one at a time. etcd supports this from 3.6 on.",
+                  are ready, restart them with that version, one at a time.\n\n\
+                  Downgrades require etcd 3.6 or later.",
         search: &["etcdctl", "rollback", "version", "storage", "older"],
         examples: &[example!("Show the state of a downgrade")],
         ..READS
@@ -33,7 +34,7 @@ impl Operation for DowngradeStatus {
 
 args! {
     pub struct DowngradeValidateArgs(
-        /// Target version, such as 3.5. Only the minor version of a release counts.
+        /// Target version, such as 3.5. A patch number is ignored.
         version: VersionSpec,
     ) {}
 }
@@ -48,7 +49,7 @@ record! {
         from: Option<String>,
         /// Target version.
         to: String,
-        /// Reason for a refusal, in the words of the server if it was queried.
+        /// Reason for a refusal. If the server was queried, this is its message.
         #[serde(serialize_with = "crate::value::serialize_message")]
         reason: Option<String>,
         /// Remedy for a refusal.
@@ -66,9 +67,10 @@ impl Operation for DowngradeValidate {
     const SPEC: OperationSpec = OperationSpec {
         name: "downgrade validate",
         summary: "Check whether the cluster can be downgraded to a version.",
-        details: "Nothing is changed. etcd supports downgrades by one minor version, from 3.6 on. `downgrade enable` \
-                  does the same check first. If the profile configures `hosts`, the settings of the members are \
-                  checked against those of the older version.",
+        details: "etcd 3.6 and later can be downgraded by one minor version. This command runs the same check as \
+                  `downgrade enable`, but changes nothing.\n\n\
+                  If the profile configures `hosts`, the command also checks that the older version supports the \
+                  settings of each member.",
         search: &["etcdctl", "rollback", "version", "older"],
         examples: &[example!("Check a downgrade to 3.5", version = "3.5")],
         ..READS
@@ -114,13 +116,13 @@ impl Operation for DowngradeValidate {
     }
 }
 
-/// Turns a refusal by the server into an answer instead of an error.
-fn split_refusal(answer: Result<String>) -> Result<Result<String, Error>> {
-    match answer {
+/// Turns a refusal by the server into a result instead of an error.
+fn split_refusal(response: Result<String>) -> Result<Result<String, Error>> {
+    match response {
         Err(error) if matches!(error.code(), codes::BAD_DOWNGRADE_TARGET | codes::DOWNGRADE_IN_PROGRESS) => {
             Ok(Err(error))
         }
-        answer => answer.map(Ok),
+        response => response.map(Ok),
     }
 }
 
@@ -137,13 +139,13 @@ fn build_refusal(to: Version, reason: String, remedy: Option<String>) -> Downgra
 
 fn refuse_second_downgrade(target: &str, to: Version) -> DowngradeValidation {
     let reason = format!("a downgrade to {} is in progress", escape_word(target));
-    let remedy = "finish it, or cancel it with `downgrade cancel`; `downgrade status` shows its state";
+    let remedy = "finish the downgrade, or cancel it with `downgrade cancel`; `downgrade status` shows its state";
     build_refusal(to, reason, Some(remedy.to_owned()))
 }
 
 args! {
     pub struct DowngradeEnableArgs(
-        /// Target version, such as 3.5. Only the minor version of a release counts.
+        /// Target version, such as 3.5. A patch number is ignored.
         version: VersionSpec,
     ) {}
 }
@@ -154,10 +156,10 @@ impl ClusterChange for DowngradeEnable {
     const SPEC: OperationSpec = OperationSpec {
         name: "downgrade enable",
         summary: "Start a downgrade by one minor version.",
-        details: "etcd supports this from 3.6 on. The members first prepare their data for the older version. When \
-                  `downgrade status` reports that all members are ready, restart them with the older version, one at \
-                  a time. `rolling-restart` with a closure can do that. To stop the downgrade, use `downgrade \
-                  cancel`.",
+        details: "The members first prepare their data for the older version. When `downgrade status` reports that \
+                  all members are ready, restart them with the older version, one at a time, for example by passing \
+                  a closure to `rolling-restart`.\n\n\
+                  To stop the downgrade, run `downgrade cancel`. Downgrades require etcd 3.6 or later.",
         search: &["etcdctl", "rollback", "version", "older"],
         examples: &[
             example!("Check whether the downgrade would be allowed", version = "3.5", dry_run = true),
@@ -212,7 +214,8 @@ impl ClusterChange for DowngradeCancel {
     const SPEC: OperationSpec = OperationSpec {
         name: "downgrade cancel",
         summary: "Cancel a downgrade in progress.",
-        details: "Members that run the newer version keep it. If there is no downgrade, nothing is done.",
+        details: "Members that still run the newer version stay on that version. If no downgrade is in progress, \
+                  nothing is changed.",
         search: &["etcdctl", "rollback", "version", "abort"],
         examples: &[example!("Cancel a downgrade")],
         ..changes(Capability::Maintain)
@@ -239,8 +242,8 @@ mod tests {
 
     #[test]
     fn second_downgrade_is_refused() {
-        let answer = refuse_second_downgrade("3.5", Version::new(3, 5, 0));
-        assert_eq!((answer.accepted, answer.to.as_str()), (false, "3.5"));
-        assert!(answer.reason.unwrap().contains("3.5") && answer.remedy.unwrap().contains("`downgrade cancel`"));
+        let response = refuse_second_downgrade("3.5", Version::new(3, 5, 0));
+        assert_eq!((response.accepted, response.to.as_str()), (false, "3.5"));
+        assert!(response.reason.unwrap().contains("3.5") && response.remedy.unwrap().contains("`downgrade cancel`"));
     }
 }

@@ -9,10 +9,10 @@ args! {
     pub struct Args() {
         /// Revision to hash; by default the newest.
         revision: Option<i64>,
-        /// Time limit for each hash. A member reads its whole database for it.
+        /// Time limit for each member to compute its hash, which reads the whole database.
         wait: ElapsedTime = "60s",
-        /// Time to hash at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Hash the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
     }
 }
@@ -23,20 +23,22 @@ impl Operation for HashOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "hash",
         summary: "Compare the data of all members by hash.",
-        details: "Hashes are compared only if they are for the same revision and the same compacted revision. While \
-                  a compaction runs or a member is slightly behind, the members are queried again. A member that \
-                  applied every committed raft entry and still lacks the revision has lost writes: the verdict is \
-                  divergent. The minority is named if a majority of the voters has the same data. Learners return no \
-                  hash. Each member reads its whole database, which takes seconds per gigabyte and blocks its reads \
-                  and writes. The members are therefore hashed one at a time. For a file, the command computes the \
-                  hash that its member would report. The two can differ at the compacted revision, where a member \
-                  that has not restarted since then reports an earlier result.",
+        details: "Each member reads its whole database to compute the hash, which takes seconds per gigabyte and \
+                  blocks its reads and writes. The members are therefore hashed one at a time. Learners return no \
+                  hash. If a majority of the voters has the same data, the report names the members that differ.\n\n\
+                  Hashes are comparable only if they cover the same revision and the same compacted revision, so \
+                  the members are queried again while a compaction is running or a member is slightly behind. A \
+                  member that has applied every committed Raft entry but has not reached the revision has lost \
+                  writes, and the verdict is divergent.\n\n\
+                  With `--db`, the command computes the hash that a member with that database would report. The two \
+                  hashes can differ at the compacted revision itself, for which a member reports an earlier result \
+                  unless it has restarted since the compaction.",
         search: &["etcdctl", "endpoint", "hashkv", "corruption", "consistency", "checksum", "divergence"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         examples: &[
             example!("Compare the data of all members"),
-            example!("Compare the data at a certain revision", revision = 1200, wait = "5min"),
+            example!("Compare the data at a specific revision", revision = 1200, wait = "5min"),
             example!("Hash a snapshot", db = "backup.db"),
         ],
         ..READS
@@ -63,15 +65,15 @@ async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision
         let hash = compute_hashkv(image, revision.map(|revision| revision.0), None)?;
         Ok((hash, image.read_control().has_skipped_corruption()))
     };
-    let (hash, is_part) = file_source::read_file(ctx, "db", path, hash).await?;
+    let (hash, is_partial) = file_source::read_file(ctx, "db", path, hash).await?;
     let row = HashRow {
         member_id: None,
         name: Some(path.file_name().unwrap_or_default().to_string_lossy().into_owned()),
-        hash: (!is_part).then_some(hash.hash),
+        hash: (!is_partial).then_some(hash.hash),
         hash_revision: Some(Revision(hash.revision)),
         compact_revision: hash.compacted.map(Revision),
         comparable: false,
-        error: is_part.then(|| "the file is damaged, so its hash would not match the hash of its member".to_owned()),
+        error: is_partial.then(|| "the file is corrupt, so its hash would not match the hash of its member".to_owned()),
     };
     Ok(HashReport {
         verdict: DataConsistency::NotComparable,

@@ -40,25 +40,25 @@ args! {
         /// Key to read.
         key: Option<KeyBytes>,
     ) {
-        /// Maximum number of versions: the newest, which stay in memory until all are read.
+        /// Show only this number of the newest versions. They are held in memory until the whole history has been read.
         limit: Option<i64>,
-        /// Show values as Kubernetes objects, as `kube get` does. Other values stay as they are. Fields that are newer than this
-        /// program are left out.
+        /// Decode Kubernetes objects, as `kube get` does; other values are shown unchanged. Fields that this version of
+        /// etcdsh does not know are omitted.
         object: bool,
         /// Prefix of the keys to read.
         prefix: Option<KeyBytes>,
         /// Show deletions only.
         deleted: bool,
-        /// Show changes since this time, or since a duration before now, such as 1hr. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Show events since this time; a duration such as 1hr means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         since: Option<UtcTimestamp>,
-        /// Show changes up to this time. It needs the changes of `backup follow`.
+        /// Show events up to this time. Requires the change log of `backup follow`.
         at: Option<UtcTimestamp>,
     }
 }
 
 choice! {
-    /// Type of a change to a key.
+    /// Type of an event.
     pub enum KeyChangeKind {
         /// The key was created, or its value or lease was changed.
         Put = "put",
@@ -72,41 +72,43 @@ choice! {
     pub enum DeletionCause {
         /// A client deleted the key: it had no lease, or the lease still exists.
         Client = "client",
-        /// Its lease has expired or was revoked. etcd does not store whether a client deleted the key before that.
+        /// The key's lease has expired or was revoked. etcd does not record whether a client deleted the key before
+        /// that.
         LeaseEnded = "lease_ended",
     }
 }
 
 record! {
-    /// A change of the key.
+    /// An event in the history of a key.
     pub struct HistoryRow {
-        /// Revision of the change.
+        /// Revision of the event.
         revision: Revision,
-        /// Changed key.
+        /// Affected key.
         key: KeyBytes,
-        /// Type of the change: put or delete. A delete has no version, value, lease or size.
+        /// Event type: put or delete. A delete has no version, value, lease or size.
         change: KeyChangeKind,
-        /// Time at which `backup follow` received the change; null if no follower has stored it.
+        /// Time at which `backup follow` received the event; null if the event is not in a change log.
         #[role(Exact)]
         time: Option<UtcTimestamp>,
-        /// Version of the key: 1 after its creation, and one more for each change.
+        /// Version of the key: 1 when it is created, incremented by each write.
         version: Option<i64>,
         /// Revision at which the key was created.
         create_revision: Option<Revision>,
-        /// Value: text, or bytes if it is not printable text; with `--object`, a Kubernetes object.
+        /// Value: a string, or bytes if it is not printable text; with `--object`, a Kubernetes object.
         value: Option<HistoryValue>,
         /// Lease ID in hex; null if there was none.
         lease: Option<LeaseId>,
         /// Size of key and value.
         size: Option<ByteSize>,
-        /// Cause of a delete: lease_ended if the key had a lease that is gone now, else client. Null if its put was not read.
+        /// Cause of a delete: lease_ended if the key's lease no longer exists, otherwise client. Null if the preceding
+        /// put was not read.
         cause: Option<DeletionCause>,
-        /// Lease that the deleted key had.
+        /// Lease that the deleted key was attached to.
         #[role(Detail)]
         previous_lease: Option<LeaseId>,
-        /// Last time before a delete at which this machine recorded the cluster's revision. etcd stores no times.
+        /// Lower bound for the time of a delete, from the revisions recorded on this host. etcd itself stores no times.
         deleted_after: Option<UtcTimestamp>,
-        /// First such time after the delete.
+        /// Upper bound for the time of a delete, from the revisions recorded on this host.
         deleted_before: Option<UtcTimestamp>,
     }
 }
@@ -194,22 +196,25 @@ impl Operation for HistoryOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "history",
         summary: "Show all stored versions of a key, including deletions.",
-        details: "If `backup follow` writes to `backups` of the profile, or to the folder in `--db`, the history goes on beyond the \
-                  compaction and has times. All its segments are read, unless you pass `--since` or `--limit`. \
-                  With `--prefix`, it shows the changes of all keys with that prefix, in order. If older changes are \
-                  compacted, a warning says from when on the result is complete, and how to find the other missing \
-                  keys with a backup. The oldest version comes first. After a compaction, only the last version before the compacted \
-                  revision remains, if the key existed then. To find the changes of a key, a server scans the \
-                  changes of all keys, and starts again after every 1000 that it finds. It blocks writes meanwhile. \
-                  If the store has very many changes, read a snapshot or pass `--limit`. With a limit of up to 100, \
-                  the versions of an existing key are read one by one, which costs the server little. For a deleted \
-                  key, servers before 3.4.25 or 3.5.8 must send the changes of all keys, if the user may read them.",
+        details: "Versions are listed oldest first. With `--prefix`, the command lists the events of all keys with \
+                  that prefix, in revision order.\n\n\
+                  A compaction keeps only the last version before the compacted revision, and only if the key \
+                  existed at that point. If older events have been compacted, a warning states the revision from \
+                  which the result is complete, and how to find missing keys in a backup.\n\n\
+                  If `backup follow` writes to the profile's `backups` location, or to the location given in \
+                  `--db`, the history extends beyond the compaction and includes times. The whole change log is \
+                  read unless you pass `--since` or `--limit`.\n\n\
+                  To find the events of a key, etcd scans the events of all keys, restarts the scan after every \
+                  1,000 matches, and blocks writes while it scans. If the history is very large, read a snapshot or \
+                  pass `--limit`. With a limit of up to 100, the versions of an existing key are read one by one, \
+                  which puts little load on the server. For a deleted key, etcd versions before 3.4.25 or 3.5.8 \
+                  must send the events of all keys, if the user may read them.",
         search: &["etcdctl", "watch", "versions", "revisions", "audit", "who changed", "undelete"],
         target: OperationTarget::ClusterOrFile,
         examples: &[
             example!("Read the history of a key", key = "/config/limit"),
             example!(
-                "Show what was deleted below a prefix in the last hour",
+                "Show what was deleted under a prefix in the last hour",
                 prefix = "/config/",
                 deleted = true,
                 since = "1hr"
@@ -217,7 +222,7 @@ impl Operation for HistoryOperation {
             example!("Read the last five versions of a key", key = "/config/limit", limit = 5),
             example!("Read the history of a key from a snapshot", key = "/config/limit", db = "backup.db"),
             example!(
-                "Show what was deleted and when, from the folder of `backup follow`",
+                "Show what was deleted and when, from a continuous backup",
                 prefix = "/config/",
                 deleted = true,
                 db = "/backup/etcd"
@@ -232,14 +237,14 @@ impl Operation for HistoryOperation {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<HistoryRow>> {
         let newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(check_limit(args.limit)?, args.object) };
         let keys = select_keys(args.key, args.prefix)?;
-        let mut filter = ChangeFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at };
+        let mut filter = EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at };
         if let Some(file) = &ctx.file {
             let (address, until) =
                 split_point_in_time(&file.path).map_or((file.path.clone(), None), |(it, at)| (it, Some(at)));
             filter.until = filter.until.or(until);
             if let Some(chains) = list_dir_chains(ctx, &address, &filter).await? {
                 let stored = StoredHistory::fetch(ctx, (&chains, None), &filter, newest.limit).await?;
-                return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::Plain(pages))).await;
+                return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
             }
         } else if let Some((address, chains, cluster)) = list_profile_chains(ctx).await {
             match StoredHistory::fetch(ctx, (&chains, Some(cluster)), &filter, newest.limit).await {
@@ -249,15 +254,15 @@ impl Operation for HistoryOperation {
             }
         }
         if filter.until.is_some() {
-            let help = "pass the folder of `backup follow` as `--db`, or set `backups` in the profile";
-            return Err(BadArgument::invalid("at", "needs the backups of a followed cluster", help).into());
+            let help = "pass the backup location of `backup follow` as `--db`, or set `backups` in the profile";
+            return Err(BadArgument::invalid("at", "requires a continuous backup", help).into());
         }
         read_history(ctx, filter, newest, None).await
     }
 }
 
-/// Lists the chains in `--db`. Returns `None` for a snapshot or a data dir.
-async fn list_dir_chains(ctx: &CallContext<'_>, address: &Path, filter: &ChangeFilter) -> Result<Option<ChainListing>> {
+/// Lists the change logs in `--db`. Returns `None` for a snapshot or a data directory.
+async fn list_dir_chains(ctx: &CallContext<'_>, address: &Path, filter: &EventFilter) -> Result<Option<ChainListing>> {
     if !is_directory(address) || address.is_dir() && file_source::find_database(address).is_ok() {
         return Ok(None);
     }
@@ -268,11 +273,11 @@ async fn list_dir_chains(ctx: &CallContext<'_>, address: &Path, filter: &ChangeF
     }
 }
 
-/// Streams the stored changes together with those of the cluster.
+/// Streams the stored events together with those of the cluster.
 async fn merge_histories(
     ctx: &CallContext<'_>,
     stored: StoredHistory,
-    filter: ChangeFilter,
+    filter: EventFilter,
     newest: RowBuffer,
 ) -> Result<RowStream<HistoryRow>> {
     let cluster = Arc::clone(ctx.require_cluster()?);
@@ -286,8 +291,8 @@ async fn merge_histories(
             stored.last_revision().zip(compacted).filter(|(last, compacted)| compacted.0 - 1 > last.0)
         {
             let message = format!(
-                "the stored changes end at revision {last}, and the cluster is compacted up to {compacted}: changes in between are \
-                 missing. `backup list` shows when the follower stopped"
+                "the change log ends at revision {last}, and the cluster is compacted up to revision {compacted}, \
+                 so the events in between are missing; `backup list` shows when the continuous backup stopped"
             );
             ctx.send_event(&OperationEvent::Warning { message });
         }
@@ -304,7 +309,7 @@ async fn merge_histories(
 /// Streams the history that the cluster or file has.
 async fn read_history(
     ctx: &CallContext<'_>,
-    filter: ChangeFilter,
+    filter: EventFilter,
     mut newest: RowBuffer,
     stored: Option<&StoredHistory>,
 ) -> Result<RowStream<HistoryRow>> {
@@ -313,10 +318,11 @@ async fn read_history(
         _ => {
             let ReadSource::Cluster(cluster) = ctx.read_source()? else {
                 let help =
-                    "pass only a key; `snapshot diff keys FILE --live` lists the keys that are missing in the cluster";
-                return Err(BadArgument::invalid("db", "has the history of single keys only", help).into());
+                    "pass a key without filters; to list the keys that are missing from the cluster, run \
+                     `snapshot diff keys FILE --live`";
+                return Err(BadArgument::invalid("db", "supports only the history of a single key", help).into());
             };
-            return stream_changes(ctx, cluster, filter, newest, stored).await;
+            return stream_events(ctx, cluster, filter, newest, stored).await;
         }
     };
     match ctx.read_source()? {
@@ -363,7 +369,7 @@ impl DeletionCause {
     }
 }
 
-/// Returns the leases of a file; none if they are damaged, which does not affect the history itself.
+/// Returns the leases of a file; none if they are corrupt, which does not affect the history itself.
 fn list_stored_leases(image: &BoltFile) -> Option<HashSet<LeaseId>> {
     let mut live = HashSet::new();
     let add = |part: Vec<LeaseKeyCount>| {
@@ -467,22 +473,22 @@ impl RowBuffer {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the store was compacted while the history was read")]
+#[error("the history was compacted while it was being read")]
 #[info(code = "compacted", retryable)]
 #[help("run the command again to read the remaining versions")]
 struct CompactedDuringRead;
 
-/// The changes to show.
+/// The events to show.
 #[derive(Clone)]
-struct ChangeFilter {
+struct EventFilter {
     keys: KeySelection,
     deletions_only: bool,
     since: Option<UtcTimestamp>,
     until: Option<UtcTimestamp>,
 }
 
-impl ChangeFilter {
-    /// Returns false if a row is known to be outside the times.
+impl EventFilter {
+    /// Returns false if a row is known to be outside the time range.
     fn has_time(&self, row: &HistoryRow) -> bool {
         row.time.is_none_or(|time| {
             self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
@@ -490,11 +496,11 @@ impl ChangeFilter {
     }
 }
 
-/// Streams the changes. If older ones are compacted, a warning says from when on the result is complete.
-async fn stream_changes(
+/// Streams the events. If older ones are compacted, a warning states the revision from which the result is complete.
+async fn stream_events(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
-    filter: ChangeFilter,
+    filter: EventFilter,
     newest: RowBuffer,
     stored: Option<&StoredHistory>,
 ) -> Result<RowStream<HistoryRow>> {
@@ -515,7 +521,7 @@ async fn stream_changes(
         ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted).await);
     }
     let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
-    // The puts of one key are few, and tell the causes of its deletions.
+    // A single key has few puts, and they reveal the causes of its deletions.
     let skips_puts = filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_));
     let scan = if skips_puts { scan.with_deletions_only() } else { scan };
     let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
@@ -527,12 +533,12 @@ async fn stream_changes(
     .await
 }
 
-/// Returns the first revision after a time. If that is unknown, all stored changes are shown.
+/// Returns the first revision after a time. If that is unknown, all stored events are shown.
 fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) -> Result<Revision> {
     match resolve_time(ctx, view, "since", since) {
         Ok(recorded) => Ok(Revision(recorded.revision.0 + 1)),
         Err(error) if error.code() == codes::TIME_UNKNOWN => {
-            let message = format!("all stored changes are shown: {error}");
+            let message = format!("showing all stored events: {error}");
             ctx.send_event(&OperationEvent::Warning { message });
             Ok(Revision(1))
         }
@@ -543,7 +549,7 @@ fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) ->
 async fn warn_compacted(
     ctx: &CallContext<'_>,
     view: &ClusterView,
-    filter: &ChangeFilter,
+    filter: &EventFilter,
     compacted: Revision,
 ) -> OperationEvent {
     let time = find_time_of(ctx.caller_dirs(), view.cluster_id, compacted);
@@ -558,15 +564,15 @@ fn describe_compacted(
     time: Option<UtcTimestamp>,
     backup: Option<&Path>,
 ) -> String {
-    let time = time.map(|time| format!(", {}", format_minutes(time.0))).unwrap_or_default();
+    let time = time.map(|time| format!(" ({})", format_minutes(time.0))).unwrap_or_default();
     let file = backup.map_or_else(|| "FILE".to_owned(), |path| quote_argument(&path.to_string_lossy()));
     let prefix = match keys {
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
         _ => keys.clone(),
     };
     format!(
-        "the result is complete from revision {compacted} on{time}; older changes are compacted. To find keys that are gone, compare \
-         with a backup: `snapshot diff keys {file} --live {}`",
+        "the result is complete only from revision {compacted}{time}, because older events have been compacted. To \
+         find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {}`",
         prefix.to_arguments()
     )
 }
@@ -588,9 +594,10 @@ impl ChangeSink for HistoryPages {
 
 // The history of a key in a running cluster.
 //
-// Reads do not return deletions, so a watch from the first revision on collects the changes. If the store is compacted, the server
-// returns the compacted revision, and the watch starts again from there. It ends at the last change of the key, which a linearizable read
-// determines first. If that read finds no key, the watch ends when the server reports its progress.
+// Reads do not return deletions, so a watch from the first revision on collects the events. If the store is compacted,
+// the server returns the compacted revision, and the watch starts again from there. It ends at the last event of the
+// key, which a linearizable read determines first. If that read finds no key, the watch ends when the server reports
+// its progress.
 
 /// First revision of a store that was never compacted.
 const FIRST_REVISION: Revision = Revision(1);
@@ -600,19 +607,20 @@ const MAX_SINGLE_READS: usize = 100;
 /// Event that marks the end of a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HistoryEnd {
-    /// The change at this revision, which produced the current version of the key.
+    /// The event at this revision, which produced the current version of the key.
     Change(Revision),
     /// A progress notification up to this revision.
     Progress(Revision),
-    /// A change of any key at this revision. Every revision has one, but all keys must be watched for it.
+    /// An event of any key at this revision. Every revision has one, but all keys must be watched for it.
     AnyChange(Revision),
 }
 
 /// Reads the history of a key in a running cluster.
 ///
-/// Reads do not return deletions, so a watch from the first revision on collects the changes. If the store is compacted, the server
-/// returns the compacted revision, and the watch starts again from there. It ends at the last change of the key, which a linearizable read
-/// determines first. If that read finds no key, the watch ends when the server reports its progress.
+/// Reads do not return deletions, so a watch from the first revision on collects the events. If the store is compacted,
+/// the server returns the compacted revision, and the watch starts again from there. It ends at the last event of the
+/// key, which a linearizable read determines first. If that read finds no key, the watch ends when the server reports
+/// its progress.
 struct HistoryReader {
     cluster: Arc<Cluster>,
     node: Arc<Node>,
@@ -620,7 +628,7 @@ struct HistoryReader {
     /// Newest revision to read.
     revision: Revision,
     end: HistoryEnd,
-    /// Last change that was read, and whether it was a deletion. One transaction can put a key and then delete it.
+    /// Last event that was read, and whether it was a deletion. One transaction can put a key and then delete it.
     last: (Revision, bool),
     newest: RowBuffer,
     pages: HistorySender,
@@ -645,7 +653,7 @@ impl HistoryReader {
         Ok(reading)
     }
 
-    /// Waits for a change of any key instead if the server sends no progress notifications.
+    /// Waits for an event of any key instead if the server sends no progress notifications.
     async fn choose_history_end(&mut self) -> Result<()> {
         if let HistoryEnd::Progress(last) = self.end
             && !self.node.supports_watch_progress(self.cluster.call_deadline()).await?
@@ -674,7 +682,7 @@ impl HistoryReader {
                     at = Revision(item.mod_revision.0 - 1);
                     rows.push_front(HistoryRow::from_put(item));
                 }
-                // Reads do not return changes before the creation of the key.
+                // Reads do not return events before the creation of the key.
                 _ => return Ok(false),
             }
         }
@@ -708,7 +716,7 @@ impl HistoryReader {
         }
     }
 
-    /// Reads the version that the compaction kept. Returns true if more changes follow.
+    /// Reads the version that the compaction kept. Returns true if more events follow.
     async fn read_compacted_version(&mut self, compacted: Revision) -> Result<bool> {
         let left =
             self.node.read_range(&build_version_query(&self.key, compacted.0), self.cluster.call_deadline()).await;
@@ -718,13 +726,14 @@ impl HistoryReader {
             // There may be a deletion at the compacted revision itself.
             HistoryEnd::Progress(_) => false,
         };
-        // A change at the compacted revision itself is part of the changes that follow.
+        // An event at the compacted revision itself is part of the events that follow.
         let item = left.items.into_iter().next().filter(|item| is_last || item.mod_revision < compacted);
         item.map(HistoryRow::from_put).into_iter().for_each(|row| self.newest.push(row));
         Ok(!is_last)
     }
 
-    /// Reads the changes from a revision on and advances it. Returns the compacted revision if the changes are no longer available.
+    /// Reads the events from a revision on and advances it. Returns the compacted revision if the events are no longer
+    /// available.
     async fn read_changes(&mut self, from: &mut Revision) -> Result<Option<Revision>> {
         let idle = self.cluster.profile().timeout;
         let mut progress_end = if let HistoryEnd::Progress(last) = self.end { Some(last) } else { None };
@@ -745,7 +754,7 @@ impl HistoryReader {
                 WatchEvent::Progress(_) => {}
                 WatchEvent::Changes { changes: some, whole } => {
                     let upto = some.last().map_or(*from, |change| change.revision);
-                    self.keep_changes(some).await?;
+                    self.keep_events(some).await?;
                     *from = if whole { Revision(upto.0.saturating_add(1)) } else { upto };
                     match self.end {
                         HistoryEnd::Change(last) if upto >= last && self.last.0 < last => {
@@ -762,8 +771,8 @@ impl HistoryReader {
         }
     }
 
-    /// Keeps the new changes of this key, up to the newest revision to read.
-    async fn keep_changes(&mut self, changes: Vec<KeyChange>) -> Result<()> {
+    /// Keeps the new events of this key, up to the newest revision to read.
+    async fn keep_events(&mut self, changes: Vec<KeyChange>) -> Result<()> {
         for KeyChange { revision, key, put, .. } in changes {
             let this = (revision, put.is_none());
             if key == self.key && revision <= self.revision && this > self.last {

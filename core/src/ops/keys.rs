@@ -12,10 +12,10 @@ args! {
     ) {
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Read from one member only. This needs no quorum, but can miss the newest writes.
+        /// Use a serializable read from a single member. This works without quorum, but may return stale data.
         serializable: bool,
-        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Read the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
     }
 }
@@ -26,8 +26,8 @@ impl Operation for GetOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "get",
         summary: "Read a key.",
-        details: "A missing key is not an error: the result is null. Keys and values that are not printable text are \
-                  shown as bytes.",
+        details: "If the key does not exist, the result is null rather than an error. Keys and values that are not \
+                  printable text are shown as bytes.",
         search: &["etcdctl", "read", "value", "fetch"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -73,20 +73,20 @@ impl Operation for GetOperation {
 
 args! {
     pub struct KeysArgs() {
-        /// Key prefix.
+        /// List only keys with this prefix.
         prefix: Option<KeyBytes>,
-        /// First key.
+        /// Key to start from.
         from: Option<KeyBytes>,
         /// Maximum number of keys.
         limit: Option<i64>,
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Read keys only. Values and sizes are null then.
+        /// Read only the keys. Values and sizes are then null.
         keys_only: bool,
-        /// Read from one member only. This needs no quorum, but can miss the newest writes.
+        /// Use a serializable read from a single member. This works without quorum, but may return stale data.
         serializable: bool,
-        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Read the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
     }
 }
@@ -94,15 +94,15 @@ args! {
 record! {
     /// A key and its value.
     pub struct KeyRow {
-        /// Key: text, or bytes if it is not printable text.
+        /// Key: a string, or bytes if it is not printable text.
         key: KeyBytes,
-        /// Value: text, or bytes if it is not printable text.
+        /// Value: a string, or bytes if it is not printable text.
         value: Option<KeyBytes>,
         /// Size of key and value.
         size: Option<ByteSize>,
-        /// Version of the key: 1 after its creation, and one more for each change.
+        /// Version of the key: 1 when it is created, incremented by each write.
         version: i64,
-        /// Revision at which the key was last changed.
+        /// Revision at which the key was last modified.
         mod_revision: Revision,
         /// Revision at which the key was created.
         create_revision: Revision,
@@ -133,16 +133,17 @@ impl Operation for KeysOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "keys",
         summary: "List keys at one revision, as a stream.",
-        details: "The keys are returned in order while they are read, so the memory use is low for any number of \
-                  keys. All keys are from the revision of the first page. If that revision is compacted during a \
-                  long read, the read ends with an error. The keys of a file are sorted first: the file is read once \
-                  for about every 400000 keys.",
+        details: "Keys are returned in order as they are read, so memory use stays low for any number of keys.\n\n\
+                  All keys are read at the same revision as the first page. If that revision is compacted during a \
+                  long read, the command fails.\n\n\
+                  With `--db`, the keys must be sorted first, which takes one pass over the file for about every \
+                  400,000 keys.",
         search: &["etcdctl", "range", "scan", "prefix", "dump", "list"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         examples: &[
             example!("List the keys with a prefix, without values", prefix = "/registry/pods/", keys_only = true),
-            example!("List ten keys, starting at a certain key", from = "/registry/", limit = 10),
+            example!("List ten keys, starting at a specific key", from = "/registry/", limit = 10),
             example!("List the keys with a prefix in a snapshot", prefix = "/registry/pods/", db = "backup.db"),
         ],
         ..READS
@@ -202,7 +203,7 @@ pub(crate) fn check_revision(revision: Option<i64>) -> Result<i64> {
         None => Ok(0),
         Some(revision) if revision > 0 => Ok(revision),
         Some(_) => {
-            Err(BadArgument::invalid("revision", "must be 1 or more", "omit it to read the newest revision").into())
+            Err(BadArgument::invalid("revision", "must be 1 or more", "omit `--revision` to read the newest revision").into())
         }
     }
 }

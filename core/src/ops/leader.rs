@@ -16,12 +16,14 @@ impl ClusterChange for LeaderMove {
     const SPEC: OperationSpec = OperationSpec {
         name: "leader move",
         summary: "Transfer leadership to another voter.",
-        details: "The current leader is detected. Learners, members that lag behind, and members that do not serve \
-                  linearizable reads are refused. If the chosen member is already the leader, nothing is done.",
+        details: "The command finds the current leader itself. If the chosen member is already the leader, nothing \
+                  is changed.\n\n\
+                  The transfer is refused if the chosen member is a learner, lags behind, or does not serve \
+                  linearizable reads.",
         search: &["etcdctl", "transfer", "election", "handover"],
         examples: &[
             example!("Transfer leadership to the best follower"),
-            example!("Transfer leadership to a certain member", member = "infra2"),
+            example!("Transfer leadership to a specific member", member = "infra2"),
         ],
         ..changes(Capability::Maintain)
     };
@@ -36,7 +38,7 @@ impl ClusterChange for LeaderMove {
                     BadArgument::invalid("member", "is missing, and there is no healthy follower to choose", help)
                 })?;
                 let lag = view.member_lag(best).unwrap_or_default();
-                (best, format!("this healthy follower has the smallest lag, {lag} entries"))
+                (best, format!("the new leader is the healthy follower with the smallest lag ({lag} entries)"))
             }
         };
         let to = to.member.id;

@@ -9,7 +9,7 @@ use crate::change::actions::revoke_lease::{LeaseNotFound, observe_lease};
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::rpc::LiveLease;
 
-/// Limit for parallel queries, because the leader answers all of them.
+/// Limit for parallel queries, because the leader handles all of them.
 const MAX_PARALLEL_QUERIES: usize = 32;
 const ROWS_PER_PAGE: usize = 256;
 
@@ -20,7 +20,7 @@ record! {
         lease_id: LeaseId,
         /// Granted TTL.
         ttl: ElapsedTime,
-        /// Remaining TTL. For a file, the value that a leader last stored; null if there is none.
+        /// Remaining TTL. With `--db`, the last value that a leader persisted; null if there is none.
         remaining: Option<ElapsedTime>,
         /// Number of keys that are attached to the lease.
         keys: i64,
@@ -57,8 +57,9 @@ impl Operation for LeaseList {
     const SPEC: OperationSpec = OperationSpec {
         name: "lease list",
         summary: "List leases with remaining TTL and key count.",
-        details: "A cluster is queried for each lease, and leases that expire meanwhile are left out. A file does \
-                  not say when its leases expire, because their time starts again when a member becomes the leader.",
+        details: "Each lease is queried separately, and leases that expire in the meantime are omitted.\n\n\
+                  A database file does not record when its leases expire, because their TTLs restart whenever a new \
+                  leader is elected.",
         search: &["etcdctl", "ttl", "timetolive", "expire"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -88,9 +89,9 @@ impl Operation for LeaseList {
                 let (node, deadline) = (Arc::clone(&node), cluster.call_deadline());
                 async move { node.lease_status(id, deadline).await }
             };
-            let mut answers =
+            let mut responses =
                 std::pin::pin!(iter(ids).map(ask).buffered(MAX_PARALLEL_QUERIES).ready_chunks(ROWS_PER_PAGE));
-            while let Some(part) = answers.next().await {
+            while let Some(part) = responses.next().await {
                 let part = part.into_iter().collect::<Result<Vec<Option<LiveLease>>>>()?;
                 pages.send_page(part.into_iter().flatten().map(LeaseRow::from).collect()).await?;
             }
@@ -113,8 +114,9 @@ impl ClusterChange for LeaseRevoke {
     const SPEC: OperationSpec = OperationSpec {
         name: "lease revoke",
         summary: "Revoke a lease, and delete the keys that are attached to it.",
-        details: "The plan says how many keys are deleted, and names the first ones. The leases of a Kubernetes API server and of \
-                  a running change are not revoked.",
+        details: "The plan shows how many keys will be deleted and lists the first few.\n\n\
+                  The command refuses to revoke a lease that belongs to a Kubernetes API server or holds the lock \
+                  of a running change.",
         search: &["etcdctl", "expire", "delete", "release", "lock"],
         examples: &[
             example!("Show which keys would be deleted", lease = "694d5765fc71500b", dry_run = true),

@@ -1,7 +1,7 @@
-//! The names that nearly every operation needs, and the short forms of its card.
+//! The names that nearly every operation needs, and the shorthands for its `OperationSpec`.
 //!
-//! A card ends with `..READS`, `..changes(capability)` or `..destroys(capability)`. There is no default for the effect or the
-//! capability, so neither can be forgotten.
+//! A spec ends with `..READS`, `..changes(capability)` or `..destroys(capability)`. There is no default for the effect
+//! or the capability, so neither can be forgotten.
 
 pub(crate) use std::collections::BTreeMap;
 pub(crate) use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ pub(crate) use crate::value::{Record, Value};
 pub(crate) use crate::version::{Version, VersionSpec};
 pub(crate) use crate::{args, choice, file_source, record};
 
-/// The rest of the card of an operation that only reads a running cluster.
+/// The remaining spec fields of an operation that only reads a running cluster.
 pub(crate) const READS: OperationSpec = OperationSpec {
     name: "",
     summary: "",
@@ -51,17 +51,17 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     listed_by: &[],
 };
 
-/// The rest of the card of an operation that changes a running cluster.
+/// The remaining spec fields of an operation that changes a running cluster.
 pub(crate) const fn changes(capability: Capability) -> OperationSpec {
     OperationSpec { effect: OperationEffect::Changes, capability, ..READS }
 }
 
-/// The rest of the card of an operation that deletes something for good.
+/// The remaining spec fields of an operation that deletes something permanently.
 pub(crate) const fn destroys(capability: Capability) -> OperationSpec {
     OperationSpec { effect: OperationEffect::Destroys, capability, ..READS }
 }
 
-/// The field `many` of a card: the pace, and the arguments with a folder.
+/// The field `many` of a spec: the concurrency, and the arguments that name a directory.
 pub(crate) const fn on_multiple_clusters(
     pace: ClusterPace,
     directories: &'static [&'static str],
@@ -69,8 +69,8 @@ pub(crate) const fn on_multiple_clusters(
     Some(MultiCluster { pace, directories, single_switch: None })
 }
 
-/// An example of a card: `example!("Keep the last revisions", keep = 1000, dry_run = true)`. A value is a text, an integer, `true`,
-/// a list of texts as `&["a", "b"]`, or `CLOSURE`.
+/// An example in a spec: `example!("Keep the last revisions", keep = 1000, dry_run = true)`. A value is a string, an
+/// integer, `true`, a list of strings as `&["a", "b"]`, or `CLOSURE`.
 macro_rules! example {
     ($about:expr $(, $name:ident = $value:expr)* $(,)?) => {
         $crate::spec::OperationExample {
@@ -101,7 +101,7 @@ impl ExampleLiteral<i64> {
 
 impl ExampleLiteral<bool> {
     pub(crate) const fn into_value(self) -> ExampleValue {
-        assert!(self.0, "an example leaves out a switch that is off");
+        assert!(self.0, "omit a switch that is off from the example");
         ExampleValue::On
     }
 }

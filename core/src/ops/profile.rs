@@ -6,15 +6,15 @@ use crate::profile::{Profile, describe_profiles};
 record! {
     /// A profile.
     pub struct ProfileRow {
-        /// Name, for `--profile`.
+        /// Name to pass to `--profile`.
         name: String,
-        /// True if calls without settings of their own use it.
+        /// True if this profile is used by commands that specify no connection settings.
         selected: bool,
-        /// Endpoints, or the domain that lists them.
+        /// Endpoints, or the domain for DNS discovery.
         endpoints: Vec<String>,
-        /// Place where it is defined: a file, the shell's configuration, or a sandbox.
+        /// Where the profile is defined: a file, the shell's configuration, or a sandbox.
         source: String,
-        /// Problem that makes it unusable; null if there is none.
+        /// Problem that makes the profile unusable; null if there is none.
         #[serde(serialize_with = "crate::value::serialize_message")]
         error: Option<String>,
     }
@@ -26,7 +26,8 @@ impl Operation for ProfileList {
     const SPEC: OperationSpec = OperationSpec {
         name: "profile list",
         summary: "List the profiles, including those of sandboxes.",
-        details: "Nothing is connected. The names are those that `--profile` accepts, so one line can visit all clusters.",
+        details: "The listed names can be passed to `--profile`, for example to run a command on each cluster in a \
+                  loop. No connection is made.",
         search: &["clusters", "fleet", "config", "context", "settings"],
         target: OperationTarget::Settings(&[]),
         examples: &[example!("List all profiles")],
@@ -50,13 +51,13 @@ impl Operation for ProfileList {
 }
 
 record! {
-    /// A setting in force.
+    /// An effective setting.
     pub struct SettingRow {
         /// Name of the setting.
         setting: String,
         /// Value; `(hidden)` for a password or token.
         value: String,
-        /// Place that sets it: a flag, a variable, a file, a profile or the default.
+        /// Source of the value: a flag, an environment variable, a file, a profile or the default.
         source: String,
     }
 }
@@ -66,12 +67,13 @@ pub(crate) struct ProfileShow;
 impl Operation for ProfileShow {
     const SPEC: OperationSpec = OperationSpec {
         name: "profile show",
-        summary: "Show the connection settings in force, and where each comes from.",
-        details: "It shows what a call with the same flags would use. Nothing is connected, and no password is shown.",
+        summary: "Show the effective connection settings and their sources.",
+        details: "The output shows the settings that any other command would use with the same flags. No connection \
+                  is made, and passwords are hidden.",
         search: &["config", "settings", "endpoints", "environment", "debug"],
         target: OperationTarget::Settings(&[]),
         examples: &[
-            example!("Show which cluster a call without flags would use"),
+            example!("Show which cluster a command without flags would use"),
             example!("Show the settings of a profile", profile = "prod"),
         ],
         ..READS
@@ -92,17 +94,18 @@ impl Operation for ProfileShow {
 
 args! {
     pub struct Args() {
-        /// Include the password or token. Without it, etcdctl asks for the password.
+        /// Include the password or token. Otherwise, etcdctl prompts for the password.
         secrets: bool,
     }
 }
 
 record! {
-    /// The variables of etcdctl for a cluster.
+    /// The etcdctl environment variables for a cluster.
     pub struct EtcdctlEnvironment {
         /// Lines that set the variables in a POSIX shell.
         value: String,
-        /// The variables as a record. Those without a value are empty, so that an exported one of another cluster does not count.
+        /// The variables as a record. Unset variables are included as empty strings, so that they override values
+        /// exported for another cluster.
         #[role(Detail)]
         variables: Value,
     }
@@ -113,9 +116,10 @@ pub(crate) struct ProfileEnv;
 impl Operation for ProfileEnv {
     const SPEC: OperationSpec = OperationSpec {
         name: "profile env",
-        summary: "Show the connection settings as the variables of etcdctl.",
-        details: "In a POSIX shell, `eval \"$(etcdsh profile env -o raw)\"` sets them; in Nushell, pipe the column variables to \
-                  load-env. etcdctl has no settings for `--server-name` and `--tls-pin`.",
+        summary: "Show the connection settings as environment variables for etcdctl.",
+        details: "To set the variables in a POSIX shell, run `eval \"$(etcdsh profile env -o raw)\"`. In Nushell, \
+                  pipe the variables column to load-env.\n\n\
+                  etcdctl has no equivalent of `--server-name` or `--tls-pin`.",
         search: &["etcdctl", "environment", "export", "variables", "settings"],
         target: OperationTarget::Settings(&[]),
         examples: &[example!("Show the variables for a profile", profile = "prod")],
@@ -131,7 +135,7 @@ impl Operation for ProfileEnv {
             [("server_name", settings.tls.server_name.is_some()), ("tls_pin", settings.tls.pin.is_some())]
         {
             if is_set {
-                let message = format!("etcdctl has no setting for {name}, so it may refuse the server's certificate");
+                let message = format!("etcdctl has no setting for {name}, so it may reject the server's certificate");
                 ctx.send_event(&OperationEvent::Warning { message });
             }
         }

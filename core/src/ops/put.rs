@@ -12,8 +12,8 @@ use crate::ops::keys::check_key;
 use crate::ops::prelude::*;
 
 /// The default of etcd's `--max-request-bytes`.
-const USUAL_REQUEST: usize = 1_572_864;
-/// The most bytes that are read from a file or standard input, far above the 10 MiB that etcd advises at most.
+const DEFAULT_MAX_REQUEST: usize = 1_572_864;
+/// The maximum number of bytes read from a file or standard input, far above etcd's recommended limit of 10 MiB.
 const MAX_INPUT: usize = 128 << 20;
 /// The size of a request without its key and value.
 const REQUEST_OVERHEAD: usize = 256;
@@ -22,12 +22,12 @@ args! {
     pub struct Args(
         /// Key to write.
         key: KeyBytes,
-        /// Value: text or bytes.
+        /// Value: a string or bytes.
         value: Option<KeyBytes>,
     ) {
-        /// File with the value, which is stored as it is.
+        /// File that contains the value. Its content is stored unchanged.
         file: Option<PathBuf>,
-        /// Read the value from standard input. Only plain commands have one; elsewhere, pass the value itself.
+        /// Read the value from standard input. Only available on the command line; in scripts, pass the value itself.
         stdin: bool,
         /// ID of a lease to attach, in hex. The key is deleted when the lease expires.
         lease: Option<LeaseId>,
@@ -42,13 +42,14 @@ impl ClusterChange for PutOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "put",
         summary: "Write a key.",
-        details: "The value is written only if no other client changes the key after it was read for the plan. No \
-                  journal or log has the value, so an interrupted `put` is run again, not resumed. `change undo` \
-                  brings the old value back until etcd compacts its history. Objects of Kubernetes are refused: \
-                  change them through its API server. The user needs access to read the key too.",
+        details: "The key is read first, and the value is written only if no other client has modified the key in \
+                  between. The user therefore needs both read and write permission for the key.\n\n\
+                  `change undo` can restore the old value until etcd compacts its history. The new value is never \
+                  stored in a journal or log, so run an interrupted `put` again instead of resuming it.\n\n\
+                  Kubernetes objects are refused; change them through the API server.",
         search: &["etcdctl", "write", "set", "store", "create"],
         examples: &[
-            example!("Write a text", key = "/config/limit", value = "10"),
+            example!("Write a string", key = "/config/limit", value = "10"),
             example!("Write the content of a file", key = "/config/ca", file = "ca.pem"),
             example!("Show what would be overwritten", key = "/config/limit", value = "10", dry_run = true),
         ],
@@ -62,8 +63,8 @@ impl ClusterChange for PutOperation {
             Err(error) if ctx.resume_state().is_some() => return Err(explain_resume(&keys, error)),
             value => value?,
         };
-        if args.key.0.len() + value.len() + REQUEST_OVERHEAD > USUAL_REQUEST {
-            let message = "etcd accepts more than 1.5 MiB only if its --max-request-bytes was raised".to_owned();
+        if args.key.0.len() + value.len() + REQUEST_OVERHEAD > DEFAULT_MAX_REQUEST {
+            let message = "etcd rejects requests over 1.5 MiB unless its --max-request-bytes has been raised".to_owned();
             ctx.send_event(&OperationEvent::Warning { message });
         }
         if let Some(lease) = args.lease {
@@ -86,7 +87,7 @@ impl ClusterChange for PutOperation {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
         let keys = KeySelection::Key(args.key.clone());
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
-            // The journal has no value. A file is read again.
+            // The value is not stored in the journal. A file is read again.
             .with_resume_argument("value", Value::Null)
             .with_resume_argument("stdin", Value::Null);
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
@@ -95,12 +96,12 @@ impl ClusterChange for PutOperation {
         plan.new_value = Some(new_value.clone());
         let size = ByteSize::new(new_value.value.len() as u64);
         let reason = match observed.mod_revision {
-            Some(revision) => format!("{size} replace the value of revision {revision}"),
-            None => format!("{size} are written; the key does not exist yet"),
+            Some(revision) => format!("write {size}, replacing the value from revision {revision}"),
+            None => format!("write {size}; the key does not exist yet"),
         };
         if args.snapshot_first {
             let action = SaveSnapshot { path: None, except: None };
-            plan = plan.with_step(action, "keep the old value, also after a compaction");
+            plan = plan.with_step(action, "keep a copy of the old value that survives a compaction");
         }
         let unchanged = observed.mod_revision.unwrap_or(Revision(0));
         Ok(plan.with_step(PutKey { key: args.key, unchanged, revision: observed.revision }, reason))
@@ -118,7 +119,7 @@ fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
         (None, None, false) => refuse_argument(
             "value",
             "is missing",
-            "pass a value, `--file` or `--stdin`; for an empty value, pass an empty text",
+            "pass a value, `--file` or `--stdin`; for an empty value, pass an empty string",
         ),
         _ => refuse_argument("value", "is given more than once", "pass only one of a value, `--file` and `--stdin`"),
     }
@@ -126,19 +127,19 @@ fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
 
 /// Reads a file of any content, or else standard input. Returns none if it is too large.
 pub(super) fn read_input(ctx: &CallContext<'_>, file: Option<&Path>, what: &'static str) -> Result<Option<Vec<u8>>> {
-    let (argument, place, content) = match (file, ctx.standard_input()) {
+    let (argument, origin, content) = match (file, ctx.standard_input()) {
         (Some(path), _) => ("file", path.display().to_string(), read_file(path, MAX_INPUT)),
         (None, Some(read)) => {
             ("stdin", "standard input".to_owned(), tokio::task::block_in_place(|| read(MAX_INPUT + 1)))
         }
         (None, None) => {
-            let problem = "is not available here: only a plain command has standard input";
+            let problem = "is only available on the command line";
             return Err(
-                BadArgument::invalid("stdin", problem, format!("pass the {what} as an argument, or `--file`")).into()
+                BadArgument::invalid("stdin", problem, format!("pass the {what} as an argument, or use `--file`")).into()
             );
         }
     };
-    let content = content.map_err(|source| InputUnreadable { argument, what, place, source })?;
+    let content = content.map_err(|source| InputUnreadable { argument, what, origin, source })?;
     Ok(Some(content).filter(|content| content.len() <= MAX_INPUT))
 }
 
@@ -155,8 +156,8 @@ async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
     match node.has_lease(lease, cluster.call_deadline()).await? {
         true => Ok(()),
         false => {
-            let problem = format!("names the lease {lease}, which has expired or never existed");
-            Err(BadArgument::invalid("lease", problem, "`lease list` shows the leases").into())
+            let problem = format!("refers to lease {lease}, which has expired or never existed");
+            Err(BadArgument::invalid("lease", problem, "run `lease list` to see the existing leases").into())
         }
     }
 }
@@ -164,7 +165,7 @@ async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
 /// Returns whether the key already has the value that an interrupted run was to write.
 ///
 /// # Errors
-/// The key was changed otherwise. The interrupted run or another client may have done it, so nothing may be overwritten.
+/// The key has some other value. Another client may have written it, so it must not be overwritten.
 fn is_resumed_write_done(
     state: &ResumeState,
     keys: &KeySelection,
@@ -188,7 +189,7 @@ fn explain_resume(keys: &KeySelection, source: Error) -> Error {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the write of {} cannot be resumed: {}", keys.label(), self.reason())]
 #[info(code = "not_resumable", sent = SendState::Never)]
-#[help("`history {key}` shows whether it was written; if not, run `put {key} VALUE` again", key = keys.to_arguments())]
+#[help("run `history {key}` to see whether the value was written; if not, run `put {key} VALUE` again", key = keys.to_arguments())]
 struct PutNotResumable {
     keys: KeySelection,
     source: Option<Error>,
@@ -196,18 +197,18 @@ struct PutNotResumable {
 
 impl PutNotResumable {
     fn reason(&self) -> &'static str {
-        if self.source.is_some() { "no journal has the value" } else { "the key was changed since" }
+        if self.source.is_some() { "the value is not stored in the journal" } else { "the key has been modified in the meantime" }
     }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("cannot read the {what} from {place}")]
+#[error("cannot read the {what} from {origin}")]
 #[info(code = "file_unreadable", argument = *argument, sent = SendState::Never)]
 #[help("check the path and its permissions")]
 struct InputUnreadable {
     argument: &'static str,
     what: &'static str,
-    place: String,
+    origin: String,
     source: std::io::Error,
 }
 

@@ -21,12 +21,12 @@ use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
 args! {
     /// Arguments of `record`.
     pub struct Args(
-        /// File to write. An earlier recording is replaced, but no other file.
+        /// File to write. An existing file is overwritten only if it is a recording.
         path: PathBuf,
     ) {
-        /// Time between the two looks at the members, as for `doctor`.
+        /// Time between the two samples of each member, as for `doctor`.
         sample: ElapsedTime = "4s",
-        /// Folder with the backups; by default `backups` of the profile.
+        /// Backup location to record; by default the profile's `backups` setting.
         backups: Option<PathBuf>,
     }
 }
@@ -34,19 +34,19 @@ args! {
 record! {
     /// A recording that was written.
     pub struct RecordReport {
-        /// The result in a sentence.
+        /// One-line summary of the result.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// The file.
+        /// Path of the recording.
         #[role(Detail)]
         path: String,
-        /// The time at which the clock of a replay starts.
+        /// Time of the recording. The clock starts at this time during a replay.
         #[role(Detail)]
         time: UtcTimestamp,
-        /// The size of the file.
+        /// Size of the file.
         #[role(Detail)]
         size: ByteSize,
-        /// What `doctor` has found at that time.
+        /// Findings of `doctor` at the time of the recording.
         #[role(Detail)]
         findings: Vec<DoctorRow>,
     }
@@ -63,10 +63,14 @@ impl Operation for RecordOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "record",
         summary: "Save the state of the cluster to a file, for `--replay` and for tests.",
-        details: "The file has what `health`, `doctor` and the plans of changes read: members, metrics, settings, public certificates, \
-                  hosts, users and roles, the list of backups, and the time. It has no passwords, private keys or values, and of the \
-                  keys only prefixes. Only its owner can read it. With `--replay FILE`, commands and scripts run on it and send \
-                  nothing. The members are asked as by `doctor` and by dry runs, and they hash their data once.",
+        details: "With `--replay FILE`, commands and scripts run against the recording and send nothing to the \
+                  cluster.\n\n\
+                  The recording contains what `health`, `doctor` and change plans read: members, metrics, settings, \
+                  public certificates, hosts, users and roles, the list of backups, and the time. It contains key \
+                  prefixes, but no full keys, values, passwords or private keys. Only the owner of the file can \
+                  read it.\n\n\
+                  The members receive the same requests as from `doctor` and dry runs, and each member hashes its \
+                  data once.",
         search: &["replay", "test", "capture", "fixture", "simulate", "rehearse"],
         capability: Capability::Snapshot,
         examples: &[example!("Record the cluster", path = "prod.json")],
@@ -80,7 +84,7 @@ impl Operation for RecordOperation {
         if path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0) && Recording::read(&path).is_err() {
             let help = "pass another path, or delete the file first";
             return Err(
-                BadArgument::invalid("path", "is a file, but not a recording that this etcdsh reads", help).into()
+                BadArgument::invalid("path", "refers to an existing file that is not a recording this version of etcdsh can read", help).into()
             );
         }
         let mut file = NewFile::create(&path, true)?;
@@ -102,9 +106,9 @@ impl Operation for RecordOperation {
         file.write(text.as_bytes())?;
         file.finish()?;
         let (path, members) = (path.to_string_lossy().into_owned(), recording.facts.members.len());
-        let answering = recording.facts.view.statuses().count();
+        let responding = recording.facts.view.statuses().count();
         Ok(RecordReport {
-            summary: format!("recorded to {path}; {answering} of {members} members answered"),
+            summary: format!("recorded to {path}; {responding} of {members} members responded"),
             path,
             time: recording.facts.now,
             size: ByteSize::new(text.len() as u64),

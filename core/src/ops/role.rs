@@ -18,7 +18,7 @@ choice! {
         Prefix = "prefix",
         /// The key and all keys after it.
         From = "from",
-        /// The keys from the first up to the second, without the second.
+        /// The keys from the first key up to, but not including, the end of the range.
         Range = "range",
     }
 }
@@ -28,7 +28,8 @@ record! {
     pub struct RolePermission {
         /// Access: read, write or readwrite.
         access: KeyAccess,
-        /// Covered keys: the key alone (key), keys with this prefix (prefix), keys from it on (from), or keys up to range_end (range).
+        /// Keys that the permission covers: a single key (key), all keys with the prefix (prefix), the key and all keys
+        /// after it (from), or the keys before range_end (range).
         scope: PermissionScope,
         /// Key, prefix, or first key of the range.
         key: KeyBytes,
@@ -48,7 +49,7 @@ record! {
 }
 
 impl RoleRow {
-    /// Adds the permission of the role root, which servers before 3.6 and files leave out (rootPerm in auth/store.go).
+    /// Adds the permission of the role root, which servers before 3.6 and files omit (rootPerm in auth/store.go).
     fn new(mut role: schema::RoleRecord) -> Self {
         let all = schema::PermissionRecord { access: KeyAccess::ReadWrite, key: Vec::new(), range_end: vec![0] };
         if role.name == "root" && !role.permissions.contains(&all) {
@@ -79,7 +80,8 @@ impl Operation for RoleList {
     const SPEC: OperationSpec = OperationSpec {
         name: "role list",
         summary: "List roles and their permissions.",
-        details: "The role root has full access. It is shown so even if etcd stores no permission for it.",
+        details: "The role root always has full access, and is listed that way even if etcd stores no permission \
+                  for it.",
         search: &["etcdctl", "auth", "permissions", "rbac"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -118,7 +120,7 @@ impl ClusterChange for RoleAdd {
     const SPEC: OperationSpec = OperationSpec {
         name: "role add",
         summary: "Add a role.",
-        details: "It has no permissions at first; `role grant` adds them.",
+        details: "A new role has no permissions. Add them with `role grant`.",
         search: &["etcdctl", "auth", "create", "rbac"],
         examples: &[example!("Add a role", role = "reader")],
         ..changes(Capability::Auth)
@@ -150,7 +152,7 @@ impl ClusterChange for RoleDelete {
     const SPEC: OperationSpec = OperationSpec {
         name: "role delete",
         summary: "Delete a role.",
-        details: "All users that have it lose its permissions. The plan names them.",
+        details: "All users who have the role lose its permissions. The plan lists these users.",
         search: &["etcdctl", "auth", "remove", "rbac"],
         examples: &[
             example!("Show which users would lose the role", role = "reader", dry_run = true),
@@ -175,8 +177,8 @@ impl ClusterChange for RoleDelete {
         access.check_role(&role)?;
         let users: Vec<String> = access.list_users_with(&role).into_iter().map(escape_word).collect();
         let reason = match users.is_empty() {
-            true => "no user has it".to_owned(),
-            false => format!("these users lose it: {}", users.join(", ")),
+            true => "no user has the role".to_owned(),
+            false => format!("these users lose the role: {}", users.join(", ")),
         };
         let action = AccessChange::DeleteRole { role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(access))
@@ -192,13 +194,13 @@ args! {
     ) {
         /// Access: read, write or readwrite.
         access: KeyAccess,
-        /// Cover all keys with this prefix.
+        /// Grant access to all keys with this prefix.
         prefix: Option<KeyBytes>,
-        /// Cover this key and all keys after it.
+        /// Grant access to this key and all keys after it.
         from: Option<KeyBytes>,
-        /// Cover the keys from the given key up to this one, without this one.
+        /// Grant access to the range from the given key up to, but not including, this key.
         range_end: Option<KeyBytes>,
-        /// Cover all keys.
+        /// Grant access to all keys.
         all: bool,
     }
 }
@@ -209,8 +211,8 @@ impl ClusterChange for RoleGrant {
     const SPEC: OperationSpec = OperationSpec {
         name: "role grant",
         summary: "Grant a role access to keys.",
-        details: "It replaces the access that the role has to exactly the same keys. Users with several roles have the \
-                  permissions of all of them.",
+        details: "If the role already has a permission for exactly the same keys, that permission is replaced. A \
+                  user with several roles has the permissions of all of them.",
         search: &["etcdctl", "grant-permission", "auth", "permission", "rbac", "add"],
         examples: &[
             example!("Let a role read all keys with a prefix", role = "reader", access = "read", prefix = "/config/"),
@@ -253,9 +255,9 @@ args! {
         prefix: Option<KeyBytes>,
         /// Revoke the permission for this key and all keys after it.
         from: Option<KeyBytes>,
-        /// Revoke the permission for the keys from the given key up to this one.
+        /// Revoke the permission for the range from the given key up to, but not including, this key.
         range_end: Option<KeyBytes>,
-        /// Revoke the permission for all keys. The permissions for some keys stay.
+        /// Revoke the permission for all keys. Permissions for specific keys or ranges are kept.
         all: bool,
     }
 }
@@ -266,9 +268,10 @@ impl ClusterChange for RoleRevoke {
     const SPEC: OperationSpec = OperationSpec {
         name: "role revoke",
         summary: "Revoke a role's access to keys.",
-        details: "It revokes one permission as `role list` shows it. Other permissions of the role may cover the same keys.",
+        details: "The command revokes a single permission, which must match one that `role list` shows. Other \
+                  permissions of the role may still cover the same keys.",
         search: &["etcdctl", "revoke-permission", "auth", "permission", "rbac", "remove"],
-        examples: &[example!("Revoke the access to all keys with a prefix", role = "reader", prefix = "/config/")],
+        examples: &[example!("Revoke access to all keys with a prefix", role = "reader", prefix = "/config/")],
         listed_by: &[("role", "role list")],
         ..changes(Capability::Auth)
     };
@@ -306,8 +309,8 @@ impl ClusterChange for RoleRevoke {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the role {role} has no permission for {keys}")]
 #[info(code = "permission_not_found", argument = "key", sent = SendState::Never)]
-#[help(if known.is_empty(), "it has no permissions at all")]
-#[help("it has: {}", known.join("; "))]
+#[help(if known.is_empty(), "the role has no permissions at all")]
+#[help("the role has these permissions: {}", known.join("; "))]
 struct PermissionNotFound {
     role: String,
     keys: String,
@@ -319,7 +322,7 @@ struct PermissionNotFound {
 /// End of a range without an end, and the first key of the store.
 const ZERO_KEY: [u8; 1] = [0];
 
-/// The keys that a user named, one of them.
+/// The arguments that select the keys of a permission. Only one selection may be given.
 struct KeyRangeArgs {
     key: Option<KeyBytes>,
     range_end: Option<KeyBytes>,
@@ -334,17 +337,17 @@ impl KeyRangeArgs {
         let given = [self.key.is_some(), self.prefix.is_some(), self.from.is_some(), self.all];
         let help = "pass a key, `--prefix`, `--from` or `--all`";
         if given.iter().filter(|given| **given).count() > 1 {
-            return Err(BadArgument::invalid("key", "is combined with other keys", help));
+            return Err(BadArgument::invalid("key", "conflicts with another way to select keys", help));
         }
         let or_first = |key: &KeyBytes| if key.0.is_empty() { KeyBytes(ZERO_KEY.into()) } else { key.clone() };
         let all = || (KeyBytes(ZERO_KEY.into()), KeyBytes(ZERO_KEY.into()));
         match (&self.key, &self.range_end) {
             (Some(key), _) if key.0.is_empty() => Err(BadArgument::invalid("key", "is empty", help)),
             (Some(key), Some(end)) if end <= key => {
-                Err(BadArgument::invalid("range_end", "is not after the key", "pass the first key after the range"))
+                Err(BadArgument::invalid("range_end", "must sort after the first key of the range", "pass the first key after the range"))
             }
             (Some(key), end) => Ok((key.clone(), end.clone().unwrap_or_default())),
-            (None, Some(_)) => Err(BadArgument::invalid("range_end", "has no first key", "pass the first key too")),
+            (None, Some(_)) => Err(BadArgument::invalid("range_end", "requires the first key of the range", "also pass the key at which the range starts")),
             (None, None) => match (&self.prefix, &self.from) {
                 (Some(prefix), _) => Ok((or_first(prefix), KeyBytes(prefix_end(&prefix.0)))),
                 (_, Some(from)) => Ok((or_first(from), KeyBytes(ZERO_KEY.into()))),
@@ -361,7 +364,7 @@ fn describe_range(key: &[u8], range_end: &[u8]) -> String {
     match (key, range_end) {
         ([] | [0], [0]) => "all keys".to_owned(),
         (key, []) => format!("the key {}", text(key)),
-        (key, [0]) => format!("all keys from {} on", text(key)),
+        (key, [0]) => format!("all keys from {} onward", text(key)),
         (key, end) if prefix_end(key) == end => format!("all keys with the prefix {}", text(key)),
         (key, end) => format!("the keys from {} up to {}", text(key), text(end)),
     }
@@ -398,7 +401,7 @@ mod tests {
             approve(&view, RoleDelete::plan(&view, RoleDeleteArgs { role: role.to_owned() }))
                 .map_err(|error| error.code())
         };
-        assert_eq!(delete(true, "reader").unwrap(), "delete_role: these users lose it: ann");
+        assert_eq!(delete(true, "reader").unwrap(), "delete_role: these users lose the role: ann");
         assert_eq!(delete(true, "root"), Err("server_would_refuse"));
         assert_eq!(delete(false, "root"), Err("last_root"));
         assert_eq!(delete(false, "writer"), Err("role_not_found"));
@@ -450,7 +453,7 @@ mod tests {
     #[case([Some("/a"), None, None, None], false, "the key /a")]
     #[case([Some("/a"), Some("/c"), None, None], false, "the keys from /a up to /c")]
     #[case([None, None, Some("/a/"), None], false, "all keys with the prefix /a/")]
-    #[case([None, None, None, Some("/a")], false, "all keys from /a on")]
+    #[case([None, None, None, Some("/a")], false, "all keys from /a onward")]
     #[case([None, None, Some(""), None], false, "all keys")]
     #[case([None, None, None, None], true, "all keys")]
     fn one_argument_selects_the_keys(#[case] given: [Option<&str>; 4], #[case] all: bool, #[case] expected: &str) {
@@ -464,7 +467,7 @@ mod tests {
     #[case([Some("/c"), Some("/a"), None, None], false)]
     #[case([None, Some("/a"), None, None], false)]
     #[case([None, None, Some("/a"), Some("/a")], false)]
-    fn unclear_keys_are_refused(#[case] given: [Option<&str>; 4], #[case] all: bool) {
+    fn invalid_key_selections_are_refused(#[case] given: [Option<&str>; 4], #[case] all: bool) {
         assert!(range(given, all).is_err());
     }
 }

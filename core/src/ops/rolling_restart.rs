@@ -8,14 +8,16 @@ use crate::units::ClosureId;
 
 args! {
     pub struct Args(
-        /// Closure that restarts the member whose record it gets; by default the host driver of the profile does it.
+        /// Closure that restarts one member, given the member's record; by default the profile's `hosts` setting is
+        /// used.
         restart: Option<ClosureId>,
     ) {
         /// Members to restart: names, IDs in hex, or URLs; by default all.
         members: Option<Vec<MemberRef>>,
-        /// Time for which a restarted member must serve before the next one is restarted.
+        /// Time for which a restarted member must stay healthy before the next one is restarted.
         settle: ElapsedTime = "5s",
-        /// Stop at the first member that returns with another version than this, such as 3.6 or 3.6.16.
+        /// Version that each member must run after its restart, such as 3.6 or 3.6.16. The run stops at the first
+        /// mismatch.
         expect_version: Option<VersionSpec>,
     }
 }
@@ -26,20 +28,22 @@ impl ClusterChange for RollingRestart {
     const SPEC: OperationSpec = OperationSpec {
         name: "rolling-restart",
         summary: "Restart members one at a time, leader last.",
-        details: "Before each restart, all other voters must serve and follow closely, and leadership is transferred \
-                  away from the member. The restarted member must serve for the time in `--settle` before the next \
-                  one is restarted. `--wait` limits how long that may take; allow minutes for a reboot. The command \
-                  stops at the first failure. Members whose process is stopped are only started. Without a quorum, \
-                  only stopped members are started, on their existing data, even if no member answers. The profile \
-                  says under `hosts` how members are restarted; a sandbox needs no such setting. A closure gets the \
-                  member's record {name, member_id, role, client_urls, peer_urls, version}. It may return before the \
-                  restart has begun or finished. If it fails, the run stops. The run also stops if a member does not \
-                  go down within `--wait`. It might otherwise go down together with the next one.",
+        details: "Before each restart, all other voters must be healthy and caught up, and leadership is \
+                  transferred away from the member. The restarted member must stay healthy for the `--settle` time \
+                  before the next one is restarted. `--wait` limits how long that may take; allow several minutes \
+                  for a reboot. The run stops at the first failure.\n\n\
+                  Members whose process is stopped are simply started. If the cluster has no quorum, only the \
+                  stopped members are started, with their existing data. This works even if no member responds.\n\n\
+                  Members are restarted as configured under `hosts` in the profile; a sandbox needs no such \
+                  setting. Alternatively, pass a closure, which receives the member's record \
+                  {name, member_id, role, client_urls, peer_urls, version} and may return before the restart has \
+                  begun or finished. The run stops if the closure fails. It also stops if the member does not go \
+                  down within `--wait`, because the member might otherwise go down together with the next one.",
         search: &["reboot", "rollout", "bounce", "maintenance", "upgrade", "drain"],
         examples: &[
-            example!("Show the order and the result of the safety checks", dry_run = true),
+            example!("Show the order of the members and the results of the safety checks", dry_run = true),
             example!("Restart every member with a closure of your own", restart = CLOSURE, wait = "10min"),
-            example!("Restart two members, as the profile says", members = &["infra1", "infra2"], settle = "30s"),
+            example!("Restart two members, as configured in the profile", members = &["infra1", "infra2"], settle = "30s"),
         ],
         ..changes(Capability::Maintain)
     };
@@ -55,15 +59,15 @@ impl ClusterChange for RollingRestart {
         Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 
-    async fn run_unreachable(ctx: &CallContext<'_>, args: ChangeArgs<Args>, unanswered: Error) -> Result<ChangeReport> {
+    async fn run_unreachable(ctx: &CallContext<'_>, args: ChangeArgs<Args>, no_response: Error) -> Result<ChangeReport> {
         if args.args.restart.is_some() {
-            return Err(unanswered);
+            return Err(no_response);
         }
         let choose = |view: &ClusterView, args: Args| {
             Ok(order_members(view, args.members.as_deref())?.into_iter().map(|m| m.member.clone()).collect())
         };
         let is_named = args.args.members.is_some();
-        args.start_stopped(ctx, Self::SPEC.name, choose, is_named, unanswered).await
+        args.start_stopped(ctx, Self::SPEC.name, choose, is_named, no_response).await
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
@@ -87,8 +91,8 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
         let ids = wanted.iter().map(|member| Ok(view.select_member(member)?.member.id)).collect::<Result<Vec<_>>>();
         let ids = ids.map_err(|error| error.for_argument("members"))?;
         if let Some(id) = ids.iter().find(|id| !members.iter().any(|m| m.member.id == **id)) {
-            let help = "leave it out; if it was added as a replacement, start it with `member replace`";
-            return Err(BadArgument::invalid("members", format!("names {id}, which has never started"), help).into());
+            let help = "omit the member; if it was added as a replacement, start it with `member replace`";
+            return Err(BadArgument::invalid("members", format!("includes {id}, which has never started"), help).into());
         }
         members.retain(|m| ids.contains(&m.member.id));
     } else if !view.has_quorum() {
@@ -107,7 +111,7 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
     });
     if members.is_empty() {
         let help = "run `member list` to see which members have started";
-        return Err(BadArgument::invalid("members", "names no member that has started", help).into());
+        return Err(BadArgument::invalid("members", "includes no member that has started", help).into());
     }
     Ok(members)
 }
@@ -126,18 +130,19 @@ pub(crate) fn plan_member_steps(
     if let Some(next) = view.choose_transferee().filter(|_| leads) {
         let lag = view.member_lag(next).unwrap_or_default();
         let reason = format!(
-            "transfer leadership before the leader goes down; this healthy follower has the smallest lag, {lag} entries"
+            "transfer leadership to the healthy follower with the smallest lag ({lag} entries) before the leader \
+             goes down"
         );
         steps.push(PlanStep { action: MoveLeader { to: next.member.id, from: Some(member.member.id) }.into(), reason });
     }
     let why = if starts {
-        "its process is stopped, so it is only started"
+        "the member is stopped, so it only needs to be started"
     } else if member.member.is_learner {
-        "a learner has no vote, so the quorum does not need it"
+        "the member is a learner and does not count towards quorum"
     } else if leads {
-        "it was the leader at planning time, so it comes last"
+        "the member was the leader at planning time, so it comes last"
     } else {
-        "it is a follower, and the others have a quorum without it"
+        "the member is a follower, and the other voters have quorum without it"
     };
     let reason = if more.is_empty() { why.to_owned() } else { format!("{why}; {more}") };
     steps.push(PlanStep { action, reason });

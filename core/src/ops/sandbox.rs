@@ -13,13 +13,14 @@ args! {
         name: String = "sandbox",
         /// Number of members, from 1 to 9.
         members: i64 = 3,
-        /// Program or version of etcd: a version such as 3.5 or 3.5.35, or a path that contains a slash. By default the newest 3.6, or else the newest.
+        /// Version of etcd to run, such as 3.5 or 3.5.35, or the path of a binary, which must contain a slash. By
+        /// default the newest available 3.6 release, or else the newest version.
         etcd: Option<String>,
         /// Use plain HTTP without certificates.
         no_tls: bool,
         /// Enable authentication. The profile then uses the user root.
         auth: bool,
-        /// Time limit for the members to serve.
+        /// Time limit for the members to become healthy.
         wait: ElapsedTime = "60s",
     }
 }
@@ -30,11 +31,12 @@ impl Operation for SandboxStart {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox start",
         summary: "Start a local test cluster.",
-        details: "The cluster consists of real etcd processes. The members are named infra1, infra2 and so on, and \
-                  listen on free ports of 127.0.0.1 only. Clients and peers use TLS with certificates of the \
-                  sandbox's own CA. The cluster keeps running when the command has ended. Other commands reach it \
-                  through the profile of the same name. If a member does not start, all members are stopped, and the \
-                  error shows the end of its log.",
+        details: "The cluster consists of real etcd processes and keeps running after the command exits. Other \
+                  commands connect to it through the profile of the same name.\n\n\
+                  The members are named infra1, infra2 and so on, and listen only on free ports of 127.0.0.1. \
+                  Clients and peers use TLS with certificates issued by the sandbox's own CA.\n\n\
+                  If a member fails to start, all members are stopped, and the error shows the end of that member's \
+                  log.",
         search: &["try", "test", "demo", "playground", "local", "cluster"],
         examples: &[
             example!("Start three members with TLS"),
@@ -81,8 +83,8 @@ impl Operation for SandboxList {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox list",
         summary: "List local test clusters and their members.",
-        details: "The list shows the state of the processes only. To check whether the members serve, run `health` \
-                  with the profile of the test cluster.",
+        details: "The list shows only the state of the processes. To check whether the members are healthy, run \
+                  `health` with the profile of the test cluster.",
         search: &["status", "processes", "ps"],
         target: OperationTarget::Nothing,
         examples: &[
@@ -106,7 +108,7 @@ impl Operation for SandboxList {
 
 args! {
     pub struct StopArgs(
-        /// Name of the member to stop; its data stay. By default the whole test cluster is stopped and deleted.
+        /// Name of the member to stop; its data is kept. By default the whole test cluster is stopped and deleted.
         member: Option<SandboxMemberName>,
     ) {
         /// Name of the test cluster.
@@ -122,9 +124,10 @@ impl Operation for SandboxStop {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox stop",
         summary: "Stop a test cluster or one of its members.",
-        details: "Without a member, the processes are killed, and the folder with data, certificates and logs is \
-                  deleted. It is no error if there is no such test cluster. A single member, or a cluster with \
-                  `--keep`, is asked to stop, and killed only if it still runs after ten seconds.",
+        details: "If no member is named, all processes are killed, and the directory with the data, certificates \
+                  and logs is deleted. The command succeeds even if the test cluster does not exist.\n\n\
+                  A single member, or a cluster with `--keep`, is shut down gracefully, and is killed only if it is \
+                  still running after ten seconds.",
         search: &["remove", "delete", "clean", "down"],
         target: OperationTarget::Nothing,
         examples: &[
@@ -161,7 +164,8 @@ impl Operation for SandboxKill {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox kill",
         summary: "Kill a member with SIGKILL.",
-        details: "This simulates a power failure. The data stay. To start the member again, use `sandbox restart`.",
+        details: "This simulates a power failure. The member's data is kept. To start the member again, use \
+                  `sandbox restart`.",
         search: &["crash", "SIGKILL"],
         examples: &[example!("Kill a member", member = "infra2")],
         ..ON_SANDBOX
@@ -180,8 +184,8 @@ impl Operation for SandboxPause {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox pause",
         summary: "Suspend a member's process.",
-        details: "A suspended member keeps its connections but answers nothing, like a member with a frozen disk or \
-                  virtual machine. To continue it, use `sandbox resume`.",
+        details: "A suspended member keeps its connections open but does not respond, like a member with a frozen \
+                  disk or virtual machine. To resume the member, use `sandbox resume`.",
         search: &["freeze", "hang", "SIGSTOP", "suspend"],
         examples: &[example!("Suspend a member", member = "infra2")],
         ..ON_SANDBOX
@@ -219,9 +223,9 @@ args! {
     ) {
         /// Name of the test cluster.
         name: SandboxName = "sandbox",
-        /// Time limit for the members to serve; 0sec does not wait.
+        /// Time limit for the members to become healthy; pass 0sec to skip waiting.
         wait: ElapsedTime = "60s",
-        /// Another etcd to run from now on: a version such as 3.6, or the path of the program.
+        /// Switch to a different etcd: a version such as 3.6, or the path of a binary.
         etcd: Option<String>,
     }
 }
@@ -232,9 +236,11 @@ impl Operation for SandboxRestart {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox restart",
         summary: "Restart members of a test cluster.",
-        details: "The members keep their flags. Members that are down are started. A member serves only with a \
-                  quorum. If several are down, restart all of them at once, or pass `--wait 0sec`. A member that \
-                  exits or does not serve in time causes an error and is left as it is.",
+        details: "The members are restarted with the same flags. Members that are down are started.\n\n\
+                  A member becomes healthy only when the cluster has quorum. If several members are down, restart \
+                  all of them at once, or pass `--wait 0sec`.\n\n\
+                  If a member exits or does not become healthy in time, the command fails and leaves the member as \
+                  it is.",
         search: &["up", "again", "reboot"],
         examples: &[
             example!("Restart a member", member = "infra2"),
@@ -258,15 +264,15 @@ impl Operation for SandboxRestart {
 }
 
 record! {
-    /// Old and new path of a data dir.
+    /// Old and new path of a data directory.
     pub struct ArchivedDataDir {
         /// Name of the test cluster.
         sandbox: String,
         /// Member name.
         name: String,
-        /// Data dir of the member, which does not exist any more.
+        /// Path of the member's data directory, which no longer exists.
         data_dir: PathBuf,
-        /// Path of the archived data dir; null if there was none.
+        /// Path of the archived data directory; null if there was none.
         moved_to: Option<PathBuf>,
     }
 }
@@ -276,9 +282,9 @@ pub(crate) struct SandboxWipe;
 impl Operation for SandboxWipe {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox wipe",
-        summary: "Archive a member's data dir so that it starts empty.",
-        details: "The member must be down. Nothing is deleted: the old data dir stays next to the new one, with the \
-                  time in its name.",
+        summary: "Archive a member's data directory, so that the member starts empty.",
+        details: "The member must be down. Nothing is deleted: the old data directory is kept next to the new one, \
+                  with a timestamp in its name.",
         search: &["data", "move", "aside", "empty"],
         examples: &[example!("Archive the data of a member that is down", member = "infra2")],
         ..ON_SANDBOX
@@ -307,7 +313,7 @@ args! {
         initial_cluster: String,
         /// Name of the test cluster.
         name: SandboxName = "sandbox",
-        /// Time limit for the member to serve; 0sec does not wait.
+        /// Time limit for the member to become healthy; pass 0sec to skip waiting.
         wait: ElapsedTime = "60s",
     }
 }
@@ -318,9 +324,9 @@ impl Operation for SandboxJoin {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox join",
         summary: "Start a member that was added with `member add`.",
-        details: "The member starts with the cluster state existing. It is either new, or was removed and added \
-                  again. It must be down and have no data dir; `sandbox wipe` archives an old one. The peer URL of a \
-                  new member must be at 127.0.0.1.",
+        details: "The member is started with the initial cluster state set to existing. It can be a new member, or \
+                  one that was removed and added again. The peer URL of a new member must use 127.0.0.1.\n\n\
+                  The member must be down and have no data directory; use `sandbox wipe` to archive an old one.",
         search: &["add", "existing", "initial-cluster", "replace", "start"],
         examples: &[example!(
             "Start a member that was removed, added again and wiped",
@@ -346,7 +352,7 @@ args! {
         /// Member name.
         member: SandboxMemberName,
     ) {
-        /// Damage: old data (stale-data), no data (wiped) or a corrupt database (bad-disk).
+        /// Failure to simulate: outdated data (stale-data), no data (wiped) or a corrupt database (bad-disk).
         how: Breakage,
         /// Name of the test cluster.
         name: SandboxName = "sandbox",
@@ -358,19 +364,21 @@ pub(crate) struct SandboxBreak;
 impl Operation for SandboxBreak {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox break",
-        summary: "Corrupt or remove a member's data, for practice.",
-        details: "The member cannot start afterwards. With stale-data, 100 keys are written below etcdsh-sandbox/, \
-                  and the data dir is then replaced by an older copy. This is what happens when a virtual machine is \
-                  reverted to a snapshot. etcd exits with `tocommit is out of range`. With wiped, the data dir is \
-                  archived, and etcd exits with `has already been bootstrapped`. With bad-disk, the beginning of the \
-                  database is overwritten. The previous data stay next to the data dir, except with bad-disk. The \
-                  leader can be broken too; the other members elect a new one. The command is refused if the others \
-                  would have no quorum. To repair the member, run `member remove`, `member add` with the same peer \
-                  URL, `sandbox wipe`, `sandbox join` with the start configuration, and `member promote`.",
+        summary: "Corrupt or remove a member's data, to practice recovery.",
+        details: "Afterwards, the member fails to start. You can also break the leader; the other members then \
+                  elect a new one. The command is refused if the other members would have no quorum.\n\n\
+                  With stale-data, 100 keys are written under etcdsh-sandbox/, and the data directory is then \
+                  replaced with an older copy, as when a virtual machine is reverted to a snapshot. etcd exits with \
+                  `tocommit is out of range`.\n\n\
+                  With wiped, the data directory is archived, and etcd exits with `has already been bootstrapped`.\n\n\
+                  With bad-disk, the beginning of the database is overwritten. In the other two cases, the previous \
+                  data is kept next to the data directory.\n\n\
+                  To repair the member, run `member remove`, `member add` with the same peer URL, `sandbox wipe`, \
+                  `sandbox join` with the settings that `member add` returned, and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
         target: OperationTarget::Nothing,
         examples: &[example!(
-            "Break a member like a virtual machine that was reverted to a snapshot",
+            "Simulate a virtual machine that was reverted to a snapshot",
             member = "infra2",
             how = "stale-data"
         )],
@@ -389,7 +397,7 @@ fn open_sandbox(ctx: &CallContext<'_>, name: &str) -> Result<Sandbox> {
     Ok(Sandbox::with_name(ctx.caller_dirs(), name)?.with_cancellation(ctx.cancel_token()))
 }
 
-/// Runs work on a sandbox and reports meanwhile what it waits for.
+/// Runs work on a sandbox and forwards its progress events.
 pub(crate) async fn run_on_sandbox<T>(
     ctx: &CallContext<'_>,
     name: &str,

@@ -17,13 +17,15 @@ args! {
     pub struct Args() {
         /// Number of revisions to keep before the newest.
         keep: i64 = "0",
-        /// Database quota. Only needed before etcd 3.6, which is the first to report it.
+        /// Database quota. Only needed before etcd 3.6, because older versions do not report it.
         quota: Option<ByteSize>,
-        /// File for the snapshot that is saved first; by default in the state folder, which keeps the newest five per cluster.
+        /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
+        /// snapshots per cluster.
         snapshot: Option<PathBuf>,
         /// Revision to compact to, instead of `--keep`.
         revision: Option<i64>,
-        /// Time to compact to, instead of `--keep`. It uses the revisions that this machine recorded.
+        /// Point in time to compact to, instead of `--keep`. The revision is looked up in the revisions recorded on
+        /// this host.
         at: Option<UtcTimestamp>,
     }
 }
@@ -34,12 +36,12 @@ impl ClusterChange for SpaceRecover {
     const SPEC: OperationSpec = OperationSpec {
         name: "space recover",
         summary: "Recover a cluster that exceeded its space quota.",
-        details: "The command first shows what uses the space and saves a snapshot. It then compacts the key history \
-                  and defragments the members one at a time, leader last. When every database is below nine tenths \
-                  of its quota, it disarms the NOSPACE alarms. Finally it writes and deletes the key etcdsh/probe to \
-                  confirm that the cluster accepts writes. The compaction removes only older revisions; all current \
-                  values stay. If the current values alone fill the quota, the command says so: delete keys or raise \
-                  the quota.",
+        details: "The command first shows what is using the space and saves a snapshot. It then compacts the key \
+                  history and defragments the members one at a time, leader last. When every database is below 90% \
+                  of its quota, it disarms the NOSPACE alarms. Finally, it writes and deletes the key etcdsh/probe \
+                  to confirm that the cluster accepts writes.\n\n\
+                  The compaction removes only older revisions; all current values are kept. If the current values \
+                  alone fill the quota, the command reports this, and you must delete keys or raise the quota.",
         search: &["nospace", "quota", "full", "database space exceeded", "mvcc", "alarm"],
         examples: &[
             example!("Show the steps and what uses the space", dry_run = true),
@@ -70,7 +72,7 @@ impl ClusterChange for SpaceRecover {
         }
         check_quota(args.quota)?;
         if args.at.is_some() {
-            return refuse_argument("at", "cannot be combined with revision".to_owned(), "pass only one of them");
+            return refuse_argument("at", "cannot be combined with revision".to_owned(), "pass only one of `--at` and `--revision`");
         }
         match args.revision {
             Some(revision) if revision > newest => {
@@ -79,11 +81,11 @@ impl ClusterChange for SpaceRecover {
             }
             Some(revision) if revision < 1 => {
                 let problem = format!("is {revision}, but revisions start at 1");
-                return refuse_argument("revision", problem, "use the oldest revision to keep");
+                return refuse_argument("revision", problem, "pass the oldest revision to keep");
             }
             _ => {}
         }
-        // No member has to compact a revision that it has not reached yet.
+        // Count back from the revision that all voters have, because a member cannot compact a future revision.
         let common = view.common_revision().map_or(newest, |revision| revision.0);
         let revision = args.revision.unwrap_or(common - args.keep).max(1);
         // If the quota is not reported, the size of a database with a NOSPACE alarm stands for it, because that size reached the quota.
@@ -104,10 +106,11 @@ impl ClusterChange for SpaceRecover {
                 .inputs
                 .largest_consumer
                 .clone()
-                .unwrap_or_else(|| "the use of the space was not analyzed".to_owned());
+                .unwrap_or_else(|| "the space usage was not analyzed".to_owned());
             plan = plan.with_step(CompactHistory { revision: Revision(revision), physical: true }, consumer);
         }
-        // Members that do not serve cannot be defragmented. The guards then refuse to defragment the others, unless that is allowed.
+        // Unavailable members cannot be defragmented. The guards then refuse to defragment the others, unless that is
+        // allowed.
         for member in order_members(view, None)?.into_iter().filter(|m| !m.member.is_learner && m.is_serving()) {
             let action = DefragmentMember::new(member.member.id).into();
             plan.steps.extend(plan_member_steps(view, member, action, &describe_downtime(view, member)));
@@ -118,7 +121,7 @@ impl ClusterChange for SpaceRecover {
         let check = |plan: ChangePlan, reason| {
             if unknown_space.is_none() { plan.with_step(CheckSpace { quota }, reason) } else { plan }
         };
-        plan = check(plan, "the next write would raise the alarm again if there were too little space");
+        plan = check(plan, "check that enough space is free, so that the next write does not raise the alarm again");
         let mut raised: Vec<_> = alarmed.map(|alarm| alarm.member_id).collect();
         if !raised.is_empty() {
             // Every write that is refused meanwhile raises an alarm of the member that refused it.
@@ -152,8 +155,8 @@ fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRef
     let is_full = |m: &&MemberView| m.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
     for learner in view.learners().filter(is_full) {
         let message =
-            format!("the learner {} is full, and etcd does not defragment learners", learner.member.display_name());
-        refusals.push(refuse(message, "promote it first; or remove it, and add it again after the recovery"));
+            format!("the database of learner {} is full, and etcd does not defragment learners", learner.member.display_name());
+        refusals.push(refuse(message, "promote the learner first, or remove it and add it again after the recovery"));
     }
     refusals
 }
@@ -191,7 +194,7 @@ struct SpaceScan {
     failed: Option<String>,
 }
 
-/// The name of the following result in a recording.
+/// The name under which a recording stores the result of `analyze_space`.
 pub(crate) const SPACE_BREAKDOWN: &str = "breakdown of the space";
 
 /// Analyzes the space of the largest database, from the status of its member and a limited read of the current keys. Read errors do not
@@ -214,16 +217,17 @@ fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBr
     let free = ByteSize((size - used).max(0));
     let most = read.prefixes.iter().max_by_key(|(_, size)| **size).filter(|(prefix, _)| !prefix.is_empty());
     let remedy = suggest_remedy(most.map(|(prefix, size)| (prefix.as_str(), to_bytes(*size))));
-    let most = most.map(|(prefix, size)| format!(", most of it with the prefix {prefix:?} ({})", to_bytes(*size)));
+    let most = most.map(|(prefix, size)| format!(", mostly under the prefix {prefix:?} ({})", to_bytes(*size)));
     let stored =
         read.live.saturating_add(ROW_OVERHEAD.saturating_mul(usize::try_from(read.keys).unwrap_or(usize::MAX)));
     let (part, rest) = match read.failed {
-        _ if read.whole => ("All", "The rest is older revisions".to_owned()),
+        _ if read.whole => ("All", "Older revisions use the rest".to_owned()),
         Some(error) => ("The first", format!("The other keys could not be read: {error}")),
         None => ("The first", "The other keys were not read".to_owned()),
     };
     let description = format!(
-        "{label} has a database of {}, and {free} of it are free. {part} {} keys take at least {}, including {} of data{}. {rest}",
+        "the database of {label} is {}, of which {free} are free. {part} {} keys use at least {}, including {} of \
+         data{}. {rest}",
         ByteSize(size),
         read.keys,
         to_bytes(stored),

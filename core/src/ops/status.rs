@@ -27,14 +27,14 @@ record! {
         name: Option<String>,
         /// Role: leader, follower, learner, unstarted or unknown.
         role: MemberRole,
-        /// Reason for a missing answer, or an error that the member reports.
+        /// Reason why the member did not respond, or an error that the member reports.
         #[serde(serialize_with = "crate::value::serialize_message")]
         error: Option<String>,
-        /// Number of raft entries that the member has yet to apply, compared with the newest entry of any member.
+        /// Number of Raft entries that the member has yet to apply, compared with the newest entry of any member.
         lag: Option<i64>,
         /// Size of the database file.
         db_size: Option<ByteSize>,
-        /// Share of the quota that the database file takes, from 0 to 1; null if the quota is unknown.
+        /// Fraction of the quota that the database file uses, from 0 to 1; null if the quota is unknown.
         quota_usage: Option<ShareOfWhole>,
         /// Part of the database file that is not in use. It is reused for new data, or released by `defrag`.
         db_free: Option<ByteSize>,
@@ -42,7 +42,7 @@ record! {
         version: Option<String>,
         /// Active alarms of the member: nospace, corrupt.
         alarms: Vec<AlarmKind>,
-        /// Duration of the answer.
+        /// Response time.
         latency: Option<ElapsedTime>,
         /// Part of the database file in use.
         db_in_use: Option<ByteSize>,
@@ -52,9 +52,9 @@ record! {
         storage_version: Option<String>,
         /// Raft term.
         raft_term: Option<i64>,
-        /// Last committed raft index that the member knows.
+        /// Last committed Raft index that the member knows.
         raft_index: Option<i64>,
-        /// Last raft index that the member has applied.
+        /// Last Raft index that the member has applied.
         raft_applied_index: Option<i64>,
         /// Endpoint that was queried.
         endpoint: Option<Endpoint>,
@@ -68,9 +68,10 @@ pub(crate) struct StatusOperation;
 impl Operation for StatusOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "status",
-        summary: "Show version, database size and raft state of each member.",
-        details: "Members that do not answer are listed first, with an error. If the endpoints reach only a learner or \
-                  a gRPC proxy, only the member behind them is listed, without a name.",
+        summary: "Show version, database size and Raft state of each member.",
+        details: "Members that do not respond are listed first, with an error.\n\n\
+                  If the endpoints reach only a learner or a gRPC proxy, only the member behind them is listed, \
+                  without a name.",
         many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
         examples: &[example!("Show the status of every member")],
@@ -93,7 +94,7 @@ impl Operation for StatusOperation {
 
 fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>) -> StatusRow {
     let status = member.known_status();
-    let complaint =
+    let reported_error =
         status.and_then(|status| status.errors.iter().find(|e| crate::change::observe::parse_alarm(e).is_none()));
     StatusRow {
         member_id: member.member.id,
@@ -115,7 +116,7 @@ fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>)
         latency: member.latency.map(ElapsedTime::from),
         error: describe_failure(view, member)
             .map(|why| shorten_failure(member, &why))
-            .or_else(|| complaint.map(|text| crate::units::escape_word(text))),
+            .or_else(|| reported_error.map(|text| crate::units::escape_word(text))),
     }
 }
 
@@ -132,7 +133,7 @@ record! {
         /// Problem that was found; null if there is none.
         #[serde(serialize_with = "crate::value::serialize_message")]
         error: Option<String>,
-        /// Duration of the slowest answer.
+        /// Slowest response time.
         latency: Option<ElapsedTime>,
         /// Active alarms of the member: nospace, corrupt.
         alarms: Vec<AlarmKind>,
@@ -140,13 +141,13 @@ record! {
         endpoint: Option<Endpoint>,
         /// Member ID in hex.
         member_id: MemberId,
-        /// True if the member answered.
+        /// True if the member responded.
         #[role(Detail)]
         reachable: bool,
         /// True if the member serves serializable reads.
         #[role(Detail)]
         serializable: bool,
-        /// True if the member serves linearizable reads; learners serve none.
+        /// True if the member serves linearizable reads; always false for a learner.
         #[role(Detail)]
         linearizable: bool,
     }
@@ -160,16 +161,17 @@ impl Operation for HealthOperation {
         summary: "Check whether each member responds and serves reads.",
         details: "A voter is healthy if it serves linearizable reads, has a leader and has no alarm. A learner is \
                   healthy if it serves serializable reads. While an alarm of a removed member is active, no member \
-                  is healthy. Degraded members answer, but are not healthy. Unresponsive members do not answer in \
-                  time. Members that are down have no listening process. Unstarted members were added but never ran. \
-                  A member is not_reached if only this machine cannot connect to it, as behind a forwarded port. \
-                  Members that are not healthy are listed first. All members are queried in parallel, so members that \
-                  hang cost one timeout in total. If the \
-                  profile configures `hosts`, the logs of members that are down are read for the reason. `quorum` \
-                  shows what the result means for the cluster.",
+                  is healthy.\n\n\
+                  Members that are not healthy are listed first. Such a member is degraded if it still responds, \
+                  unresponsive if it does not respond in time, and down if no process is listening. It is unstarted \
+                  if it was added but has never run, and not_reached if it is unreachable only from this host, for \
+                  example when you connect through a forwarded port.\n\n\
+                  All members are queried in parallel, so hanging members delay the result by only one timeout. If \
+                  the profile configures `hosts`, the logs of members that are down are searched for the cause.\n\n\
+                  Run `quorum` to see what the result means for the cluster as a whole.",
         many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
-        examples: &[example!("Check every member"), example!("Check many clusters at once", profiles = "prod-*")],
+        examples: &[example!("Check every member"), example!("Check multiple clusters at once", profiles = "prod-*")],
         ..READS
     };
     type Args = NoArgs;
@@ -184,7 +186,7 @@ impl Operation for HealthOperation {
         })?;
         ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
-        // Causes are only looked for if something is wrong. A member that hangs would cost its time again.
+        // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
         let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.assess_member(m) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
             gather_ports(ctx, &view).await?
@@ -236,10 +238,12 @@ impl Operation for QuorumOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "quorum",
         summary: "Show whether the cluster has quorum and how many failures it tolerates.",
-        details: "The verdict is healthy if all members are healthy, and degraded if some are not. It is no_quorum \
-                  if no voter serves a linearizable read. A voter that serves one proves that there is a quorum, \
-                  even if this machine reaches no other. Members with a link to it count as healthy then. A member \
-                  that was added but has not started counts as a missing voter, unless it is a learner.",
+        details: "The verdict is healthy if all members are healthy, degraded if some are not, and no_quorum if no \
+                  voter serves a linearizable read.\n\n\
+                  One voter that serves a linearizable read proves that the cluster has quorum, even if this host \
+                  cannot reach the other members. In that case, the members connected to that voter count as \
+                  healthy.\n\n\
+                  A member that was added but has not started counts as a missing voter, unless it is a learner.",
         many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         examples: &[example!("Check the quorum")],
@@ -261,10 +265,10 @@ impl Operation for QuorumOperation {
     }
 }
 
-/// Corrects the verdict if a voter is healthy: it proves a quorum, even if this machine cannot reach the other members.
+/// Corrects the verdict if a voter is healthy: that proves a quorum, even if this host cannot reach the other members.
 fn correct_verdict(counted: QuorumReport) -> QuorumReport {
-    let is_there = counted.healthy_voters > 0 && counted.verdict == QuorumVerdict::NoQuorum;
-    if is_there { QuorumReport { verdict: QuorumVerdict::Degraded, ..counted } } else { counted }
+    let has_quorum = counted.healthy_voters > 0 && counted.verdict == QuorumVerdict::NoQuorum;
+    if has_quorum { QuorumReport { verdict: QuorumVerdict::Degraded, ..counted } } else { counted }
 }
 
 #[cfg(test)]

@@ -20,12 +20,12 @@ args! {
         prefix: Option<KeyBytes>,
         /// Revision to restore from; by default the one before the last deletion.
         revision: Option<i64>,
-        /// Time to restore from, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Restore the keys as of this time; a duration such as 10min means that long ago. The time is resolved with
+        /// the change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
-        /// Snapshot to restore from; with `--at`, the folder of `backup follow`.
+        /// Snapshot to restore from; with `--at`, the location of a continuous backup.
         snapshot: Option<PathBuf>,
-        /// Also restore keys whose lease is gone, without a lease. They then never expire.
+        /// Also restore keys whose lease no longer exists. They are restored without a lease and never expire.
         without_lease: bool,
     }
 }
@@ -36,17 +36,19 @@ impl ClusterChange for UndeleteOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "undelete",
         summary: "Restore deleted keys, or copy keys from a snapshot of another cluster.",
-        details: "The values come from etcd's history, or from a snapshot if the history is compacted. Only keys that \
-                  do not exist are written, so no newer value is lost. A key keeps its lease if the lease still \
-                  exists. Many keys are written in transactions of up to 128; an interrupted run can be resumed. Objects \
-                  of Kubernetes are refused: create them again through its API server.",
+        details: "The values are read from etcd's history, or from a snapshot if the history has been compacted. \
+                  Only keys that do not exist are written, so no newer value is overwritten. A key keeps its lease \
+                  if the lease still exists.\n\n\
+                  The keys are written in transactions of up to 128 keys each, and an interrupted run can be \
+                  resumed.\n\n\
+                  Kubernetes objects are refused; recreate them through the API server.",
         search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
         reads_backup: true,
         read_at: &["snapshot"],
         examples: &[
             example!("Restore a key that was just deleted", key = "/config/limit"),
             example!(
-                "Show which keys existed ten minutes ago and are gone",
+                "Show which keys existed ten minutes ago and have been deleted since",
                 prefix = "/config/",
                 at = "10min",
                 dry_run = true
@@ -70,10 +72,10 @@ impl ClusterChange for UndeleteOperation {
             > 1
         {
             let help = "pass only one of `--revision`, `--at` and `--snapshot`";
-            return Err(BadArgument::invalid("revision", "is combined with at or snapshot", help).into());
+            return Err(BadArgument::invalid("revision", "conflicts with at or snapshot", help).into());
         }
         let (observed, _) = observe_keys(ctx, &keys).await?;
-        // Before the history is searched, which can take long.
+        // Checked first, because searching the history can take a long time.
         refuse_kubernetes_key(&keys, &observed, Some("--revision REVISION".to_owned()))?;
         match (args.at.take(), &args.snapshot) {
             (Some(at), _) => args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0),
@@ -111,11 +113,11 @@ impl ClusterChange for UndeleteOperation {
         if observed.count == 0 {
             return Ok(plan);
         }
-        let place = match &source {
+        let origin = match &source {
             ValueSource::Revision(revision) => format!("revision {revision}"),
             ValueSource::Snapshot(path) => describe_moment(path).unwrap_or_else(|| path.display().to_string()),
         };
-        let reason = format!("{}; from {place}", observed.describe());
+        let reason = format!("{}; from {origin}", observed.describe());
         let (since, count) = (observed.revision, observed.count);
         Ok(plan.with_step(RestoreKeys { keys, source, since, count, without_lease }, reason))
     }
@@ -170,8 +172,8 @@ async fn find_last_deletion(
     if first < last && matches!(keys, KeySelection::Prefix(_)) {
         let oldest = first.0.max(compacted.map_or(1, |compacted| compacted.0 + 1)) - 1;
         let message = format!(
-            "only the last deletion, at revision {last}, is reverted. Keys with this prefix were deleted from revision {first} on; \
-             to restore those too, pass `--revision {oldest}`"
+            "only the last deletion, at revision {last}, is reverted. Other keys with this prefix have been deleted \
+             since revision {first}; to restore those too, pass `--revision {oldest}`"
         );
         ctx.send_event(&OperationEvent::Warning { message });
     }
@@ -183,16 +185,16 @@ async fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: 
     if let Some(other) =
         find_backup(ctx, file).await.map(|backup| backup.cluster_id).filter(|id| *id != view.cluster_id)
     {
-        let message = format!("{} is a backup of cluster {other}, not of {}", file.display(), view.cluster_id);
+        let message = format!("{} is a backup of cluster {other}, not of cluster {}", file.display(), view.cluster_id);
         ctx.send_event(&OperationEvent::Warning { message });
     }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the history has no deletion of {}{}", keys.label(), self.describe_start())]
+#[error("the history contains no deletion of {}{}", keys.label(), self.describe_start())]
 #[info(code = "nothing_deleted", sent = SendState::Never)]
 #[help(if compacted.is_some(), suggest_snapshot(keys, backup.as_deref()))]
-#[help("check the key; `history KEY` shows all its changes")]
+#[help("check the key name; `history KEY` shows all events of a key")]
 struct NoDeletionFound {
     keys: KeySelection,
     compacted: Option<Revision>,
@@ -201,7 +203,7 @@ struct NoDeletionFound {
 
 impl NoDeletionFound {
     fn describe_start(&self) -> String {
-        self.compacted.map(|revision| format!("; it begins at revision {revision}")).unwrap_or_default()
+        self.compacted.map(|revision| format!("; the history begins at revision {revision}")).unwrap_or_default()
     }
 }
 
@@ -212,7 +214,7 @@ fn suggest_snapshot(keys: &KeySelection, backup: Option<&Path>) -> String {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the old values of {} are compacted", keys.label())]
+#[error("the old values of {} have been compacted", keys.label())]
 #[info(code = "compacted", argument = "revision", sent = SendState::Never)]
 #[help(suggest_snapshot(keys, backup.as_deref()))]
 struct HistoryCompacted {

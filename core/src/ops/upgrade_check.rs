@@ -1,4 +1,4 @@
-//! The operation `cluster upgrade-check`: versions, known faults, health, settings and leftovers of the v2 API.
+//! The operation `cluster upgrade-check`: versions, known bugs, health, settings and leftovers of the v2 API.
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ args! {
 record! {
     /// Result of checking an upgrade.
     pub struct UpgradeReport {
-        /// True if there are no errors. There may be warnings and notes.
+        /// True if there are no errors. There may still be findings of severity warning or info.
         #[role(Verdict)]
         ok: bool,
         /// Oldest version of the members; null if no member reports one.
@@ -58,16 +58,16 @@ impl Operation for UpgradeCheck {
     const SPEC: OperationSpec = OperationSpec {
         name: "cluster upgrade-check",
         summary: "Check whether the cluster can be upgraded to a version.",
-        details: "Nothing is changed. etcd supports upgrades by one minor version at a time, and some need a minimum \
-                  patch release of the old version. The rules come from the upgrade guides and changelogs of etcd, \
-                  and each finding names its source. If the profile configures `hosts`, the settings of the members \
-                  and their leftovers of the v2 API are checked too. Otherwise the findings say what was not \
-                  checked.",
+        details: "etcd supports upgrades by one minor version at a time, and some upgrades require a minimum patch \
+                  release of the old version. The rules come from etcd's upgrade guides and changelogs, and each \
+                  finding names its source. Nothing is changed.\n\n\
+                  If the profile configures `hosts`, the command also checks the settings of each member and looks \
+                  for leftover data of the v2 API. Otherwise, the findings state what could not be checked.",
         many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
         search: &["preflight", "version", "compatible", "minor", "skew", "release"],
         examples: &[
-            example!("Check before the next minor version"),
-            example!("Check before a certain release", version = "3.6.16"),
+            example!("Check an upgrade to the next minor version"),
+            example!("Check an upgrade to a specific release", version = "3.6.16"),
         ],
         ..READS
     };
@@ -101,7 +101,7 @@ pub(crate) fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &
         if check_distance(view, from, to, &mut findings) {
             check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);
         }
-        check_faults(facts, to, &mut findings);
+        check_known_bugs(facts, to, &mut findings);
     }
     findings.sort_by_key(|finding| finding.severity);
     let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
@@ -123,14 +123,14 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
     let newest = list_versions().max().unwrap_or(from);
     let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
     if newest.first_of_minor() > to.cluster_version() {
-        let message = format!("{to} is older than {newest}, which a member runs");
+        let message = format!("the target version {to} is older than {newest}, which a member already runs");
         let remedy = format!("check a downgrade with `downgrade validate {to}`");
         findings.push(VersionFinding::new(Error, "older_version", message, remedy));
         return false;
     }
     if (from.major, from.minor + 1) < (to.version.major, to.version.minor) {
         let next = format!("{}.{}", from.major, from.minor + 1);
-        let message = format!("{to} is more than one minor version above {from}");
+        let message = format!("the target version {to} is more than one minor version newer than {from}");
         findings.push(
             VersionFinding::new(Error, "skips_minor", message, format!("upgrade all members to {next} first"))
                 .with_source(policy),
@@ -138,7 +138,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         return false;
     }
     if to.cluster_version() > NEWEST_KNOWN_VERSION {
-        let message = format!("this version of etcdsh does not know the rules for {to}");
+        let message = format!("this version of etcdsh does not know the upgrade rules for {to}");
         findings.push(VersionFinding::new(
             Warning,
             "unknown_version",
@@ -164,7 +164,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         findings.push(VersionFinding::new(Info, "under_way", message, "upgrade the other members, one at a time"));
     }
     if to.exact && newest > to.version {
-        let message = format!("{to} is an older release than {newest}, which a member runs");
+        let message = format!("the target release {to} is older than {newest}, which a member already runs");
         findings.push(VersionFinding::new(
             Warning,
             "older_release",
@@ -187,8 +187,8 @@ fn check_minor_upgrade(
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
             let message =
-                format!("it runs {version}, but needs {} or later first: {}", required.minimum, required.reason);
-            let remedy = format!("upgrade it to {} or a later patch release first", required.minimum);
+                format!("the member runs {version}, but needs {} or later first: {}", required.minimum, required.reason);
+            let remedy = format!("upgrade the member to {} or a later patch release first", required.minimum);
             findings.push(
                 VersionFinding::new(Error, "patch_too_old", message, remedy)
                     .for_member(member)
@@ -203,10 +203,11 @@ fn check_minor_upgrade(
     findings.extend(inspection.auth.as_ref().and_then(check_auth));
     check_leftovers(view, to, inspection, findings);
     check_settings(view, to, inspection, findings);
-    let back =
-        if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade leads back" } else { "a restored snapshot leads back" };
+    let rollback =
+        if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };
     let message =
-        format!("until the last member is upgraded, the others can return to the old version; afterwards only {back}");
+        format!("members can be rolled back to the old version until the last one is upgraded; after that, a \
+                 rollback requires {rollback}");
     findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));
 }
 
@@ -221,7 +222,8 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
         ),
         Err(why) => (
             ReleaseSeverity::Warning,
-            format!("authentication would prevent a rolling upgrade from 3.4 to 3.5; not checked: {why}"),
+            format!("cannot check whether authentication is enabled, which would prevent a rolling upgrade from 3.4 \
+                     to 3.5: {why}"),
         ),
     };
     let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
@@ -233,34 +235,34 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
 }
 
 /// Reports known bugs of the running releases and of the target release.
-fn check_faults(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
     let view = &facts.view;
-    for fault in RELEASE_BUGS.iter().filter(|fault| !fault.needs_auth || facts.is_auth_enabled != Some(false)) {
-        // Minor faults do not matter for the decision to upgrade.
-        let is_relevant = fault.severity != ReleaseSeverity::Info;
+    for bug in RELEASE_BUGS.iter().filter(|bug| !bug.needs_auth || facts.is_auth_enabled != Some(false)) {
+        // Minor bugs do not matter for the decision to upgrade.
+        let is_relevant = bug.severity != ReleaseSeverity::Info;
         for member in view.members.iter().filter(|_| is_relevant) {
-            let Some(version) = member.etcd_version().filter(|version| fault.affects_release(*version)) else {
+            let Some(version) = member.etcd_version().filter(|version| bug.affects_release(*version)) else {
                 continue;
             };
-            let message = format!("it runs {version}, in which {}", fault.description);
-            // A member that runs it already does not stand in the way of leaving it.
-            let severity = fault.severity.max(ReleaseSeverity::Warning);
-            let finding = VersionFinding::new(severity, fault.code, message, fault.remedy);
-            findings.push(finding.for_member(member).with_source(fault.source));
+            let message = format!("the member runs {version}, in which {}", bug.description);
+            // A bug in the running release must not block the upgrade away from that release.
+            let severity = bug.severity.max(ReleaseSeverity::Warning);
+            let finding = VersionFinding::new(severity, bug.code, message, bug.remedy);
+            findings.push(finding.for_member(member).with_source(bug.source));
         }
-        // Without a repaired release of that minor version there is nothing to choose.
-        let has_choice = fault.first_fix_for(to.version).is_some();
-        if to.exact && has_choice && fault.affects_release(to.version) {
-            let message = format!("in {to}, {}", fault.description);
-            let fixed = fault.fixed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        // Without a fixed release of that minor version there is nothing to choose.
+        let has_choice = bug.first_fix_for(to.version).is_some();
+        if to.exact && has_choice && bug.affects_release(to.version) {
+            let message = format!("in etcd {to}, {}", bug.description);
+            let fixed = bug.fixed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let remedy = format!("choose a release with the fix: {fixed} or later");
-            findings.push(VersionFinding::new(fault.severity, fault.code, message, remedy).with_source(fault.source));
+            findings.push(VersionFinding::new(bug.severity, bug.code, message, remedy).with_source(bug.source));
         }
     }
 }
 
 record! {
-    /// A problem or note for a change of the version.
+    /// A finding about an upgrade or downgrade.
     pub struct VersionFinding {
         /// Severity: error, warning or info.
         #[role(Verdict)]
@@ -295,9 +297,9 @@ impl VersionFinding {
     }
 }
 
-/// Returns the findings about single members and the ways to them.
+/// Returns the findings about individual members and the connections to them.
 pub(crate) fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
-    let weigh = |found: ClusterFinding| {
+    let classify = |found: ClusterFinding| {
         let (severity, code) = match found.code {
             Code::MEMBER_UNHEALTHY | Code::MEMBER_UNSTARTED | Code::LEARNER_PENDING | Code::MEMBER_NOT_REACHED => {
                 (Error, found.code)
@@ -309,14 +311,14 @@ pub(crate) fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
         };
         Some(VersionFinding { severity, code: code.to_string(), ..convert_finding(found) })
     };
-    run_checks(facts).into_iter().filter_map(weigh).collect()
+    run_checks(facts).into_iter().filter_map(classify).collect()
 }
 
 /// Adds the findings about quorum, alarms, downgrades and storage versions.
 fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
     if facts.view.voters().count() == 1 {
-        let message = "while the only voter restarts, the cluster does not answer";
-        let remedy = "plan for the interruption, or add members before the upgrade";
+        let message = "the cluster is unavailable while its only voter restarts";
+        let remedy = "plan for the downtime, or add members before the upgrade";
         findings.push(VersionFinding::new(Warning, "no_tolerance", message, remedy));
     }
     let mut all = run_checks(facts);
@@ -356,11 +358,11 @@ type Inspected<T> = std::result::Result<T, String>;
 pub(crate) struct ClusterInspection {
     /// True if authentication is enabled; none if it does not matter.
     auth: Option<Inspected<bool>>,
-    /// Facts from the machines of the members.
+    /// Facts from the hosts of the members.
     members: Vec<MemberInspection>,
 }
 
-/// Facts from the machine of a member.
+/// Facts from the host of a member.
 #[derive(Debug, Clone)]
 struct MemberInspection {
     id: MemberId,
@@ -370,7 +372,7 @@ struct MemberInspection {
 }
 
 impl ClusterInspection {
-    /// Finds the facts from the machine of a member.
+    /// Finds the facts from the host of a member.
     fn find(&self, member: &MemberView) -> Option<&MemberInspection> {
         self.members.iter().find(|inspected| inspected.id == member.member.id)
     }
@@ -412,7 +414,7 @@ async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version)
         other => {
             let why = other
                 .err()
-                .map_or_else(|| "the profile has no `hosts` entry for it".to_owned(), |e| e.to_single_line());
+                .map_or_else(|| "the profile has no `hosts` entry for this member".to_owned(), |e| e.to_single_line());
             return MemberInspection { id, settings: Err(why.clone()), leftovers: has_leftovers.then_some(Err(why)) };
         }
     };
@@ -452,7 +454,7 @@ pub(crate) fn check_settings(
     for row in removed_settings(from, to) {
         let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
         let (line, names, unread) = (format_minor_version(to), names.join(", "), unread.join(", "));
-        let message = format!("{line} does not start with {names}; not checked: {unread}");
+        let message = format!("etcd {line} does not start with any of {names}; these members could not be checked: {unread}");
         findings.push(
             VersionFinding::new(ReleaseSeverity::Info, "flags_removed", message, row.remedy).with_source(row.source),
         );
@@ -486,11 +488,11 @@ fn build_setting_finding(
     let to = format_minor_version(to);
     let finding = match effect {
         SettingEffect::Refused => {
-            let message = format!("it uses {names}, and {to} does not start with that");
+            let message = format!("the member uses {names}, which prevents etcd {to} from starting");
             VersionFinding::new(ReleaseSeverity::Error, "unsupported_flag", message, row.remedy)
         }
         SettingEffect::Ignored => {
-            let message = format!("it uses {names}, which has no effect in {to}");
+            let message = format!("the member uses {names}, which has no effect in etcd {to}");
             VersionFinding::new(ReleaseSeverity::Warning, "ignored_setting", message, row.remedy)
         }
     };
@@ -507,7 +509,7 @@ fn format_setting(setting: &StartSetting, value: Option<&str>) -> String {
     }
 }
 
-/// Formats a version as etcd writes a cluster version in its answers.
+/// Formats a version as etcd writes a cluster version in its responses.
 pub(super) fn format_minor_version(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }
@@ -523,7 +525,7 @@ struct V2Leftovers {
     entries: usize,
 }
 
-/// Reads the newest `.snap` file in a folder, if there is one, and the WAL entries after it.
+/// Reads the newest `.snap` file in a directory, if there is one, and the WAL entries after it.
 fn read_leftovers(directory: &Path) -> Result<V2Leftovers, StorageError> {
     let files = std::fs::read_dir(directory.join("snap")).into_iter().flatten().flatten();
     let snap = files.map(|file| file.path()).max().map(|path| SnapFile::read(&path)).transpose()?;
@@ -561,17 +563,21 @@ fn check_leftovers(
     let unread = unread.join(", ");
     findings.push(if to == FIRST_WITHOUT_V2_API {
         let message = format!(
-            "3.6 does not start with data of the v2 API, which was enabled by default up to 3.3; not checked: {unread}"
+            "etcd 3.6 does not start if a member has data of the v2 API, which was enabled by default up to 3.3; \
+             these members could not be checked: {unread}"
         );
-        let remedy = "run `snapshot verify DATA_DIR`, or `etcdutl check v2store --data-dir DATA_DIR` of 3.5.32 or later, on each of these \
-                      machines; or add `hosts` to the profile";
+        let remedy = "on each member's host, run `snapshot verify DATA_DIR`, or \
+                      `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or add `hosts` to the \
+                      profile";
         VersionFinding::new(ReleaseSeverity::Warning, "check_v2store", message, remedy).with_source(V2_STORE)
     } else {
         let message = format!(
-            "3.7 panics on WAL entries of 3.5, unless 3.6 has written a raft snapshot after them; not checked: {unread}"
+            "etcd 3.7 panics on WAL entries written by 3.5, unless 3.6 has written a Raft snapshot after them; \
+             these members could not be checked: {unread}"
         );
-        let remedy = "when all members run 3.6, restart each once more with 3.6, and check that member/snap has a .snap file newer than \
-                      the first start with 3.6; clusters created with 3.6 have no such entries";
+        let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
+                      has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
+                      entries";
         VersionFinding::new(ReleaseSeverity::Warning, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
     });
 }
@@ -585,16 +591,18 @@ const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/et
 fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
     let (message, remedy) = match left {
         V2Leftovers { requests: 1.., .. } => (
-            format!("its WAL has {} requests of the v2 API, and {FIRST_WITHOUT_V2_API} panics on them", left.requests),
-            "restart it with 3.5 and --snapshot-count=1 until member/snap has a new .snap file, then without that flag; check again",
+            format!("the member's WAL contains {} requests of the v2 API, on which etcd {FIRST_WITHOUT_V2_API} panics", left.requests),
+            "run the member with 3.5 and --snapshot-count=1 until member/snap has a new .snap file, restart it \
+             without that flag, and check again",
         ),
         V2Leftovers { stored: 1.., .. } => (
             format!(
-                "its v2 store has {} keys, users or roles, and {FIRST_WITHOUT_V2_API} does not start with them",
+                "the member's v2 store contains {} keys, users or roles, which prevent etcd {FIRST_WITHOUT_V2_API} \
+                 from starting",
                 left.stored
             ),
-            "delete them through the v2 API, for which 3.5 needs --enable-v2, and check again; or start 3.6.13 or later with \
-             --v2-deprecation=write-only-skip-check, which ignores them",
+            "delete the v2 data through the v2 API (3.5 needs --enable-v2 for that) and check again; or start \
+             3.6.13 or later with --v2-deprecation=write-only-skip-check, which ignores the data",
         ),
         _ => return None,
     };
@@ -603,9 +611,10 @@ fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
 
 /// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
 fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
-    let message = format!("its WAL has {} entries of 3.5, and {FIRST_WITHOUT_V2_ENTRIES} panics on them", left.entries);
+    let message = format!("the member's WAL contains {} entries written by 3.5, on which etcd {FIRST_WITHOUT_V2_ENTRIES} panics", left.entries);
     let remedy =
-        "when all members run 3.6, restart it once more with 3.6, which writes a raft snapshot, and check again";
+        "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
+         again";
     (left.entries > 0).then(|| {
         VersionFinding::new(ReleaseSeverity::Error, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
     })

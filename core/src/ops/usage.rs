@@ -15,11 +15,11 @@ use crate::units::ShareOfWhole;
 
 args! {
     pub struct Args() {
-        /// Key prefix to show. The keys are grouped at least by the next level below it.
+        /// Show only keys with this prefix. They are grouped at least one level below it.
         prefix: Option<KeyBytes>,
-        /// Number of key parts that form a prefix; 0 puts all keys in one group.
+        /// Number of key components that form a prefix; 0 puts all keys in one group.
         depth: i64 = 2,
-        /// Separator between the parts of a key.
+        /// Separator between the components of a key.
         separator: String = "/",
     }
 }
@@ -27,27 +27,29 @@ args! {
 record! {
     /// Disk usage of the keys with one prefix.
     pub struct UsageRow {
-        /// Key prefix; null for the keys beyond the first 100000 prefixes. A key counts in the row of its longest prefix only.
+        /// Key prefix; null for the row that sums up all keys beyond the first 100,000 prefixes. Each key is counted
+        /// only under its longest prefix.
         prefix: Option<KeyBytes>,
         /// Number of existing keys.
         keys: i64,
-        /// Size of their newest revisions, including the metadata that etcd stores with each.
+        /// Size of the current versions of the keys, including the metadata that etcd stores with each.
         size: ByteSize,
-        /// Growth of that size since the last look at the same keys, an hour ago or longer if there was one; null for a file.
+        /// Growth in size since an earlier run for the same keys; null with `--db`. At most one run per hour is saved
+        /// for this comparison.
         growth: Option<ByteSize>,
-        /// Time of that look.
+        /// Time of the earlier run that the growth refers to.
         growth_since: Option<UtcTimestamp>,
-        /// Number of older revisions and deletions, which a compaction can remove; null for a cluster.
+        /// Number of older revisions and deletions, which a compaction can remove; null without `--db`.
         old_revisions: Option<i64>,
-        /// Size of the older revisions and deletions; null for a cluster.
+        /// Size of the older revisions and deletions; null without `--db`.
         old_size: Option<ByteSize>,
-        /// Number of deletions among all revisions; null for a cluster.
+        /// Number of deletions among all revisions; null without `--db`.
         tombstones: Option<i64>,
-        /// Average number of revisions per key, including deleted keys; null for a cluster.
+        /// Average number of revisions per key, including deleted keys; null without `--db`.
         revisions_per_key: Option<f64>,
-        /// Share of the keys that are attached to a lease, from 0 to 1.
+        /// Fraction of the keys that are attached to a lease, from 0 to 1.
         leased: ShareOfWhole,
-        /// Largest key, or one of several.
+        /// Largest key; if several keys have that size, one of them.
         largest_key: Option<KeyBytes>,
         /// Size of the largest key.
         largest_size: Option<ByteSize>,
@@ -60,10 +62,12 @@ impl Operation for UsageOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "usage",
         summary: "Show disk usage by key prefix.",
-        details: "The largest prefix comes first. For a cluster, all keys and values are read at one revision. A \
-                  cluster does not return older revisions, so their columns are filled only for a file, passed as \
-                  `--db`. Sizes are those of the stored rows. They do not include free pages, which `defrag` \
-                  releases. For a cluster, the growth since the last look is shown; the sizes of a look are kept on this machine. The command takes about one kilobyte of memory per prefix, for 100000 prefixes at most.",
+        details: "The largest prefix is listed first. Sizes are those of the stored records and do not include free \
+                  pages, which `defrag` releases.\n\n\
+                  On a running cluster, the command reads all keys and values at one revision, and shows the growth \
+                  since an earlier run, whose sizes are saved on this host. The columns for older revisions are \
+                  filled only with `--db`, because a running cluster does not return those revisions.\n\n\
+                  The command uses about one kilobyte of memory per prefix, for at most 100,000 prefixes.",
         many: on_multiple_clusters(ClusterPace::FewAtOnce, &[]),
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
@@ -81,7 +85,7 @@ impl Operation for UsageOperation {
 
     async fn run(ctx: &CallContext<'_>, Args { prefix, depth, separator }: Args) -> Result<Vec<UsageRow>> {
         let below = prefix.map_or_else(Vec::new, |prefix| prefix.0);
-        let scope = LookScope::new(&below, depth, &separator);
+        let scope = UsageScope::new(&below, depth, &separator);
         let grouping = build_grouping(depth, separator)?.for_keys_below(below.clone());
         let (prefixes, rest, is_file) = match ctx.read_source()? {
             ReadSource::File(path) => {
@@ -106,7 +110,7 @@ impl Operation for UsageOperation {
     }
 }
 
-/// The number of prefixes that a table for people shows by themselves.
+/// The number of prefixes that get their own row in the table output.
 const SHOWN_PREFIXES: usize = 15;
 
 /// Sums up the small prefixes, adds the total, and marks a prefix that has further keys in other rows.
@@ -153,7 +157,7 @@ pub(crate) fn build_grouping(depth: i64, separator: String) -> Result<KeyGroupin
         return Err(BadArgument::invalid(
             "separator",
             "is empty",
-            "use the character between the parts of a key, such as /",
+            "use the character between the components of a key, such as /",
         ));
     }
     Ok(KeyGrouping { separator: separator.into_bytes(), depth, below: Vec::new() })
@@ -208,74 +212,75 @@ pub(crate) fn to_signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a ratio for people; counts beyond 2^53 do not occur")]
+#[expect(clippy::cast_precision_loss, reason = "a ratio for display; counts beyond 2^53 do not occur")]
 fn compute_ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-// Earlier results of `usage`, so that the next one can tell what has grown. They lie beside the revision samples, one JSON object a line.
+// Samples of earlier runs, so that the next run can report growth. They are stored next to the revision samples, one
+// JSON object per line.
 
 /// The format of a line.
-const LOOK_FORMAT: u32 = 1;
-/// The shortest time between two stored looks. Repeated calls then show the growth since the same one.
-const LOOK_INTERVAL_NS: i64 = 3_600_000_000_000;
-/// The number of stored looks, for all prefixes and depths together.
-const MAX_LOOKS: usize = 50;
-/// The number of the largest key prefixes that a look stores.
+const SAMPLE_FORMAT: u32 = 1;
+/// The shortest time between two stored samples. Repeated calls then show the growth since the same one.
+const SAMPLE_INTERVAL_NS: i64 = 3_600_000_000_000;
+/// The number of stored samples, for all prefixes and depths together.
+const MAX_SAMPLES: usize = 50;
+/// The number of the largest key prefixes that a sample stores.
 const MAX_PREFIXES: usize = 1000;
 
-/// The keys that a look covers.
+/// The keys that a sample covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct LookScope {
+struct UsageScope {
     /// The prefix in hex, because it may be binary.
     prefix: String,
     depth: i64,
     separator: String,
 }
 
-impl LookScope {
+impl UsageScope {
     fn new(prefix: &[u8], depth: i64, separator: &str) -> Self {
-        LookScope { prefix: to_hex(prefix), depth, separator: separator.to_owned() }
+        UsageScope { prefix: to_hex(prefix), depth, separator: separator.to_owned() }
     }
 }
 
-/// The sizes of one look.
+/// The sizes of one sample.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct UsageLook {
+struct UsageSample {
     form: u32,
     /// Nanoseconds since 1970.
     time: i64,
     #[serde(flatten)]
-    scope: LookScope,
+    scope: UsageScope,
     /// True if all key prefixes are listed.
     complete: bool,
     /// Size by key prefix, in hex.
     sizes: BTreeMap<String, i64>,
 }
 
-/// Fills in the growth since the last look at the same keys, and stores this one. Errors of the file are ignored, because the sizes do not
-/// depend on it.
-fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: LookScope, rows: &mut [UsageRow]) {
+/// Fills in the growth since the last sample of the same keys, and stores a new sample. File errors are ignored,
+/// because the sizes do not depend on the file.
+fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: UsageScope, rows: &mut [UsageRow]) {
     let file = LineFile::new(dirs, &format!("{cluster}.usage.jsonl"));
     let now = UtcTimestamp::now().0;
-    let looks: Vec<UsageLook> = file.read_lines(|line| serde_json::from_str(line).ok());
-    let is_same = |look: &&UsageLook| look.form <= LOOK_FORMAT && look.scope == scope && look.time <= now;
-    let last = looks.iter().rev().find(is_same);
+    let samples: Vec<UsageSample> = file.read_lines(|line| serde_json::from_str(line).ok());
+    let is_same = |sample: &&UsageSample| sample.form <= SAMPLE_FORMAT && sample.scope == scope && sample.time <= now;
+    let last = samples.iter().rev().find(is_same);
     if let Some(last) = last {
         for row in rows.iter_mut() {
             let before = row.prefix.as_ref().and_then(|prefix| last.sizes.get(&to_hex(&prefix.0)).copied());
-            // A prefix that a complete look lacks did not exist.
+            // A prefix that is missing from a complete sample did not exist.
             let before = before.or((last.complete && row.prefix.is_some()).then_some(0));
             row.growth = before.map(|before| ByteSize(row.size.0 - before));
             row.growth_since = row.growth.map(|_| UtcTimestamp(last.time));
         }
     }
-    if last.is_none_or(|last| now - last.time >= LOOK_INTERVAL_NS) {
+    if last.is_none_or(|last| now - last.time >= SAMPLE_INTERVAL_NS) {
         let sizes = rows.iter().filter_map(|row| Some((to_hex(&row.prefix.as_ref()?.0), row.size.0)));
         let sizes: BTreeMap<String, i64> = sizes.take(MAX_PREFIXES).collect();
-        let look = UsageLook { form: LOOK_FORMAT, time: now, scope, complete: sizes.len() == rows.len(), sizes };
-        serde_json::to_string(&look).iter().for_each(|line| file.append_line(line));
-        file.keep_last(MAX_LOOKS);
+        let sample = UsageSample { form: SAMPLE_FORMAT, time: now, scope, complete: sizes.len() == rows.len(), sizes };
+        serde_json::to_string(&sample).iter().for_each(|line| file.append_line(line));
+        file.keep_last(MAX_SAMPLES);
     }
 }
 
@@ -283,7 +288,8 @@ fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: LookScope, ro
 mod tests {
     use super::*;
 
-    // Earlier results of `usage`, so that the next one can tell what has grown. They lie beside the revision samples, one JSON object a line.
+    // Samples of earlier runs, so that the next run can report growth. They are stored next to the revision samples,
+    // one JSON object per line.
 
     fn row(prefix: &[u8], size: i64) -> UsageRow {
         UsageRow {
@@ -303,18 +309,18 @@ mod tests {
     }
 
     #[test]
-    fn growth_since_the_last_look_is_shown() {
+    fn growth_since_the_last_sample_is_shown() {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
-        let look = |depth, rows: &[(&[u8], i64)]| {
+        let sample = |depth, rows: &[(&[u8], i64)]| {
             let mut rows: Vec<_> = rows.iter().map(|(prefix, size)| row(prefix, *size)).collect();
-            compare_with_last(&dirs, ClusterId(1), LookScope::new(b"/", depth, "/"), &mut rows);
+            compare_with_last(&dirs, ClusterId(1), UsageScope::new(b"/", depth, "/"), &mut rows);
             rows.iter().map(|row| row.growth.map(|size| size.0)).collect::<Vec<_>>()
         };
-        assert_eq!(look(2, &[(b"/a", 10), (b"\xff", 5)]), [None, None]);
-        assert_eq!(look(2, &[(b"/a", 30), (b"\xff", 4), (b"/new", 7)]), [Some(20), Some(-1), Some(7)]);
-        assert_eq!(look(3, &[(b"/a", 30)]), [None]);
-        // The second look came too soon to be the next one to compare with.
-        assert_eq!(look(2, &[(b"/a", 31)]), [Some(21)]);
+        assert_eq!(sample(2, &[(b"/a", 10), (b"\xff", 5)]), [None, None]);
+        assert_eq!(sample(2, &[(b"/a", 30), (b"\xff", 4), (b"/new", 7)]), [Some(20), Some(-1), Some(7)]);
+        assert_eq!(sample(3, &[(b"/a", 30)]), [None]);
+        // The second sample came too soon to be the next one to compare with.
+        assert_eq!(sample(2, &[(b"/a", 31)]), [Some(21)]);
     }
 }

@@ -15,7 +15,7 @@ use crate::units::quote_argument;
 pub(crate) fn check_new_name(argument: &str, name: &str) -> Result<(), BadArgument> {
     let problem = match name {
         "" => "is empty",
-        _ if name.contains(':') => "contains a colon, which separates a user from the password",
+        _ if name.contains(':') => "contains a colon, which separates the user name from the password",
         _ if name.contains(char::is_control) => "contains a control character",
         _ => return Ok(()),
     };
@@ -29,7 +29,8 @@ record! {
         name: String,
         /// Roles of the user.
         roles: Vec<String>,
-        /// True if the user has a password, false if a certificate is needed. Null for a cluster, which does not report it.
+        /// True if the user has a password, false if a certificate is needed. Null without `--db`, because a running
+        /// cluster does not report it.
         has_password: Option<bool>,
     }
 }
@@ -82,9 +83,9 @@ args! {
         /// Name of the user.
         name: String,
     ) {
-        /// File with the password. Without it, the password is read from the terminal or the standard input.
+        /// File that contains the password. By default, the password is read from the terminal or standard input.
         new_password_file: Option<SecretFile>,
-        /// Add the user without a password, for a login with a client certificate.
+        /// Add the user without a password, for authentication with a client certificate.
         no_password: bool,
     }
 }
@@ -95,12 +96,14 @@ impl ClusterChange for UserAdd {
     const SPEC: OperationSpec = OperationSpec {
         name: "user add",
         summary: "Add a user.",
-        details: "The password is never an argument, and is not stored on this machine. To resume an interrupted run, enter it \
-                  again. The user may do nothing until it has a role. While authentication is disabled, users have no effect.",
+        details: "A new user has no permissions until you grant a role with `user grant`. Users have no effect \
+                  while authentication is disabled.\n\n\
+                  The password is never passed as an argument and is not stored on this host. To resume an \
+                  interrupted run, enter the password again.",
         search: &["etcdctl", "auth", "account", "create", "rbac"],
         examples: &[
             example!("Add a user, and enter the password", name = "ann"),
-            example!("Add a user with the password in a file", name = "ann", new_password_file = "ann.password"),
+            example!("Add a user, and read the password from a file", name = "ann", new_password_file = "ann.password"),
         ],
         ..changes(Capability::Auth)
     };
@@ -121,16 +124,17 @@ impl ClusterChange for UserAdd {
     ) -> Result<ChangePlan> {
         check_new_name("name", &name)?;
         if no_password && new_password_file.is_some() {
-            let problem = "is combined with a file that has a password";
-            return Err(BadArgument::invalid("no_password", problem, "pass only one of them").into());
+            let problem = "cannot be combined with a password file";
+            return Err(BadArgument::invalid("no_password", problem, "pass only one of `--no-password` and `--new-password-file`").into());
         }
         if view.require_access_view()?.users.contains_key(&name) {
             return Err(UserExists { user: name }.into());
         }
         let reason = match no_password {
-            true => "it logs in with a certificate whose common name is the user, if every member runs with --client-cert-auth"
+            true => "the user logs in with a certificate whose common name is the user name; this requires \
+                     --client-cert-auth on every member"
                 .to_owned(),
-            false => format!("it may do nothing before `user grant {} ROLE`", quote_argument(&name)),
+            false => format!("the user has no permissions until you run `user grant {} ROLE`", quote_argument(&name)),
         };
         let action = AccessChange::AddUser { user: name, no_password };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
@@ -142,7 +146,7 @@ args! {
         /// Name of the user.
         name: String,
     ) {
-        /// File with the new password. Without it, the password is read from the terminal or the standard input.
+        /// File that contains the new password. By default, the password is read from the terminal or standard input.
         new_password_file: Option<SecretFile>,
     }
 }
@@ -153,12 +157,13 @@ impl ClusterChange for UserPassword {
     const SPEC: OperationSpec = OperationSpec {
         name: "user password",
         summary: "Set the password of a user.",
-        details: "Programs that use the old password cannot log in any more. The password is never an argument, and is not \
-                  stored on this machine. To resume an interrupted run, enter it again.",
+        details: "Clients that use the old password can no longer log in.\n\n\
+                  The password is never passed as an argument and is not stored on this host. To resume an \
+                  interrupted run, enter the password again.",
         search: &["etcdctl", "passwd", "auth", "change", "reset", "rotate"],
         examples: &[
             example!("Enter a new password", name = "ann"),
-            example!("Set the password in a file", name = "ann", new_password_file = "ann.password"),
+            example!("Read the new password from a file", name = "ann", new_password_file = "ann.password"),
         ],
         listed_by: &[("name", "user list")],
         ..changes(Capability::Auth)
@@ -190,9 +195,9 @@ impl ClusterChange for UserPassword {
         access.check_user(&name)?;
         let reason = match access.caller.as_deref() {
             Some(caller) if caller == name => {
-                "this connection uses the user: change the password in its profile afterwards"
+                "this connection logs in as the same user, so update the password in your profile afterwards"
             }
-            _ => "programs that use the old password cannot log in any more",
+            _ => "clients that use the old password can no longer log in",
         };
         let action = AccessChange::SetUserPassword { user: name };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
@@ -212,8 +217,9 @@ impl ClusterChange for UserDelete {
     const SPEC: OperationSpec = OperationSpec {
         name: "user delete",
         summary: "Delete a user.",
-        details: "Programs that use it lose their access at once. The user of this connection is not deleted, and neither is \
-                  root, which etcd needs for authentication.",
+        details: "Clients that authenticate as the user lose access immediately.\n\n\
+                  The command refuses to delete the user of this connection, or the user root, which etcd requires \
+                  for authentication.",
         search: &["etcdctl", "auth", "account", "remove", "rbac"],
         examples: &[example!("Delete a user", name = "ann")],
         listed_by: &[("name", "user list")],
@@ -270,7 +276,7 @@ impl ClusterChange for UserGrant {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
         access.check_role(&role)?;
-        let reason = if role == ROOT { "it then has full access to the cluster" } else { "requested" };
+        let reason = if role == ROOT { "the user will have full access to the cluster" } else { "requested" };
         let action = AccessChange::GrantUserRole { user: name, role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
@@ -368,19 +374,19 @@ pub(crate) mod tests {
             let new_password_file = file.map(|file| SecretFile(file.into()));
             approve(&view, UserAdd::plan(&view, UserAddArgs { name: name.to_owned(), new_password_file, no_password }))
         };
-        assert_eq!(add("bob", None, false).unwrap(), "add_user: it may do nothing before `user grant bob ROLE`");
+        assert_eq!(add("bob", None, false).unwrap(), "add_user: the user has no permissions until you run `user grant bob ROLE`");
         assert!(add("bob", None, true).unwrap().contains("certificate"));
         let errors = [add("ann", None, false).unwrap_err(), add("bob", Some("p"), true).unwrap_err()];
         insta::assert_snapshot!(summarize_errors(errors), @r#"
         user_exists (name): "ann"
           help: `user password ann`
         invalid_argument (no_password):
-          help:
+          help: `--new-password-file` `--no-password`
         "#);
     }
 
     #[test]
-    fn user_must_exist_and_own_password_is_noted() {
+    fn user_must_exist_and_own_password_gets_a_reminder() {
         let view = view_with_users(true, "root");
         let change_password = |name: &str| {
             approve(
@@ -416,7 +422,7 @@ pub(crate) mod tests {
             approve(&view, UserGrant::plan(&view, args)).map_err(|error| error.code())
         };
         assert_eq!(grant("ann", "reader").unwrap(), "grant_user_role: requested");
-        // etcd does not store the role root before somebody adds it.
+        // etcd does not store the role root until it is added explicitly.
         assert!(grant("ann", "root").unwrap().contains("full access"));
         assert_eq!([grant("bob", "reader"), grant("ann", "writer")], [Err("user_not_found"), Err("role_not_found")]);
     }

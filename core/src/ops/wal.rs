@@ -6,7 +6,7 @@ use crate::format::wal::{RecordUsage, WalSummary, summarize_wal};
 
 args! {
     pub struct Args(
-        /// Data dir of a member, or its WAL dir.
+        /// Data directory or WAL directory of a member.
         folder: PathBuf,
     ) {}
 }
@@ -28,9 +28,9 @@ record! {
 record! {
     /// Number and size of the records or entries of one kind.
     pub struct WalKindCount {
-        /// Kind of record, or the etcd name of the request.
+        /// Record type, or etcd's name for the request type.
         kind: String,
-        /// Number.
+        /// Number of records or entries.
         count: i64,
         /// Total size in the WAL.
         size: ByteSize,
@@ -38,7 +38,7 @@ record! {
 }
 
 record! {
-    /// A raft snapshot.
+    /// A Raft snapshot.
     pub struct WalSnapshot {
         /// Index of the last entry in the snapshot.
         index: i64,
@@ -50,9 +50,9 @@ record! {
 }
 
 record! {
-    /// Position at which the WAL is damaged.
-    pub struct WalDamage {
-        /// Code of the problem. log_torn is left by a killed member and repaired by etcd.
+    /// Position at which the WAL is corrupt.
+    pub struct WalCorruption {
+        /// Code of the problem. log_torn is an incomplete last write of a killed member, which etcd repairs itself.
         code: String,
         /// File name.
         file: String,
@@ -67,7 +67,7 @@ record! {
 record! {
     /// Contents of a WAL.
     pub struct WalReport {
-        /// WAL dir.
+        /// WAL directory.
         path: String,
         /// Member ID in hex.
         member_id: Option<MemberId>,
@@ -79,9 +79,9 @@ record! {
         last_index: Option<i64>,
         /// Term of the last entry.
         last_term: i64,
-        /// Last stored raft term of the member.
+        /// Last stored Raft term of the member.
         term: i64,
-        /// Member that got its vote in that term, in hex; null if none did.
+        /// ID of the member that this member voted for in that term, in hex; null if it did not vote.
         vote: Option<MemberId>,
         /// Last stored commit index. A killed member may have known a newer one.
         commit: i64,
@@ -93,8 +93,8 @@ record! {
         entries: Vec<WalKindCount>,
         /// Raft snapshots, in order.
         snapshots: Vec<WalSnapshot>,
-        /// Position of the damage; null if the WAL is intact.
-        broken: Option<WalDamage>,
+        /// Position of the corruption; null if the WAL is intact.
+        broken: Option<WalCorruption>,
     }
 }
 
@@ -104,9 +104,10 @@ impl Operation for WalList {
     const SPEC: OperationSpec = OperationSpec {
         name: "wal list",
         summary: "Show the entries of a member's WAL.",
-        details: "The report contains entries by kind, raft state, snapshots and damage. The WAL is only read, and \
-                  its member may be running. The newest entries may be missing then. The database may lack the last \
-                  entries of the WAL, which it has not applied yet.",
+        details: "The report shows the entries by type, the Raft state, the snapshots, and any corruption.\n\n\
+                  The WAL is only read, so the member may be running; in that case, the newest entries may be \
+                  missing from the report. The last entries of the WAL may not have been applied to the database \
+                  yet.",
         search: &["etcd-dump-logs", "raft", "entries", "log", "etcdutl"],
         target: OperationTarget::Nothing,
         examples: &[example!("Show the WAL of a member", folder = "/var/lib/etcd")],
@@ -118,7 +119,7 @@ impl Operation for WalList {
     async fn run(_: &CallContext<'_>, Args { folder: directory }: Args) -> Result<WalReport> {
         let wal = [directory.join("member/wal"), directory.join("wal"), directory.clone()];
         let Some(wal) = wal.into_iter().find(|directory| directory.is_dir()) else {
-            return Err(NotADirectory { is_there: directory.exists(), path: directory }.into());
+            return Err(NotADirectory { exists: directory.exists(), path: directory }.into());
         };
         let read = wal.clone();
         let summary = tokio::task::spawn_blocking(move || summarize_wal(&read)).await.map_err(Error::internal)?;
@@ -128,12 +129,12 @@ impl Operation for WalList {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{} {}", path.display(), if *is_there { "is a file, not a folder" } else { "does not exist" })]
+#[error("{} {}", path.display(), if *exists { "is a file, not a directory" } else { "does not exist" })]
 #[info(code = "not_a_folder", argument = "folder")]
-#[help("pass the data dir of a member, or its WAL dir")]
+#[help("pass the data directory or the WAL directory of a member")]
 struct NotADirectory {
     path: PathBuf,
-    is_there: bool,
+    exists: bool,
 }
 
 fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
@@ -161,7 +162,7 @@ fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
         term: to_signed(mark.term),
         valid: mark.index <= hard_state.commit,
     };
-    let broken = summary.read_error.as_ref().map(|problem| WalDamage {
+    let broken = summary.read_error.as_ref().map(|problem| WalCorruption {
         code: problem.code().to_owned(),
         file: problem.file_location().file.as_deref().map(file_name).unwrap_or_default(),
         offset: to_signed(problem.file_location().offset.unwrap_or(0)),
@@ -185,7 +186,6 @@ fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
     }
 }
 
-/// Converts a count or an index to a signed number. Larger values do not occur.
 fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn missing_directory_and_file_are_rejected() {
-        let errors = [true, false].map(|is_there| Error::from(NotADirectory { path: "/d/0.wal".into(), is_there }));
+        let errors = [true, false].map(|exists| Error::from(NotADirectory { path: "/d/0.wal".into(), exists }));
         assert_ne!(errors[0].to_string(), errors[1].to_string());
         insta::assert_snapshot!(summarize_errors(errors), @"
         not_a_folder (folder): /d/0.wal

@@ -16,36 +16,36 @@ args! {
         /// Key to watch.
         key: Option<KeyBytes>,
     ) {
-        /// Watch all keys with this prefix instead. An empty prefix means all keys.
+        /// Watch all keys with this prefix instead. An empty prefix matches all keys.
         prefix: Option<KeyBytes>,
         /// First revision to return; by default the next one.
         revision: Option<i64>,
-        /// Return the changes since this time, or since a duration before now, such as 10min. It uses the revisions that this machine
-        /// recorded.
+        /// Return events since this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// revisions recorded on this host.
         at: Option<UtcTimestamp>,
-        /// End after this number of changes.
+        /// Stop after this number of events.
         limit: Option<i64>,
-        /// End after this time.
+        /// Stop after this duration.
         duration: Option<ElapsedTime>,
-        /// Also return the value before each change.
+        /// Also return the previous value with each event.
         previous: bool,
-        /// Time to wait for a member that serves, if the connection is lost.
+        /// Time to wait for a healthy member if the connection is lost.
         wait: ElapsedTime = "1min",
     }
 }
 
 record! {
-    /// A change of a key.
+    /// A watch event.
     pub struct WatchRow {
-        /// Revision of the change. All changes of a transaction have the same.
+        /// Revision of the event. All events of a transaction have the same revision.
         revision: Revision,
-        /// Type of the change: put or delete.
+        /// Event type: put or delete.
         change: KeyChangeKind,
-        /// Key: text, or bytes if it is not printable text.
+        /// Key: a string, or bytes if it is not printable text.
         key: KeyBytes,
-        /// New value: text, or bytes if it is not printable text. Null for a delete, as are the following columns.
+        /// New value: a string, or bytes if it is not printable text. Null for a delete, as are the following columns.
         value: Option<KeyBytes>,
-        /// Version of the key: 1 after its creation, and one more for each change.
+        /// Version of the key: 1 when it is created, incremented by each write.
         #[role(Detail)]
         version: Option<i64>,
         /// Revision at which the key was created.
@@ -54,7 +54,7 @@ record! {
         /// ID of the attached lease, in hex; null if there is none.
         #[role(Detail)]
         lease: Option<LeaseId>,
-        /// Value before the change. Null if it was not requested, if the key did not exist, or if its old value is compacted.
+        /// Previous value. Null if it was not requested, if the key did not exist, or if the value has been compacted.
         previous: Option<KeyBytes>,
     }
 }
@@ -76,16 +76,18 @@ pub(crate) struct WatchOperation;
 impl Operation for WatchOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "watch",
-        summary: "Watch a key or a prefix, and return each change at once.",
-        details: "Each change is returned once and in order, also if members restart or fail meanwhile: the watch then \
-                  continues on another member. It ends with Ctrl-C, after `--limit` changes, or after `--duration`. If \
-                  changes were compacted before they could be read, or if the endpoints lead to another cluster, it ends \
-                  with an error. The error names the revision from which a new watch misses nothing.",
+        summary: "Watch a key or a prefix, and stream its events.",
+        details: "Each event is returned exactly once and in order. If a member restarts or fails, the watch \
+                  continues on another member. The watch stops on Ctrl-C, after `--limit` events, or after \
+                  `--duration`.\n\n\
+                  The watch fails if events are compacted before they can be read, or if the endpoints now belong \
+                  to a different cluster. The error names the revision from which a new watch can continue without \
+                  a gap.",
         search: &["etcdctl", "follow", "tail", "events", "changes", "subscribe"],
         examples: &[
             example!("Watch a key", key = "/config/limit"),
-            example!("Watch all keys with a prefix, from a revision on", prefix = "/config/", revision = 123_456),
-            example!("Wait for the next change of a key", key = "/config/limit", limit = 1),
+            example!("Watch all keys with a prefix, starting at a revision", prefix = "/config/", revision = 123_456),
+            example!("Wait for the next event on a key", key = "/config/limit", limit = 1),
         ],
         ..READS
     };
@@ -103,7 +105,7 @@ impl Operation for WatchOperation {
         let revision = given.or(revision.map(|reached| Revision(reached + 1)));
         let cluster = Arc::clone(ctx.require_cluster()?);
         ctx.stream_live_rows(move |pages| async move {
-            ChangeReader::open(cluster, query, revision, limits, pages).await?.read_all().await
+            WatchReader::open(cluster, query, revision, limits, pages).await?.read_all().await
         })
         .await
     }
@@ -112,7 +114,7 @@ impl Operation for WatchOperation {
 fn check_first_revision(revision: Option<i64>) -> Result<Option<Revision>> {
     match revision {
         Some(revision) if revision < 1 => {
-            let help = "omit it to watch from now on";
+            let help = "omit `--revision` to watch only new events";
             Err(BadArgument::invalid("revision", "must be 1 or more", help).into())
         }
         revision => Ok(revision.map(Revision)),
@@ -129,35 +131,36 @@ fn build_query(args: &Args) -> Result<WatchQuery> {
             Ok(WatchQuery { key, end: prefix_end(prefix), previous })
         }
         (None, None) => {
-            let help = "pass a key, or `--prefix`; an empty prefix means all keys";
+            let help = "pass a key, or `--prefix`; an empty prefix matches all keys";
             Err(BadArgument::invalid("key", "is missing", help).into())
         }
         (Some(_), Some(_)) => {
-            Err(BadArgument::invalid("prefix", "is combined with a key", "pass either a key or `--prefix`").into())
+            Err(BadArgument::invalid("prefix", "cannot be combined with a key", "pass either a key or `--prefix`").into())
         }
     }
 }
 
-/// Interval in which an idle watch asks up to which revision it has seen everything. Otherwise a compaction of revisions without changes
-/// of these keys would look like a gap.
+/// Interval in which an idle watch asks up to which revision it has seen everything. Otherwise a compaction of
+/// revisions without events of these keys would look like a gap.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a watch counts as established.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 struct WatchLimits {
-    /// Number of changes.
+    /// Number of events.
     changes: Option<usize>,
-    /// Time until its end.
+    /// Duration of the watch.
     duration: Option<Duration>,
-    /// Time without a member that serves.
+    /// Longest time without a healthy member.
     outage: Duration,
 }
 
-/// Follows the changes of keys through failures of members.
+/// Follows the events of keys through failures of members.
 ///
-/// A watch is bound to one member. If that member fails, another watch starts at the first change that was not delivered. A member
-/// that has been away serves old data for a moment, so a linearizable read comes first: the watch only ever moves forward.
-struct ChangeReader {
+/// A watch is bound to one member. If that member fails, another watch starts at the first event that was not
+/// delivered. A member that has been away serves old data for a moment, so a linearizable read comes first: the watch
+/// only ever moves forward.
+struct WatchReader {
     cluster: Arc<Cluster>,
     cluster_id: ClusterId,
     node: Arc<Node>,
@@ -169,7 +172,7 @@ struct ChangeReader {
     pages: PageSender<WatchRow>,
 }
 
-impl ChangeReader {
+impl WatchReader {
     /// Determines the first revision: the given one, or the one after the newest.
     async fn open(
         cluster: Arc<Cluster>,
@@ -186,7 +189,7 @@ impl ChangeReader {
         }
         let cluster_id =
             cluster.cluster_id().ok_or_else(|| Error::internal("a member responded without a cluster ID"))?;
-        Ok(ChangeReader {
+        Ok(WatchReader {
             cluster,
             cluster_id,
             node,
@@ -199,10 +202,10 @@ impl ChangeReader {
         })
     }
 
-    /// Sends all changes until a limit is reached.
+    /// Sends all events until a limit is reached.
     async fn read_all(mut self) -> Result<()> {
         let mut stream = self.start_stream().await?;
-        // The caller may now change keys, and will see these changes.
+        // The caller may now change keys, and will see these events.
         self.pages.send_page(Vec::new()).await?;
         let mut failing_since = None;
         loop {
@@ -222,15 +225,16 @@ impl ChangeReader {
         }
     }
 
-    /// Sends the changes of one stream. It returns if a limit is reached.
+    /// Sends the events of one stream. It returns if a limit is reached.
     async fn read_stream(&mut self, stream: &mut KeyChangeStream) -> Result<()> {
-        // Some versions report their status only to root. Without the answer, the server reports its progress every ten minutes.
-        let asks = self.node.supports_watch_progress(self.cluster.call_deadline()).await.unwrap_or(false);
-        let ask_every = asks.then_some(PROGRESS_INTERVAL);
+        // Some versions report their status only to root. Without the status, the server reports its progress every ten
+        // minutes.
+        let supports_progress = self.node.supports_watch_progress(self.cluster.call_deadline()).await.unwrap_or(false);
+        let progress_interval = supports_progress.then_some(PROGRESS_INTERVAL);
         while self.remaining != Some(0) {
             let event = match self.until {
-                None => stream.next(ask_every).await?,
-                Some(until) => match timeout_at(until.into(), stream.next(ask_every)).await {
+                None => stream.next(progress_interval).await?,
+                Some(until) => match timeout_at(until.into(), stream.next(progress_interval)).await {
                     Ok(event) => event?,
                     Err(_) => return Ok(()),
                 },
@@ -281,14 +285,15 @@ impl ChangeReader {
             }
             // This member may not have reached the revision yet. Then it has not compacted it either.
             Err(error) if error.code() == codes::FUTURE_REVISION => Ok(()),
-            answer => answer.map(drop),
+            response => response.map(drop),
         }
     }
 
-    /// Starts a stream on any member that serves, as soon as there is one. Returns nothing if the watch has reached its end meanwhile.
+    /// Starts a stream on any healthy member, as soon as there is one. Returns nothing if the watch has reached its end
+    /// meanwhile.
     async fn restart_stream(&mut self, mut error: Error, since: Instant) -> Result<Option<KeyChangeStream>> {
         loop {
-            if !is_passing(&error) {
+            if !is_transient(&error) {
                 return Err(error);
             }
             if self.until.is_some_and(|until| until <= Instant::now()) {
@@ -313,16 +318,16 @@ impl ChangeReader {
         }
         let seen = Revision(self.position.revision().0 - 1);
         if newest < seen {
-            return Err(WatchError::WentBack { newest, seen }.into());
+            return Err(WatchError::RevisionDecreased { newest, seen }.into());
         }
         self.node = node;
         self.start_stream().await
     }
 }
 
-/// Returns whether an error passes by itself. Members that restart have forgotten the user's token, and some then deny the permission
-/// instead of asking for another one.
-fn is_passing(error: &Error) -> bool {
+/// Returns whether an error is transient. Members that restart have forgotten the user's token, and some then deny the
+/// permission instead of asking for another one.
+fn is_transient(error: &Error) -> bool {
     error.is_retryable()
         || matches!(error.code(), codes::NOT_LEADER | codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
 }
@@ -356,21 +361,22 @@ fn build_probe(query: &WatchQuery, consistency: ReadConsistency) -> RangeQuery {
     }
 }
 
-// The place in the changes up to which all were delivered. After an interruption the watch starts there again.
+// The position up to which all events were delivered. After an interruption, the watch resumes from there.
 
-/// Place in the changes. A transaction makes many changes at one revision, which arrive in parts, so the revision alone is not enough.
+/// Position in the event stream. A transaction produces many events at one revision, which arrive in parts, so the
+/// revision alone is not enough.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct WatchPosition {
     /// First revision that is not complete yet.
     revision: Revision,
-    /// Number of its changes that were delivered.
+    /// Number of its events that were delivered.
     delivered: usize,
-    /// Number of changes that the current stream repeats.
+    /// Number of events that the current stream repeats.
     repeated: usize,
 }
 
 impl WatchPosition {
-    /// Starts before the changes of a revision.
+    /// Starts before the events of a revision.
     fn before(revision: Revision) -> Self {
         WatchPosition { revision, delivered: 0, repeated: 0 }
     }
@@ -380,12 +386,13 @@ impl WatchPosition {
         self.revision
     }
 
-    /// Notes that a new stream begins. It repeats the changes of an incomplete revision. Their order is the same, because etcd stores it.
+    /// Records that a new stream begins. It repeats the events of an incomplete revision. Their order is the same,
+    /// because etcd stores it.
     fn begin_stream(&mut self) {
         self.repeated = self.delivered;
     }
 
-    /// Returns the new ones of the changes that arrived. `whole` says that the last revision is complete.
+    /// Returns the received events that were not delivered before. `whole` says that the last revision is complete.
     fn accept_changes(&mut self, changes: Vec<KeyChange>, whole: bool) -> Vec<KeyChange> {
         let mut new = Vec::with_capacity(changes.len());
         for change in changes {
@@ -405,7 +412,7 @@ impl WatchPosition {
         new
     }
 
-    /// Notes that all changes up to a revision have arrived.
+    /// Records that all events up to a revision have arrived.
     fn accept_progress(&mut self, reached: Revision) {
         if reached >= self.revision {
             *self = WatchPosition::before(Revision(reached.0.saturating_add(1)));
@@ -416,36 +423,36 @@ impl WatchPosition {
 /// The watch ended before the user ended it.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum WatchError {
-    #[error("the watch was interrupted, and no member continued it in time")]
+    #[error("the watch was interrupted and could not be resumed on any member in time")]
     #[info(code = source.code(), endpoint = source.endpoint())]
     #[help(
         "to continue without a gap, watch again with `--revision {next}`{}",
         source.help().map(|help| format!("; {help}")).unwrap_or_default()
     )]
     Interrupted { next: Revision, source: Error },
-    #[error("changes from revision {next} on may be missing, because the store was compacted{}", describe_compacted(*compacted))]
+    #[error("events since revision {next} may be missing, because the history was compacted{}", describe_compacted(*compacted))]
     #[info(code = "compacted")]
     #[help(
         if let Some(compacted) = compacted,
         "read the current keys with `keys`; the oldest revision to watch from is {}", compacted.0 + 1
     )]
-    #[help("read the current keys with `keys`, and watch again from now on")]
+    #[help("read the current keys with `keys`, and start a new watch")]
     Compacted { next: Revision, compacted: Option<Revision> },
     #[error("revision {given} does not exist yet: the newest is {newest}")]
     #[info(code = "future_revision", argument = "revision")]
-    #[help("the next revision is {}; omit `--revision` to watch from now on", newest.0 + 1)]
+    #[help("the next revision is {}; omit `--revision` to watch only new events", newest.0 + 1)]
     FutureRevision { given: Revision, newest: Revision },
-    #[error("the endpoints lead to another cluster now: {found} instead of {expected}")]
+    #[error("the endpoints now belong to a different cluster: {found} instead of {expected}")]
     #[info(code = "cluster_mismatch")]
-    #[help("a restored cluster has a new ID: read its keys with `keys`, and watch again from now on")]
+    #[help("a restored cluster has a new ID: read its keys with `keys`, and start a new watch")]
     OtherCluster { expected: ClusterId, found: ClusterId },
     /// The cluster lost revisions that the watch has returned, for example because it was restored.
     #[error(
-        "the newest revision is {newest} now, but the watch had already reached {seen}: the cluster was restored from older data"
+        "the newest revision is now {newest}, but the watch had already reached {seen}: the cluster was restored from older data"
     )]
     #[info(code = "revision_lost")]
-    #[help("read the current keys with `keys`, and watch again from now on")]
-    WentBack { newest: Revision, seen: Revision },
+    #[help("read the current keys with `keys`, and start a new watch")]
+    RevisionDecreased { newest: Revision, seen: Revision },
 }
 
 fn describe_compacted(compacted: Option<Revision>) -> String {
@@ -490,17 +497,17 @@ mod tests {
         invalid_argument (key):
           help: `keys`
         invalid_argument (revision): 1
-          help:
+          help: `--revision`
         ");
     }
 
-    // The place in the changes up to which all were delivered. After an interruption the watch starts there again.
+    // The position up to which all events were delivered. After an interruption, the watch resumes from there.
 
-    /// Creates a change for each number, as REVISION.PLACE.
+    /// Creates an event for each number, as REVISION.INDEX.
     fn make_changes(numbers: &[(i64, u8)]) -> Vec<KeyChange> {
-        let change = |(revision, place): &(i64, u8)| KeyChange {
+        let change = |(revision, index): &(i64, u8)| KeyChange {
             revision: Revision(*revision),
-            key: vec![*place],
+            key: vec![*index],
             put: None,
             previous: None,
         };
@@ -556,7 +563,7 @@ mod tests {
             WatchError::Compacted { next: revision(7), compacted: None }.into(),
             WatchError::FutureRevision { given: revision(90), newest: revision(20) }.into(),
             WatchError::OtherCluster { expected: ClusterId(0xa1), found: ClusterId(0xb2) }.into(),
-            WatchError::WentBack { newest: revision(5), seen: revision(20) }.into(),
+            WatchError::RevisionDecreased { newest: revision(5), seen: revision(20) }.into(),
         ];
         insta::assert_snapshot!(summarize_errors(errors), @r"
         internal:

@@ -27,8 +27,8 @@ record! {
     pub struct ChangeRunRow {
         /// Run ID. `change show` and `change resume` accept it or a unique prefix.
         id: String,
-        /// State: running, done, stopped (it reported an error), interrupted (the program or its machine crashed), or resumed by a
-        /// later run.
+        /// State: running, done, stopped (the run reported an error), interrupted (etcdsh or its host crashed), or
+        /// resumed (a later run continued it).
         state: RunState,
         /// Number of completed steps.
         done: i64,
@@ -48,9 +48,10 @@ pub(crate) struct ChangeList;
 impl Operation for ChangeList {
     const SPEC: OperationSpec = OperationSpec {
         name: "change list",
-        summary: "List changes made from this machine, newest first.",
-        details: "Every change writes a journal before its first step, and this command reads the journals. Other \
-                  users and other machines have their own.",
+        summary: "List changes made from this host, newest first.",
+        details: "Every change writes a journal before its first step, and this command lists those journals. \
+                  Journals are stored per user and per host, so changes made by other users or from other hosts are \
+                  not listed.",
         search: &["audit", "history", "journal", "log", "interrupted"],
         target: OperationTarget::Nothing,
         examples: &[example!("List the changes")],
@@ -70,18 +71,18 @@ impl Operation for ChangeList {
             cluster_id: run.cluster_id,
         };
         let state = &ctx.caller_dirs().state;
-        let damaged = list_unreadable(state);
-        if !damaged.is_empty() {
-            ctx.send_event(&OperationEvent::Warning { message: describe_unreadable(&damaged) });
+        let unreadable = list_unreadable(state);
+        if !unreadable.is_empty() {
+            ctx.send_event(&OperationEvent::Warning { message: describe_unreadable(&unreadable) });
         }
         Ok(list_runs(state).into_iter().map(build_row).collect())
     }
 }
 
 /// Returns the warning about journals that cannot be read.
-fn describe_unreadable(damaged: &[String]) -> String {
-    let names = damaged.iter().map(|name| crate::units::escape_word(name)).collect::<Vec<_>>().join(", ");
-    format!("journals that cannot be read: {names}")
+fn describe_unreadable(unreadable: &[String]) -> String {
+    let names = unreadable.iter().map(|name| crate::units::escape_word(name)).collect::<Vec<_>>().join(", ");
+    format!("cannot read the journals of these runs: {names}")
 }
 
 args! {
@@ -100,7 +101,7 @@ record! {
         step: String,
         /// Outcome; null if the run ended before it was known.
         outcome: Option<String>,
-        /// Time of the outcome, or else of the start.
+        /// Time at which the step ended, or its start time if it has no outcome.
         time: UtcTimestamp,
         /// Details.
         #[serde(serialize_with = "crate::value::serialize_message")]
@@ -131,7 +132,7 @@ record! {
         steps: Vec<RecordedStep>,
         /// Refusals that `--allow` overrode.
         allow: Vec<String>,
-        /// Arguments that a resumed run uses.
+        /// Arguments that are used if the run is resumed.
         args: Value,
         /// ID of the run that this run resumed.
         resumes: Option<String>,
@@ -144,11 +145,12 @@ impl Operation for ChangeShow {
     const SPEC: OperationSpec = OperationSpec {
         name: "change show",
         summary: "Show the steps of a change.",
-        details: "A step without an outcome was in progress when the program or its machine crashed. Only the \
-                  cluster shows whether it was applied.",
+        details: "The steps are read from the journal of the run.\n\n\
+                  A step without an outcome was in progress when etcdsh or its host crashed. Check the cluster to \
+                  find out whether that step was applied.",
         search: &["audit", "history", "journal", "log"],
         target: OperationTarget::Nothing,
-        examples: &[example!("Show a change by the beginning of its name", id = "20261126T031500Z-member-replace")],
+        examples: &[example!("Show a change by a prefix of its run ID", id = "20261126T031500Z-member-replace")],
         ..READS
     };
     type Args = ChangeShowArgs;
@@ -192,7 +194,7 @@ args! {
     ) {}
 }
 
-/// `L` has the operations of the runs.
+/// `L` lists the operations that a run can have used.
 pub(crate) struct ChangeResume<L>(PhantomData<L>);
 
 impl<L: OperationList> Operation for ChangeResume<L> {
@@ -200,9 +202,11 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         name: "change resume",
         summary: "Resume an interrupted change.",
         details: "The change is planned again from the current state of the cluster, with its original arguments. \
-                  Completed steps are skipped. The journal shows those that the cluster does not, such as a restart. \
-                  From another machine, which has no journal, run the original command again. Refusals that were \
-                  overridden stay overridden. To resume a restore, a script needs the capability restore instead.",
+                  Completed steps are skipped. Steps that leave no trace in the cluster, such as a restart, are \
+                  looked up in the journal. Refusals that the original run overrode stay overridden.\n\n\
+                  The journal exists only on the host that started the change. From any other host, run the \
+                  original command again.\n\n\
+                  To resume a restore, a script needs the capability restore instead of membership.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
         reads_backup: true,
         examples: &[
@@ -214,7 +218,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
     type Args = ChangeArgs<ChangeResumeArgs>;
     type Report = ForwardedReport<ChangeReport>;
 
-    /// To resume a restore is to restore.
+    /// Resuming a restore needs the same capability as starting one.
     fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
         is_restore(&run).then_some(Capability::Restore)
@@ -287,25 +291,26 @@ struct RunNotResumable {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("run {id} took all steps that free space, but did not free enough")]
+#[error("run {id} completed all steps that free space, but did not free enough")]
 #[info(code = "run_over", argument = "id", sent = SendState::Never)]
-#[help("delete keys or raise the quota, then run `{operation}` again, which also compacts these deletions")]
+#[help("delete keys or raise the quota, then run `{operation}` again, which also compacts the deleted keys")]
 struct SpaceStillExhausted {
     id: String,
     operation: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("run {id} used the operation {operation:?}, which this version of etcdsh does not have")]
+#[error("run {id} used the operation {operation:?}, which this version of etcdsh does not support")]
 #[info(code = "run_foreign")]
-#[help("resume it with the version of etcdsh that started it, or check the cluster with `health` and `member list`")]
+#[help("resume the run with the version of etcdsh that started it, or check the cluster with `health` and \
+        `member list`")]
 struct UnknownRunOperation {
     id: String,
     operation: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("run {id} used a closure, and none was passed")]
+#[error("run {id} was started with a closure, which is also required to resume it")]
 #[info(code = "missing_argument", argument = "closure")]
 #[help("pass the same closure again, after the run ID")]
 struct MissingRunClosure {

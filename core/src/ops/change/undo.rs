@@ -17,7 +17,7 @@ args! {
         /// Run ID from `change list`, or a unique prefix.
         id: RunName,
     ) {
-        /// Also restore keys whose lease is gone, without a lease. They then never expire.
+        /// Also restore keys whose lease no longer exists. They are restored without a lease and never expire.
         without_lease: bool,
     }
 }
@@ -28,9 +28,10 @@ impl ClusterChange for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
         summary: "Restore the keys that a change overwrote or deleted.",
-        details: "It reverts runs of `put` and `delete`. A key that another client changed since stays as it is. The \
-                  old values come from etcd's history, until the next compaction after the run. A run with \
-                  `--snapshot-first` can be reverted as long as its snapshot exists. Other changes cannot be undone.",
+        details: "The command reverts a run of `put` or `delete`; other changes cannot be undone. Keys that another \
+                  client has modified since the run are left unchanged.\n\n\
+                  The old values are read from etcd's history, which keeps them until the next compaction. A run \
+                  with `--snapshot-first` can be reverted as long as its snapshot exists.",
         search: &["revert", "restore", "undelete", "rollback"],
         examples: &[
             example!("Show what would be restored", id = "20261126T031500Z-delete", dry_run = true),
@@ -78,8 +79,8 @@ impl ClusterChange for ChangeUndo {
         }
         plan.new_value.clone_from(&view.inputs.new_value);
         let effect = match &action {
-            ChangeAction::DeleteKeys(_) => "did not exist before",
-            _ => "as before",
+            ChangeAction::DeleteKeys(_) => "created by",
+            _ => "restored to the state before",
         };
         let reason = format!("{}; {effect} run {}", observed.describe(), args.id.0);
         Ok(plan.with_step(action, reason))
@@ -116,7 +117,7 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
         let (first, last) =
             match (read_revision("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
                 (Some(revision), _) => (revision, read_revision("last_revision").unwrap_or(revision)),
-                // Any part of the list may be deleted, with the values that the plan has seen.
+                // Any part of the list may have been deleted, with the values that the plan observed.
                 (None, ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })) => {
                     (Revision(revision.0 + 1), Revision(i64::MAX))
                 }
@@ -135,7 +136,7 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
     Some(RecordedWrite { run: run.id.clone(), cluster: run.cluster_id, action, revision, last, snapshot })
 }
 
-/// Returns the place of the state before a write: the history, or the snapshot if the history is compacted.
+/// Returns the source of the state before a write: the history, or the snapshot if the history is compacted.
 async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &KeySelection) -> Result<ValueSource> {
     let before = Revision(write.revision.0 - 1);
     if is_revision_readable(ctx.require_cluster()?, keys, before).await? {
@@ -148,7 +149,7 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
         && revision < *planned
     {
         let file = path.display();
-        let message = format!("{file} has revision {revision}, and may lack writes up to revision {planned}");
+        let message = format!("the snapshot {file} is at revision {revision}, so writes up to revision {planned} may be missing from it");
         ctx.send_event(&OperationEvent::Warning { message });
     }
     Ok(ValueSource::Snapshot(path))
@@ -233,26 +234,27 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
 #[error("run {id} has no write that can be undone")]
 #[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
 #[help(
-    "only finished runs of `put` and `delete` can be undone; `change show {id}` shows its steps. `undelete` restores other deleted keys"
+    "only completed runs of `put` and `delete` can be undone; `change show {id}` shows the steps of this run. To \
+     restore other deleted keys, use `undelete`"
 )]
 struct NothingToUndo {
     id: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the values of {} before run {run} are compacted", keys.label())]
+#[error("the values of {} from before run {run} have been compacted", keys.label())]
 #[info(code = "compacted", sent = SendState::Never)]
-#[help(if let KeySelection::Key(_) = keys, "a backup may have it: `get {key} --db FILE`", key = keys.to_arguments())]
-#[help("restore them from a backup: `undelete {key} --snapshot FILE`", key = keys.to_arguments())]
+#[help(if let KeySelection::Key(_) = keys, "read the old value from a backup: `get {key} --db FILE`", key = keys.to_arguments())]
+#[help("restore the keys from a backup: `undelete {key} --snapshot FILE`", key = keys.to_arguments())]
 struct OldStateCompacted {
     run: String,
     keys: KeySelection,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the old value had the lease {lease}, which is gone")]
+#[error("the old value was attached to lease {lease}, which no longer exists")]
 #[info(code = "lease_not_found", sent = SendState::Never)]
-#[help("with it, the key would be gone by now; to restore it for good, pass `--without-lease`")]
+#[help("the key would have been deleted with its lease; to restore the key without a lease, pass `--without-lease`")]
 struct OldLeaseGone {
     lease: LeaseId,
 }

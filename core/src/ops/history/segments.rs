@@ -1,13 +1,13 @@
 //! The part of a history that `backup follow` has stored: beyond the compaction, and with times.
 //!
-//! For a running cluster, its own history is read as without segments, and both are merged by revision. So the result has all that
-//! either of them knows.
+//! For a running cluster, the history in etcd is read as usual and merged with the change log by revision, so the
+//! result contains the events of both.
 
 use std::collections::VecDeque;
 
 use tokio::sync::mpsc;
 
-use super::{ChangeFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, RowBuffer};
+use super::{EventFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, RowBuffer};
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::SegmentFile;
@@ -20,34 +20,34 @@ use crate::ops::prelude::*;
 use crate::stream::PageSender;
 use crate::units::format_seconds;
 
-/// The age up to which the last stored change may be that of a running follower.
-const USUAL_DELAY_NS: i64 = 60_000_000_000;
+/// If the last stored event is at most this old, `backup follow` may still be running.
+const MAX_BACKUP_LAG_NS: i64 = 60_000_000_000;
 
 /// The files of a span without a gap.
 struct HistorySpan {
     span: RestorableSpan,
-    /// Its oldest base, for the versions of a single key before the segments.
+    /// Its oldest base snapshot, for the versions of a single key before the segments.
     base: Option<DatabaseFile>,
     segments: FetchedSegments,
-    /// True if the cluster went on from here. Before a restore, it may have had the same revisions already.
+    /// True if the current cluster continues this span. A span from before a restore may reuse the same revisions.
     is_current: bool,
 }
 
-/// The stored changes that a call needs.
+/// The stored events that a call needs.
 pub(super) struct StoredHistory {
-    filter: ChangeFilter,
+    filter: EventFilter,
     /// Oldest first.
     spans: Vec<HistorySpan>,
-    /// The revision from which the segments have all changes since the time of the filter.
+    /// The revision from which the segments have all events since the time of the filter.
     pub(super) start: Option<Revision>,
 }
 
 impl StoredHistory {
-    /// Fetches the segments of the filter's time. With a limit, it goes back only until they have enough changes.
+    /// Fetches the segments of the filter's time. With a limit, it goes back only until they have enough events.
     pub(super) async fn fetch(
         ctx: &CallContext<'_>,
         (chains, cluster): (&ChainListing, Option<ClusterId>),
-        filter: &ChangeFilter,
+        filter: &EventFilter,
         limit: Option<usize>,
     ) -> Result<Self> {
         let (since, until) =
@@ -62,7 +62,7 @@ impl StoredHistory {
             let mut needed = route.segments;
             let reached = needed.last().map_or(span.first_revision, |last| last.name.last_revision);
             if reached < span.last_revision {
-                let message = format!("the stored changes after revision {reached} are not read: a segment is missing");
+                let message = format!("a segment of the change log is missing, so the events after revision {reached} cannot be read");
                 ctx.send_event(&OperationEvent::Warning { message });
             }
             needed.retain(|segment| segment.name.to >= since && segment.name.from <= until);
@@ -83,7 +83,7 @@ impl StoredHistory {
                 true => Some(file_source::locate_database(ctx, "db", &route.base_address).await?),
                 false => None,
             };
-            // A missing identity is reported before the first row.
+            // A missing decryption key is reported before the first row.
             segments.files.first().map(SegmentFile::open).transpose()?;
             history.spans.insert(0, HistorySpan { span: **span, base, segments, is_current });
         }
@@ -116,7 +116,7 @@ impl StoredHistory {
         self.spans.last().map(|last| last.span.last_revision)
     }
 
-    /// Sends the stored changes, merged with those of the cluster. `newest` applies the limit, and decodes objects.
+    /// Sends the stored events, merged with those of the cluster. `newest` applies the limit, and decodes objects.
     pub(super) async fn send_rows(
         self,
         live: Option<RowStream<HistoryRow>>,
@@ -146,7 +146,7 @@ impl StoredHistory {
         let mut rows = RowBuffer { hides_puts: self.filter.deletions_only, ..RowBuffer::new(None, false) };
         let mut before = None::<&HistorySpan>;
         for span in &self.spans {
-            // A base repeats the history of the span before it, unless the cluster has gone back.
+            // A base snapshot repeats the history of the previous span, unless the cluster was restored to older data.
             let known = before.map(|before| before.span.last_revision).filter(|last| *last <= span.span.first_revision);
             let mut add = |row: HistoryRow| {
                 if known.is_none_or(|known| row.revision > known) {
@@ -200,32 +200,33 @@ impl HistorySpan {
     }
 }
 
-/// Checks that a folder has one history, and says where it ends: without the cluster, nothing shows later changes.
+/// Checks that a backup location holds a single history, and warns where it ends, because later events cannot be read
+/// without the cluster.
 ///
 /// # Errors
-/// Several clusters were followed at the same time.
-pub(super) fn check_dir_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &ChangeFilter) -> Result<()> {
+/// The location has overlapping change logs of several clusters.
+pub(super) fn check_dir_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &EventFilter) -> Result<()> {
     let overlaps = |span: &RestorableSpan| {
         spans.iter().any(|other| other.cluster_id != span.cluster_id && (other.from..other.to).contains(&span.from))
     };
     if spans.iter().any(overlaps) {
-        let help = "leave out `--db`, and use the profile of one cluster with this folder as `backups`";
-        return Err(BadArgument::invalid("db", "has the changes of several clusters", help).into());
+        let help = "omit `--db`, and use the profile of one cluster with `backups` set to this location";
+        return Err(BadArgument::invalid("db", "contains the change logs of several clusters", help).into());
     }
-    let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(USUAL_DELAY_NS)));
+    let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
     if let Some(end) = spans.iter().map(|span| span.to).max().filter(|end| *end < wanted) {
-        let message = format!("the stored changes end at {}; later ones are missing", format_seconds(end.0));
+        let message = format!("the change log ends at {}; later events are missing", format_seconds(end.0));
         ctx.send_event(&OperationEvent::Warning { message });
     }
     Ok(())
 }
 
-/// Describes the times between two others for which no changes are stored.
+/// Describes the gaps in the change log between two times.
 fn list_gaps(spans: &[&RestorableSpan], since: UtcTimestamp, until: UtcTimestamp) -> Vec<String> {
     let show = |time: UtcTimestamp| format_seconds(time.0);
     let start = spans.first().filter(|first| first.from > since).map(|first| {
         format!(
-            "the stored changes begin at {}, after revision {}; older ones may be missing",
+            "the change log begins at {}, after revision {}; older events may be missing",
             show(first.from),
             first.first_revision
         )
@@ -234,7 +235,7 @@ fn list_gaps(spans: &[&RestorableSpan], since: UtcTimestamp, until: UtcTimestamp
     let gaps = pairs.filter(|(old, new)| (old.cluster_id, old.last_revision) != (new.cluster_id, new.first_revision));
     let gaps = gaps.map(|(old, new)| {
         format!(
-            "the stored changes have a gap from {} to {}: revision {} is followed by a base with revision {}",
+            "the change log has a gap from {} to {}: revision {} is followed by a base snapshot at revision {}",
             show(old.to),
             show(new.from),
             old.last_revision,
@@ -244,17 +245,17 @@ fn list_gaps(spans: &[&RestorableSpan], since: UtcTimestamp, until: UtcTimestamp
     start.into_iter().chain(gaps).collect()
 }
 
-/// The receiver of the rows. A cluster also tells whether the lease of a deleted key has ended.
+/// The receiver of the rows. A cluster also tells whether the lease of a deleted key has expired.
 pub(super) enum HistoryOutput {
     Cluster(HistorySender),
-    Plain(PageSender<HistoryRow>),
+    File(PageSender<HistoryRow>),
 }
 
 impl HistoryOutput {
     async fn send_page(&self, page: Vec<HistoryRow>) -> Result<()> {
         match self {
             HistoryOutput::Cluster(sender) => sender.send_page(page).await,
-            HistoryOutput::Plain(sender) => sender.send_page(page).await,
+            HistoryOutput::File(sender) => sender.send_page(page).await,
         }
     }
 }
@@ -263,7 +264,7 @@ struct MergedHistory {
     live: Option<RowStream<HistoryRow>>,
     /// Rows of the cluster that were not passed on yet.
     waiting: VecDeque<HistoryRow>,
-    filter: ChangeFilter,
+    filter: EventFilter,
     newest: RowBuffer,
     pages: HistoryOutput,
 }

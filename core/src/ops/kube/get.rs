@@ -18,20 +18,20 @@ args! {
         /// Name of the object.
         name: String,
     ) {
-        /// Namespace; by default `default`. Objects of the whole cluster have none.
+        /// Namespace; by default `default`. Cluster-scoped objects have no namespace.
         namespace: Option<String>,
-        /// Remove what the API server sets, so that `kubectl create` accepts the object.
+        /// Remove the fields that the API server sets, so that `kubectl create` accepts the object.
         manifest: bool,
-        /// Show `metadata.managedFields` too.
+        /// Include `metadata.managedFields`.
         managed_fields: bool,
-        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is found.
+        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is detected.
         prefix: Option<String>,
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Read the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
-        /// Read from one member only. This needs no quorum, but can miss the newest writes.
+        /// Use a serializable read from a single member. This works without quorum, but may return stale data.
         serializable: bool,
     }
 }
@@ -47,17 +47,18 @@ impl Operation for KubeGet {
     const SPEC: OperationSpec = OperationSpec {
         name: "kube get",
         summary: "Read a Kubernetes object as `kubectl get` shows it.",
-        details: "It needs no API server. A missing object is not an error: the result is null. The object has the API \
-                  version in which it is stored. With `--manifest`, the object has no status, no owners and no IDs, \
-                  and can be created again: write it as JSON into `kubectl create -f -`. Never write objects into \
-                  etcd directly. A secret is readable in the result, unless the API server encrypts it in etcd.",
+        details: "The object is read directly from etcd, so no API server is needed. It is shown in the API version \
+                  in which it is stored. If the object does not exist, the result is null rather than an error.\n\n\
+                  With `--manifest`, the status, owner references and IDs are removed, so that you can recreate the \
+                  object by piping it as JSON to `kubectl create -f -`. Never write objects directly to etcd.\n\n\
+                  The content of a Secret is visible in the result, unless the API server encrypts Secrets at rest.",
         search: &["kubernetes", "kubectl", "k8s", "object", "manifest", "yaml", "undelete", "secret", "decode"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         examples: &[
             example!("Read a deployment", kind = "deployment", name = "web", namespace = "prod"),
             example!(
-                "Read a deployment from a snapshot, to create it again",
+                "Read a deployment from a snapshot, to recreate it",
                 kind = "deployment",
                 name = "web",
                 namespace = "prod",
@@ -87,7 +88,7 @@ impl Operation for KubeGet {
             Err(StoredObjectError::Encrypted { provider }) => {
                 let name = escape_word(find_encryption_key(&value).unwrap_or_default());
                 return Err(
-                    ObjectEncrypted { keys: KeySelection::Key(KeyBytes(key)), provider, name, place: source }.into()
+                    ObjectEncrypted { keys: KeySelection::Key(KeyBytes(key)), provider, name, read_from: source }.into()
                 );
             }
             object => object?,
@@ -133,7 +134,7 @@ async fn find_value(
     };
     let keys = request.find_in_cluster(cluster).await?.list_object_keys(namespace.as_deref(), &name);
     let node = find_reader(cluster, request.consistency).await?;
-    // Only one of the keys fits the kind, and the user need not have the others.
+    // Only one of the keys matches the kind, and the user may lack permission for the others.
     let (count, mut denied) = (keys.len(), Vec::new());
     for query in keys.into_iter().map(|key| request.build_key_query(key)) {
         let page = node.read_if_permitted(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
@@ -155,10 +156,10 @@ fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<K
     let first = found.pop_first();
     if let (Some((one, _)), Some((other, _))) = (&first, found.pop_first()) {
         let [one, other] = [one, &other].map(|key| label_key(key));
-        let help = format!("pass `--prefix` with the beginning of one of their keys: {one} or {other}");
+        let help = format!("pass the storage prefix of one of these keys as `--prefix`: {one} or {other}");
         return Err(BadArgument::invalid(
             "prefix",
-            "is missing: several Kubernetes clusters have such an object",
+            "is required, because the object exists in several Kubernetes clusters",
             help,
         ));
     }
@@ -168,20 +169,20 @@ fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<K
 /// Checks that a word can be part of a key.
 fn check_path_part(argument: &str, word: &str) -> Result<(), BadArgument> {
     if word.is_empty() || word.contains('/') {
-        let help = "use the name alone, as in `kubectl get KIND NAME`";
-        return Err(BadArgument::invalid(argument, "is empty or has a slash", help));
+        let help = "pass only the name, as in `kubectl get KIND NAME`";
+        return Err(BadArgument::invalid(argument, "is empty or contains a slash", help));
     }
     Ok(())
 }
 
 fn describe_omission(omission: &OmittedFields) -> String {
     match omission {
-        OmittedFields::Newer(1) => "one field of the object is newer than this program, and is left out".to_owned(),
+        OmittedFields::Newer(1) => "one field of the object is unknown to this version of etcdsh and was omitted".to_owned(),
         OmittedFields::Newer(count) => {
-            format!("{count} fields of the object are newer than this program, and are left out")
+            format!("{count} fields of the object are unknown to this version of etcdsh and were omitted")
         }
         OmittedFields::UnknownKind { api_version, kind } => format!(
-            "this program does not know the kind {} of {}: only the metadata of the object are shown",
+            "this version of etcdsh does not know the kind {} of {}, so only the object's metadata is shown",
             escape_word(kind),
             escape_word(api_version)
         ),
@@ -193,26 +194,26 @@ fn describe_volume(volume: &str, is_missing: bool) -> String {
     let volume = escape_word(volume);
     match is_missing {
         true => format!(
-            "the volume {volume} is not there, and the claim would wait for it: create it from a backup first, or remove \
-             spec.volumeName to get a new, empty volume"
+            "the volume {volume} does not exist, so the claim would stay pending: restore the volume from a backup \
+             first, or remove spec.volumeName to get a new, empty volume"
         ),
         false => format!(
-            "the claim binds only to the volume {volume}: if that is gone, create it from its manifest; if it is Released, remove its \
-             spec.claimRef.uid"
+            "the claim can bind only to the volume {volume}: if the volume was deleted, recreate it from its \
+             manifest; if it is Released, remove its spec.claimRef.uid"
         ),
     }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the object is encrypted with {provider} and the key {name:?}, so only an API server can read it")]
+#[error("the object is encrypted with provider {provider} and key {name:?}, so only an API server can read it")]
 #[info(code = "object_encrypted")]
-#[help(suggest_for_encrypted(keys, place.as_ref().map(ValueSource::to_arguments).as_deref()))]
+#[help(suggest_for_encrypted(keys, read_from.as_ref().map(ValueSource::to_arguments).as_deref()))]
 struct ObjectEncrypted {
     keys: KeySelection,
     provider: String,
     name: String,
     /// None for the current state of a cluster.
-    place: Option<ValueSource>,
+    read_from: Option<ValueSource>,
 }
 
 #[cfg(test)]

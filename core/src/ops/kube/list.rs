@@ -23,20 +23,20 @@ args! {
         /// Kind, such as `Deployment`, `deployments`, `deploy` or `databases.example.com`; by default all.
         kind: Option<String>,
     ) {
-        /// Namespace.
+        /// List only objects in this namespace.
         namespace: Option<String>,
-        /// Name of the objects.
+        /// List only objects with this name.
         name: Option<String>,
         /// Maximum number of objects.
         limit: Option<i64>,
-        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is found.
+        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is detected.
         prefix: Option<String>,
         /// Revision to read; by default the newest.
         revision: Option<i64>,
-        /// Time to read at, or a duration before now, such as 10min. It uses the changes of `backup follow`, or else the
-        /// revisions that this machine recorded.
+        /// Read the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
+        /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
-        /// Read from one member only. This needs no quorum, but can miss the newest writes.
+        /// Use a serializable read from a single member. This works without quorum, but may return stale data.
         serializable: bool,
     }
 }
@@ -44,9 +44,9 @@ args! {
 record! {
     /// A Kubernetes object without its content.
     pub struct KubernetesObjectRow {
-        /// Kind. If the value is not readable, kind, namespace and name are from the key.
+        /// Kind. If the value cannot be decoded, the kind, namespace and name are taken from the key.
         kind: String,
-        /// Namespace; null for objects of the whole cluster.
+        /// Namespace; null for cluster-scoped objects.
         namespace: Option<String>,
         /// Name.
         name: String,
@@ -56,13 +56,13 @@ record! {
         created: Option<UtcTimestamp>,
         /// Deletion time, if the deletion waits for finalizers. For a pod, the end of its grace period.
         deleting: Option<UtcTimestamp>,
-        /// Names of what must be done before the object is deleted.
+        /// Finalizers that must be removed before the object is deleted.
         finalizers: Vec<String>,
-        /// Kind and name of the owner that manages the object, or of the first one.
+        /// Kind and name of the controlling owner, or else of the first owner.
         owner: Option<String>,
-        /// Unique IDs of all owners.
+        /// UIDs of all owners.
         owner_uids: Vec<String>,
-        /// Unique ID.
+        /// UID of the object.
         uid: Option<String>,
         /// Labels.
         labels: Value,
@@ -71,13 +71,13 @@ record! {
         /// Format of the value: `protobuf`, `json`, `yaml`, `base64`, `cbor`, `encrypted:` with the provider, or `unreadable`.
         /// API servers cannot list a kind while one of its objects is unreadable.
         stored: String,
-        /// Name of the key or KMS plugin that has encrypted the object.
+        /// Name of the key or KMS plugin that encrypted the object.
         encryption_key: Option<String>,
-        /// Revision at which the object was last changed.
+        /// Revision at which the object was last modified.
         mod_revision: Revision,
-        /// ID of the attached lease, in hex. Events have one.
+        /// ID of the attached lease, in hex. Kubernetes Events have a lease.
         lease: Option<LeaseId>,
-        /// Key, for `history`.
+        /// Key in etcd, for use with `history`.
         key: KeyBytes,
     }
 }
@@ -124,7 +124,7 @@ impl KubernetesObjectRow {
     }
 }
 
-/// Escapes control characters, which only damaged objects have.
+/// Escapes control characters, which only corrupt objects have.
 fn clean_word(word: String) -> String {
     if word.bytes().all(|byte| matches!(byte, b' '..=b'~')) { word } else { escape_word(&word) }
 }
@@ -135,9 +135,10 @@ impl Operation for KubeList {
     const SPEC: OperationSpec = OperationSpec {
         name: "kube list",
         summary: "List Kubernetes objects with their size and metadata, as a stream.",
-        details: "The rows never have the content of an object, such as the data of a secret. Encrypted objects are \
-                  listed too, with what their key tells. Events may be in another etcd, if the API server has \
-                  `--etcd-servers-overrides`.",
+        details: "The rows never include the content of an object, such as the data of a Secret. Encrypted objects \
+                  are listed with the kind, namespace and name taken from their etcd key.\n\n\
+                  If the API server uses `--etcd-servers-overrides`, Events may be stored in a different etcd \
+                  cluster.",
         search: &[
             "kubernetes",
             "kubectl",
@@ -153,7 +154,7 @@ impl Operation for KubeList {
         read_at: &["db"],
         examples: &[
             example!("List all objects"),
-            example!("List the deployments of a namespace", kind = "deployments", namespace = "prod"),
+            example!("List the deployments in a namespace", kind = "deployments", namespace = "prod"),
             example!("List the secrets in a snapshot", kind = "secrets", db = "backup.db"),
         ],
         ..READS
@@ -266,7 +267,7 @@ args! {
     pub struct KubeUsageArgs() {
         /// Group by kind or by namespace; by default by both.
         by: Option<ObjectGrouping>,
-        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is found.
+        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is detected.
         prefix: Option<String>,
     }
 }
@@ -276,17 +277,17 @@ record! {
     pub struct KubernetesUsageRow {
         /// Kind, or the full name of a custom resource; null with `--by namespace`.
         kind: Option<String>,
-        /// Namespace; null with `--by kind`, and for objects of the whole cluster.
+        /// Namespace; null with `--by kind`, and for cluster-scoped objects.
         namespace: Option<String>,
         /// Number of objects.
         objects: i64,
-        /// Size of their newest revisions, including the metadata that etcd stores with each.
+        /// Size of the current versions of the objects, including the metadata that etcd stores with each.
         size: ByteSize,
-        /// Number of older revisions and deletions, which a compaction can remove; null for a cluster.
+        /// Number of older revisions and deletions, which a compaction can remove; null without `--db`.
         old_revisions: Option<i64>,
-        /// Size of the older revisions and deletions; null for a cluster.
+        /// Size of the older revisions and deletions; null without `--db`.
         old_size: Option<ByteSize>,
-        /// Largest object, or one of several: its name, after the kind and namespace that the row does not have.
+        /// Name of the largest object, prefixed with its kind or namespace if the row is not grouped by them.
         largest_name: Option<String>,
         /// Size of the largest object.
         largest_size: Option<ByteSize>,
@@ -299,10 +300,11 @@ impl Operation for KubeUsage {
     const SPEC: OperationSpec = OperationSpec {
         name: "kube usage",
         summary: "Show disk usage by Kubernetes kind and namespace.",
-        details: "The largest group comes first. Only keys are needed to group the objects, so encrypted ones count \
-                  too. Data that API servers keep for themselves are listed by the name in their keys, such as \
-                  `masterleases`. For a cluster, all keys and values are read. A cluster does not return older \
-                  revisions, so their columns are filled only for a file, passed as `--db`.",
+        details: "The largest group is listed first. Objects are grouped by their keys, so encrypted objects are \
+                  included. Internal data of the API server is listed under the name in its keys, such as \
+                  `masterleases`.\n\n\
+                  On a running cluster, the command reads all keys and values. The columns for older revisions are \
+                  filled only with `--db`, because a running cluster does not return those revisions.",
         search: &["kubernetes", "k8s", "space", "size", "disk", "biggest", "quota", "events", "namespace"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -385,7 +387,7 @@ impl GroupUsage {
     }
 }
 
-/// Returns the group of a folder, or none if it has no objects.
+/// Returns the group of a key prefix, or none if it has no objects.
 fn name_group(scope: &ObjectScope, directory: &PrefixUsage, by: Option<ObjectGrouping>) -> Option<GroupName> {
     let key = [&directory.prefix[..], b"x"].concat();
     let object = scope.prefixes.iter().find_map(|prefix| ObjectKey::parse_below(prefix, &key))?;

@@ -26,10 +26,11 @@ use crate::rpc::{
     prefix_end, read_keys,
 };
 
-/// The most resources that are found by their keys. A cluster with many custom resources has some hundred.
+/// The maximum number of resources that are discovered from keys. A cluster with many custom resources has a few
+/// hundred.
 const MAX_RESOURCES: usize = 2_000;
 
-/// Resources that often have an etcd of their own, by the API server's `--etcd-servers-overrides`.
+/// Resources that often have a separate etcd cluster, set with the API server's `--etcd-servers-overrides`.
 const SEPARATE_RESOURCES: [&str; 2] = ["events", "leases"];
 
 /// The arguments that select objects.
@@ -41,7 +42,7 @@ pub(super) struct ScopeRequest {
     prefix: Option<String>,
     /// Revision, or 0 for the newest.
     pub(super) revision: i64,
-    /// Serializable if the data of one member are enough.
+    /// Serializable if the data of one member is enough.
     pub(super) consistency: ReadConsistency,
 }
 
@@ -95,7 +96,7 @@ impl ScopeRequest {
             let mut query = build_prefix_query(format!("{prefix}/{DEFINITION_RESOURCE}/").as_bytes(), self.revision);
             query.consistency = self.consistency;
             let read = read_keys(cluster, query, None, &mut definitions).await.map_err(name_revision_argument);
-            // The full name of a custom resource tells its keys without a definition.
+            // The full name of a custom resource determines its keys without a definition.
             match self.kind.as_deref().and_then(|kind| kind.split_once('.')) {
                 Some((plural, group)) => {
                     if ignore_denial(read)?.is_none() {
@@ -135,7 +136,7 @@ impl ScopeRequest {
                 return Ok((found, denied));
             }
         }
-        // The user may have the keys of one namespace only. If not, their read names the missing permission.
+        // The user may have access to one namespace only. If not, the later read reports the missing permission.
         found.extend(denied.contains(&DEFAULT_PREFIX).then(|| DEFAULT_PREFIX.to_owned()));
         Ok((found, denied))
     }
@@ -168,19 +169,19 @@ impl ScopeRequest {
     /// Finds the keys in a file. It is read once, unless the prefix and the kind are known.
     ///
     /// # Errors
-    /// As in a cluster, or the file is damaged.
+    /// As in a cluster, or the file is corrupt.
     fn find_in_file(&self, image: &BoltFile) -> Result<ObjectScope> {
         if let (Some(prefix), false) = (&self.prefix, self.needs_definitions()) {
             return self.choose_scope(vec![prefix.clone()], &[]);
         }
         let mut definitions = Vec::new();
-        let found = select_keys(image, self.file_revision(), |pair| self.select_landmark(pair))?;
+        let found = select_keys(image, self.file_revision(), |pair| self.select_hint(pair))?;
         let mut prefixes: Vec<String> = self.prefix.iter().cloned().collect();
-        for landmark in found.into_values() {
-            match landmark {
-                Landmark::Prefix(prefix) if self.prefix.is_none() => prefixes.push(prefix),
-                Landmark::Prefix(_) => {}
-                Landmark::Definition(definition) => definitions.push(definition),
+        for hint in found.into_values() {
+            match hint {
+                ScopeHint::Prefix(prefix) if self.prefix.is_none() => prefixes.push(prefix),
+                ScopeHint::Prefix(_) => {}
+                ScopeHint::Definition(definition) => definitions.push(definition),
             }
         }
         if prefixes.is_empty() {
@@ -210,12 +211,12 @@ impl ScopeRequest {
         self.choose_scope(prefixes, &definitions)
     }
 
-    fn select_landmark(&self, pair: &StoredKeyValue<'_>) -> Option<Landmark> {
+    fn select_hint(&self, pair: &StoredKeyValue<'_>) -> Option<ScopeHint> {
         if let Some(prefix) = prefix_of_kube_system(pair.key) {
-            return Some(Landmark::Prefix(prefix.to_owned()));
+            return Some(ScopeHint::Prefix(prefix.to_owned()));
         }
         let is_definition = self.needs_definitions() && has_definition(pair.key);
-        is_definition.then(|| CustomResource::from_definition(pair.value).map(Landmark::Definition)).flatten()
+        is_definition.then(|| CustomResource::from_definition(pair.value).map(ScopeHint::Definition)).flatten()
     }
 
     fn choose_scope(&self, mut prefixes: Vec<String>, definitions: &[CustomResource]) -> Result<ObjectScope> {
@@ -236,8 +237,8 @@ impl ScopeRequest {
     }
 }
 
-/// A key that tells how the others are read.
-enum Landmark {
+/// A key that determines how the other keys are interpreted.
+enum ScopeHint {
     Prefix(String),
     Definition(CustomResource),
 }
@@ -254,13 +255,13 @@ fn find_resource(kind: &str, definitions: &[CustomResource], is_openshift: bool)
     {
         return Ok(resource.to_owned());
     }
-    let mut fitting = definitions.iter().filter(|definition| definition.has_name(kind));
-    let first = fitting.next();
-    match (first, fitting.find(|other| first.is_some_and(|first| first.resource != other.resource))) {
+    let mut matching = definitions.iter().filter(|definition| definition.has_name(kind));
+    let first = matching.next();
+    match (first, matching.find(|other| first.is_some_and(|first| first.resource != other.resource))) {
         (Some(only), None) => Ok(only.resource.clone()),
         (Some(one), Some(other)) => {
             let help = format!("add the API group: `{}` or `{}`", one.full_name, other.full_name);
-            Err(BadArgument::invalid("kind", "fits several custom resources", help).into())
+            Err(BadArgument::invalid("kind", "matches several custom resources", help).into())
         }
         // Only API servers of OpenShift know the names of these kinds.
         (None, _) if is_openshift && !kind.is_empty() => {
@@ -272,7 +273,7 @@ fn find_resource(kind: &str, definitions: &[CustomResource], is_openshift: bool)
                 Some(near) => format!("did you mean {near}?"),
                 None => "use a kind such as `deployments`, or `databases.example.com` for a custom resource".to_owned(),
             };
-            Err(BadArgument::invalid("kind", "is not a kind of this cluster", help).into())
+            Err(BadArgument::invalid("kind", "does not match any resource type in this cluster", help).into())
         }
     }
 }
@@ -292,7 +293,7 @@ impl ObjectScope {
         self.prefixes.iter().map(query).collect()
     }
 
-    /// Returns the keys that one object can have. Objects of the whole cluster have no namespace, also if one is given.
+    /// Returns the keys that one object can have. Cluster-scoped objects have no namespace, even if one is given.
     fn list_object_keys(&self, namespace: Option<&str>, name: &str) -> Vec<Vec<u8>> {
         let resource = self.resource.as_deref().unwrap_or_default();
         let in_namespace = Some(namespace.unwrap_or(DEFAULT_NAMESPACE));
@@ -316,7 +317,7 @@ impl KeySink for DefinitionSink {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("there are no Kubernetes objects: no key ends with {KUBE_SYSTEM_KEY}")]
+#[error("no Kubernetes objects were found: no key ends with {KUBE_SYSTEM_KEY}")]
 #[info(code = "no_kubernetes")]
 #[help("pass the API server's --etcd-prefix as `--prefix`, or choose another cluster with `--profile`")]
 struct NoKubernetesObjects;

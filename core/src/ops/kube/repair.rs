@@ -12,10 +12,10 @@ use crate::ops::prelude::*;
 
 args! {
     pub struct Args(
-        /// Key of the object: the column `key` of `kube list`.
+        /// Key of the object, as shown in the `key` column of `kube list`.
         key: KeyBytes,
     ) {
-        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is found.
+        /// Storage prefix: the API server's `--etcd-prefix`. By default, it is detected.
         prefix: Option<String>,
     }
 }
@@ -26,11 +26,13 @@ impl ClusterChange for KubeRepair {
     const SPEC: OperationSpec = OperationSpec {
         name: "kube repair",
         summary: "Restore or delete a Kubernetes object that no API server can read.",
-        details: "Such an object breaks all lists of its kind, and can keep an API server from starting. Since \
-                  Kubernetes 1.32, an API server can delete it itself: try that first. This command saves a snapshot, \
-                  then writes the newest readable version of the object. If etcd's history has none, it deletes the \
-                  key. It refuses values that an API server may be able to read: whole protobuf, JSON, YAML, \
-                  these in base64, CBOR and encrypted data. Nothing is written if the key changed meanwhile.",
+        details: "An unreadable object breaks every list request for its kind, and can prevent an API server from \
+                  starting. Since Kubernetes 1.32, the API server can delete such an object itself; try that first.\n\n\
+                  The command saves a snapshot and then restores the newest readable version of the object. If \
+                  etcd's history has no readable version, the key is deleted. Nothing is written if the key is \
+                  modified in the meantime.\n\n\
+                  Values that an API server may be able to read are refused: intact protobuf, JSON or YAML (also in \
+                  base64), CBOR, and encrypted data.",
         search: &["kubernetes", "k8s", "unreadable", "corrupt", "malformed", "damaged", "object"],
         examples: &[
             example!("Show what would be restored or deleted", key = "/registry/configmaps/prod/app", dry_run = true),
@@ -70,12 +72,12 @@ impl ClusterChange for KubeRepair {
         let kind = name_kind(prefix, &args.key).ok_or_else(|| Error::internal("the key is not that of an object"))?;
         let (key, revision) = (args.key, observed.revision);
         let action = SaveSnapshot { path: None, except: None };
-        let mut plan = plan.with_step(action, "keep the damaged value");
+        let mut plan = plan.with_step(action, "keep a copy of the corrupt value");
         plan.new_value.clone_from(&view.inputs.new_value);
         let (action, reason) = match &view.inputs.new_value {
             Some(old) => {
                 let size = ByteSize::new(old.value.len() as u64);
-                let reason = format!("no API server can read the value; its newest readable version has {size}");
+                let reason = format!("no API server can read the value; restore the newest readable version ({size})");
                 (ChangeAction::from(PutKey { key: key.clone(), unchanged, revision }), reason)
             }
             None => {
@@ -85,11 +87,11 @@ impl ClusterChange for KubeRepair {
             }
         };
         let check = CheckObject { key, kind };
-        Ok(plan.with_step(action, reason).with_step(check, "another client could have written the key again"))
+        Ok(plan.with_step(action, reason).with_step(check, "confirm that no other client has overwritten the key"))
     }
 }
 
-/// Returns the kind of an object by its key. The own data of API servers have none.
+/// Returns the kind of an object by its key. Internal data of the API server has no kind.
 fn name_kind(prefix: &str, key: &KeyBytes) -> Option<String> {
     match KubernetesKey::parse_below(prefix, &key.0)? {
         KubernetesKey::Object(object) => Some(name_of_resource(object.resource)),
@@ -99,7 +101,7 @@ fn name_kind(prefix: &str, key: &KeyBytes) -> Option<String> {
 
 fn find_prefix_of_object(prefixes: Vec<String>, key: &KeyBytes) -> Result<String, BadArgument> {
     prefixes.into_iter().find(|prefix| name_kind(prefix, key).is_some()).ok_or_else(|| {
-        let help = "`kube list` shows the keys of objects; API servers restore their own data when they restart";
+        let help = "`kube list` shows the keys of objects; the API server recreates its internal data when it restarts";
         BadArgument::invalid("key", "is not the key of a Kubernetes object", help)
     })
 }
@@ -109,9 +111,9 @@ fn find_prefix_of_object(prefixes: Vec<String>, key: &KeyBytes) -> Result<String
 async fn find_readable_version(
     ctx: &CallContext<'_>,
     keys: &KeySelection,
-    damaged: &KeyValue,
+    corrupt: &KeyValue,
 ) -> Result<Option<KeyValue>> {
-    let (mut newer, mut version) = (damaged.mod_revision, damaged.version);
+    let (mut newer, mut version) = (corrupt.mod_revision, corrupt.version);
     while version > 1 {
         let before = ValueSource::Revision(Revision(newer.0 - 1));
         let older = match read_stored_key(ctx, keys, &before).await {
@@ -135,10 +137,11 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{} is not damaged: it is stored as {format}", keys.label())]
+#[error("{} is not corrupt: it is stored as {format}", keys.label())]
 #[info(code = "object_readable", argument = "key", sent = SendState::Never)]
 #[help(if format.starts_with("encrypted"), suggest_for_encrypted(keys, None))]
-#[help("change or delete it through the API server. If that cannot read it, its log has the reason")]
+#[help("change or delete the object through the API server; if the API server cannot read the object, its log shows \
+        why")]
 struct ObjectReadable {
     keys: KeySelection,
     format: String,

@@ -10,7 +10,7 @@ use crate::endpoint::parse_peer_urls;
 use crate::member::check_member_name;
 
 choice! {
-    /// Start state of a member.
+    /// Whether a member has ever started.
     pub enum StartState {
         /// Started at least once.
         Started = "started",
@@ -28,7 +28,7 @@ record! {
         member_id: MemberId,
         /// Start state: started, or unstarted if the member was added but never ran.
         status: StartState,
-        /// True for the leader. Always false for a file, which does not store the leader.
+        /// True for the leader. Always false with `--db`, because a database file does not record the leader.
         is_leader: bool,
         /// True for a learner.
         is_learner: bool,
@@ -36,19 +36,19 @@ record! {
         peer_urls: Vec<String>,
         /// Client URLs.
         client_urls: Vec<String>,
-        /// True if the member answered; null for a file.
+        /// True if the member responded; null with `--db`.
         #[role(Detail)]
         reachable: Option<bool>,
-        /// Role: leader, follower, learner, unstarted or unknown; null for a file.
+        /// Role: leader, follower, learner, unstarted or unknown; null with `--db`.
         #[role(Detail)]
         role: Option<MemberRole>,
-        /// Version of etcd; null if the member did not answer, and for a file.
+        /// Version of etcd; null if the member did not respond, and with `--db`.
         #[role(Detail)]
         version: Option<String>,
-        /// First peer URL, as a text.
+        /// First peer URL, as a string.
         #[role(Detail)]
         peer_url: Option<String>,
-        /// First client URL, as a text; null until the first start.
+        /// First client URL, as a string; null until the first start.
         #[role(Detail)]
         client_url: Option<String>,
     }
@@ -60,8 +60,9 @@ impl Operation for MemberList {
     const SPEC: OperationSpec = OperationSpec {
         name: "member list",
         summary: "List members.",
-        details: "A quorum confirms the list. Without a quorum, it is the list that one member last knew; `quorum` \
-                  shows whether there is one. For a file, it is the list stored in the file.",
+        details: "The list is confirmed by a quorum. If the cluster has no quorum, the command shows the last list \
+                  known to one member; run `quorum` to check.\n\n\
+                  With `--db`, the command shows the list stored in the file.",
         search: &["etcdctl", "peers", "nodes", "urls"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
@@ -92,7 +93,7 @@ impl Operation for MemberList {
     }
 }
 
-/// Returns what the membership list says of a member. One that was promoted has run, even if no name is stored.
+/// Builds a row from the membership list. A member that was promoted has run, even if no name is stored.
 fn build_member_row(member: &Member, was_promoted: bool) -> MemberListRow {
     let [peer_urls, client_urls]: [Vec<String>; 2] =
         [&member.peer_urls, &member.client_urls].map(|urls| urls.iter().map(|url| escape_word(url)).collect());
@@ -119,7 +120,7 @@ args! {
     ) {
         /// Peer URLs of the new member, for example https://10.0.0.4:2380. Required.
         peer_urls: Vec<String>,
-        /// Add the member as a voter at once, instead of a learner to promote later.
+        /// Add the member directly as a voter, instead of as a learner that is promoted later.
         voter: bool,
     }
 }
@@ -130,11 +131,13 @@ impl ClusterChange for MemberAdd {
     const SPEC: OperationSpec = OperationSpec {
         name: "member add",
         summary: "Add a member as a learner.",
-        details: "The command only adds the member to the membership list. Start the member next, with an empty data \
-                  dir and the settings that the report returns in the column start: ETCD_NAME, ETCD_INITIAL_CLUSTER, \
-                  ETCD_INITIAL_ADVERTISE_PEER_URLS and ETCD_INITIAL_CLUSTER_STATE. A learner has no vote and cannot \
-                  cost the cluster its quorum. Promote it with `member promote` when it has caught up. Adding the \
-                  same peer URLs again before the member has started changes nothing and returns the same settings.",
+        details: "The command only adds the member to the membership list. Next, start the member with an empty \
+                  data directory and the settings in the start column of the report: ETCD_NAME, \
+                  ETCD_INITIAL_CLUSTER, ETCD_INITIAL_ADVERTISE_PEER_URLS and ETCD_INITIAL_CLUSTER_STATE.\n\n\
+                  A learner does not vote, so adding one cannot break quorum. When the learner has caught up, \
+                  promote it with `member promote`.\n\n\
+                  Adding the same peer URLs again before the member has started changes nothing and returns the \
+                  same settings.",
         search: &["etcdctl", "join", "grow", "scale"],
         examples: &[
             example!(
@@ -155,7 +158,7 @@ impl ClusterChange for MemberAdd {
         let reason = if voter {
             "`--voter` was given"
         } else {
-            "a learner has no vote and cannot cost the cluster its quorum while it catches up"
+            "a learner does not vote, so it cannot break quorum while it catches up"
         };
         let peer_urls = parse_peer_urls(&given)?;
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
@@ -175,11 +178,12 @@ impl ClusterChange for MemberPromote {
     const SPEC: OperationSpec = OperationSpec {
         name: "member promote",
         summary: "Promote a learner to a voter.",
-        details: "The learner may be at most 100 raft entries behind. The command waits for that, for as long as \
-                  `--wait` says. `can`, and the command with `--dry-run`, report the lag instead. etcd itself \
-                  promotes a learner that has nine tenths of the leader's log, which can leave millions of entries \
-                  missing. A learner that does not answer is refused. A member that is already a voter is refused \
-                  too, because that is usually a mistake.",
+        details: "The learner must be at most 100 Raft entries behind the leader. The command waits up to `--wait` \
+                  for it to catch up; `can` and `--dry-run` report the lag instead of waiting. This check is \
+                  stricter than that of etcd, which accepts a learner with 90% of the leader's log, even if \
+                  millions of entries are missing.\n\n\
+                  The promotion is refused if the learner does not respond. It is also refused if the member is \
+                  already a voter, because that is usually a mistake.",
         search: &["etcdctl", "voter", "learner", "vote"],
         examples: &[example!("Promote a learner", member = "infra4")],
         ..changes(Capability::Membership)
@@ -189,7 +193,7 @@ impl ClusterChange for MemberPromote {
     fn plan(view: &ClusterView, MemberPromoteArgs { member }: MemberPromoteArgs) -> Result<ChangePlan> {
         let target = view.select_member(&member)?;
         if !target.member.is_learner {
-            let problem = format!("names {}, which is already a voter", target.member.display_name());
+            let problem = format!("refers to {}, which is already a voter", target.member.display_name());
             return Err(BadArgument::invalid("member", problem, "run `member list` to find the learners").into());
         }
         Ok(ChangePlan::new(Self::SPEC.name, view)
@@ -211,9 +215,10 @@ impl ClusterChange for MemberRemove {
     const SPEC: OperationSpec = OperationSpec {
         name: "member remove",
         summary: "Remove a member.",
-        details: "The member ID is never reused. To bring the machine back, add it as a new member with an empty \
-                  data dir. If the member is the leader, leadership is transferred first. Alarms of removed members \
-                  are disarmed. The removal is refused if the remaining voters would have no quorum.",
+        details: "If the member is the leader, leadership is transferred first. Alarms of removed members are \
+                  disarmed. The removal is refused if the remaining voters would have no quorum.\n\n\
+                  A member ID is never reused. To bring the host back, add it as a new member with an empty data \
+                  directory.",
         search: &["etcdctl", "evict", "shrink", "delete"],
         examples: &[
             example!("Show what the removal would do", member = "infra2", dry_run = true),
@@ -255,11 +260,13 @@ impl ClusterChange for MemberUpdate {
     const SPEC: OperationSpec = OperationSpec {
         name: "member update",
         summary: "Change a member's peer URLs.",
-        details: "The member must also listen on the new URLs: change its own configuration too. The checks assume \
-                  that the member may drop out. The other voters, if there are any, must have a quorum without it.",
+        details: "The command only updates the membership list. Change the member's own configuration too, so that \
+                  it listens on the new URLs.\n\n\
+                  The safety checks assume that the member may become unreachable, so any other voters must have \
+                  quorum without it.",
         search: &["etcdctl", "address", "rename", "host"],
         examples: &[example!(
-            "Show what a new peer URL would do",
+            "Preview a change of the peer URL",
             member = "infra2",
             peer_urls = &["https://10.0.0.5:2380"],
             dry_run = true

@@ -1,6 +1,6 @@
-//! The operation `member replace`, for members that are broken or move to another machine. The steps follow only from the membership
-//! list and the data on the member's host. The same procedure therefore starts a replacement, resumes it after a crash, and finishes it
-//! from another machine.
+//! The operation `member replace`, for members that are broken or move to another host. The steps are derived only from
+//! the membership list and the data on the member's host. The same procedure therefore starts a replacement, resumes it
+//! after a crash, and finishes it from another host.
 
 use crate::change::actions::disarm_alarm::plan_disarming;
 use crate::change::actions::{
@@ -28,9 +28,10 @@ args! {
         name: Option<String>,
         /// Peer URLs of the new member; by default those of the old one.
         peer_urls: Vec<String>,
-        /// File for the snapshot that is saved first; by default in the state folder, which keeps the newest five per cluster.
+        /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
+        /// snapshots per cluster.
         snapshot: Option<PathBuf>,
-        /// Closure that stops and starts members and archives their data dirs, instead of the host drivers of the profile.
+        /// Closure that stops and starts members and archives their data directories, instead of the profile's `hosts`.
         host: Option<ClosureId>,
     }
 }
@@ -40,26 +41,30 @@ pub(crate) struct MemberReplace;
 impl ClusterChange for MemberReplace {
     const SPEC: OperationSpec = OperationSpec {
         name: "member replace",
-        summary: "Replace a member and keep its old data dir.",
-        details: "A snapshot is saved first. A member that is down is removed before the new one joins. A running \
-                  member that moves to another name and address is removed only when the new one is a voter. The new \
-                  member starts with an empty data dir, joins as a learner, and is promoted when it has caught up. \
-                  Alarms of removed members are disarmed, and the data of all members are compared. The profile says \
-                  under `hosts` how members are stopped and started; a sandbox needs no such setting. Otherwise pass \
-                  a closure with `--host`. It gets a record {task, name, member_id, start}, where task is stop, \
-                  set_data_aside or start, and start has the settings of the new member as variables. Data is never deleted. After an interruption, run the command again or \
-                  use `change resume`: completed steps are detected and skipped.",
+        summary: "Replace a member and archive its old data directory.",
+        details: "The command saves a snapshot, removes the old member and adds the new one. The new member starts \
+                  with an empty data directory, joins as a learner, and is promoted when it has caught up. Alarms \
+                  of removed members are disarmed, and the data of all members is compared. No data is ever \
+                  deleted.\n\n\
+                  A member that is down is removed before the new one joins. A running member that moves to a \
+                  different name and address is removed only after the new one has become a voter.\n\n\
+                  Members are stopped and started as configured under `hosts` in the profile; a sandbox needs no \
+                  such setting. Otherwise, pass a closure with `--host`. It receives a record \
+                  {task, name, member_id, start}, where task is stop, set_data_aside or start, and start contains \
+                  the settings of the new member as environment variables.\n\n\
+                  After an interruption, run `member replace` again or use `change resume`. Completed steps are \
+                  detected and skipped.",
         search: &["recover", "repair", "broken", "rejoin", "wipe", "heal", "swap"],
         examples: &[
             example!("Show what replacing a member would do", member = "infra2", dry_run = true),
             example!("Replace a broken member", member = "infra2"),
             example!(
-                "Move a member to another machine",
+                "Move a member to another host",
                 member = "infra2",
                 name = "infra4",
                 peer_urls = &["https://10.0.0.4:2380"]
             ),
-            example!("Replace a member with a script of your own", member = "infra2", host = HOST_CLOSURE),
+            example!("Replace a member using your own script", member = "infra2", host = HOST_CLOSURE),
         ],
         ..destroys(Capability::Membership)
     };
@@ -92,7 +97,7 @@ impl ClusterChange for MemberReplace {
             sleep_cancellable(ctx, MAX_PAUSE).await?;
             view.hosting = observe_member_hosts(ctx, view, closures, &names).await?;
         }
-        // A member can answer all requests and still have different data. Only hashes prove that.
+        // A member can respond to all requests and still have different data. Only hashes prove that.
         let by_status = view.inputs.comparison.take();
         let needs_hashes =
             MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
@@ -113,7 +118,7 @@ impl ClusterChange for MemberReplace {
     }
 }
 
-/// Time for a started process to write its member ID to its data dir.
+/// Time for a started process to write its member ID to its data directory.
 const MEMBER_ID_WAIT: Duration = Duration::from_secs(3);
 
 /// The old and the new member of a replacement.
@@ -132,7 +137,7 @@ struct MemberReplacement<'v> {
 fn check_peer_urls_unused(at_urls: Option<&MemberView>, name: &str) -> Result<(), BadArgument> {
     match at_urls.filter(|at_urls| at_urls.member.has_started() && at_urls.member.name != name) {
         Some(other) => {
-            let problem = format!("has the peer URLs of {}", other.member.display_name_with_id());
+            let problem = format!("conflicts with the peer URLs of {}", other.member.display_name_with_id());
             Err(BadArgument::invalid("peer_urls", problem, "use peer URLs that no other member has"))
         }
         None => Ok(()),
@@ -152,7 +157,7 @@ impl<'v> MemberReplacement<'v> {
                 let name = args.name.clone().unwrap_or_else(|| args.member.0.trim().to_owned());
                 let known = if given.is_empty() { find_urls_on_host(&name) } else { Some(given) };
                 let Some(peer_urls) = known else {
-                    let advice = "if an interrupted replacement has removed it, pass `--name` and `--peer-urls`";
+                    let advice = "if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`";
                     return Err(missing.with_help(advice));
                 };
                 let at_urls = view.find_by_peer_urls(&peer_urls);
@@ -175,7 +180,7 @@ impl<'v> MemberReplacement<'v> {
         };
         let by_id = by_id == Some(target.member.id);
         let at_urls = view.find_by_peer_urls(&peer_urls);
-        // An unstarted member, or a learner that serves, was added as the replacement.
+        // An unstarted member, or a learner that serves requests, was added as the replacement.
         let is_replacement =
             !target.member.has_started() || (!by_id && target.member.is_learner && target.is_serving());
         let (old, new) = match at_urls {
@@ -193,7 +198,7 @@ impl<'v> MemberReplacement<'v> {
         if !view.hosting.can_control(&self.name) {
             return Err(NoHostDriver { member: self.name.clone() }.into());
         }
-        // The snapshot comes from the old member only if no other voter serves.
+        // The snapshot comes from the old member only if no other voter serves requests.
         let has_other_voter = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
         let except = self.old.or(self.new).map(|m| m.member.id).filter(has_other_voter);
         let mut plan = ChangePlan::new(MemberReplace::SPEC.name, view)
@@ -234,7 +239,7 @@ impl<'v> MemberReplacement<'v> {
         let Some(old) = self.old else { return Vec::new() };
         let (id, mut steps) = (old.member.id, Vec::new());
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
-        // The new member copies the leader's data, so these must be correct.
+        // The new member copies the leader's data, so that data must be correct.
         let leader = view
             .find_leader()
             .map(|leader| leader.member.id)
@@ -243,11 +248,11 @@ impl<'v> MemberReplacement<'v> {
             let to = next.member.id;
             add_step(
                 MoveLeader { to, from: Some(from) }.into(),
-                "transfer leadership away from a leader that is replaced or has different data",
+                "transfer leadership away from a leader that is being replaced or has different data",
             );
         }
-        // A host driver knows one machine per name. If the data there are not the old member's, its own machine cannot be reached.
-        // The old member exits when it learns that it was removed.
+        // A host driver knows one host per name. If the data there is not the old member's, the old member's host
+        // cannot be reached. The old member exits when it learns that it was removed.
         let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
         let moves_host = old.member.name == self.name && !same_urls(&old.member.peer_urls, &self.peer_urls);
         let is_unreachable = moves_host && view.host_data(&self.name).is_some_and(|data| !is_own(data));
@@ -271,7 +276,7 @@ impl<'v> MemberReplacement<'v> {
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
         if let Some(id) = self.find_stray_process(view) {
             let name = name.clone();
-            add_step(StopMember { id, name }.into(), "a removed member still runs where the new member will start");
+            add_step(StopMember { id, name }.into(), "a removed member is still running on the host of the new member");
         }
         if self.has_foreign_data(view) {
             let id = match view.host_data(&name) {
@@ -280,12 +285,12 @@ impl<'v> MemberReplacement<'v> {
             };
             add_step(
                 ArchiveData { name: name.clone(), id }.into(),
-                "a new member needs an empty data dir; the old one is archived",
+                "a new member needs an empty data directory; the old one is archived",
             );
         }
         if self.new.is_none() {
             let action = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true }.into();
-            add_step(action, "a learner has no vote and cannot cost the cluster its quorum while it catches up");
+            add_step(action, "a learner does not vote, so it cannot break quorum while it catches up");
         }
         if self.new.is_none_or(|new| !new.is_serving()) {
             let action = StartMember { name, peer_urls }.into();
@@ -311,8 +316,8 @@ impl<'v> MemberReplacement<'v> {
         (self.old.is_none() && host.process == HostProcessState::Running && !own).then_some(data)
     }
 
-    /// Returns true if the host has data that are not the new member's own. With a closure, the data is not visible: they are archived
-    /// before the member is added, and left alone afterwards.
+    /// Returns true if the host has data that is not the new member's own. With a closure, the data is not visible: it
+    /// is archived before the member is added, and left alone afterwards.
     fn has_foreign_data(&self, view: &ClusterView) -> bool {
         let is_own = |member: &MemberId| self.new.is_some_and(|new| new.member.id == *member);
         match (&view.hosting, view.host_data(&self.name)) {
@@ -377,7 +382,7 @@ impl MemberReplacement<'_> {
         let healthy = view.assess_member(old) == MemberVerdict::Healthy && !view.has_different_data(id);
         let data = match &view.inputs.comparison {
             Some(comparison) => comparison.reason.as_str(),
-            None => "its data was not compared; run `hash` to compare them",
+            None => "its data was not compared with the other members; run `hash` to compare it",
         };
         healthy.then(|| StepRefusal {
             code: RefusalCode::MemberHealthy,
@@ -393,7 +398,8 @@ impl MemberReplacement<'_> {
         (voters % 2 == 1).then(|| StepRefusal {
             code: RefusalCode::NotAMember,
             message: format!(
-                "{} is not a member, and {} voters tolerate no more failures than {voters}",
+                "{} is not a member; adding it would result in {} voters, which tolerate no more failures than \
+                 {voters}",
                 crate::units::escape_word(selector),
                 voters + 1
             ),
@@ -410,11 +416,13 @@ impl MemberReplacement<'_> {
         is_extra_learner.then(|| StepRefusal {
             code: RefusalCode::NotAVoter,
             message: format!(
-                "{} is a learner, its replacement would be a voter, and {} voters tolerate no more failures than {voters}",
+                "{} is a learner, but its replacement would be a voter; that would result in {} voters, which \
+                 tolerate no more failures than {voters}",
                 view.member_label(target.member.id),
                 voters + 1
             ),
-            remedy: "to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`"
+            remedy: "to replace the learner with another learner, use `member remove` and `member add`. To make the \
+                     learner a voter, use `member promote`"
                 .to_owned(),
         })
     }
@@ -426,13 +434,13 @@ impl MemberReplacement<'_> {
             view.hosting.find_host(&old.member.name).filter(|_| !view.hosting.knows_process(&old.member.name))?;
         let why = match &host.view.data {
             DataOwner::Unknown(why) => why.as_str(),
-            _ => "its host does not report it",
+            _ => "its host does not report the process state",
         };
         Some(StepRefusal {
             code: RefusalCode::ProcessUnknown,
-            message: format!("it is unknown whether the process of {} runs: {why}", old.member.display_name()),
+            message: format!("cannot determine whether the process of {} is running: {why}", old.member.display_name()),
             remedy:
-                "make its host reachable, or make sure that the process is stopped and pass `--allow process_unknown`"
+                "make the member's host reachable, or make sure that the process is stopped and pass `--allow process_unknown`"
                     .to_owned(),
         })
     }

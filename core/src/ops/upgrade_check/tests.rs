@@ -142,9 +142,9 @@ fn authentication_prevents_a_rolling_upgrade_to_3_5(
     let found = list_findings(&build_cluster(&["3.4.45"; 3]), "3.5", &inspection);
     let (of_members, of_cluster): (Vec<_>, Vec<_>) = found.into_iter().partition(|code| code.contains(' '));
     assert_eq!(of_cluster, expected);
-    // The last release of 3.4 keeps these faults.
-    let faults = ["update_promotes_learner", "watch_shows_later_keys", "received_snapshot_lost"];
-    assert_eq!(of_members, faults.map(|code| [1, 2, 3].map(|number| format!("{code} infra{number}"))).concat());
+    // The last release of 3.4 still has these bugs.
+    let bugs = ["update_promotes_learner", "watch_shows_later_keys", "received_snapshot_lost"];
+    assert_eq!(of_members, bugs.map(|code| [1, 2, 3].map(|number| format!("{code} infra{number}"))).concat());
 }
 
 #[rstest]
