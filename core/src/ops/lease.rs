@@ -158,7 +158,7 @@ mod tests {
             view.inputs.lease = Some(LeaseView { id: LeaseId(7), keys });
             approve(&view, LeaseRevoke::plan(&view, Args { lease: LeaseId(7) })).map_err(|error| error.code())
         };
-        assert_eq!(revoke(Some(&["/a", "/b"])).unwrap(), "revoke_lease: 2 keys are deleted with it: /a, /b");
+        assert_eq!(revoke(Some(&["/a", "/b"])).unwrap(), "revoke_lease: 2 keys are deleted with the lease: /a, /b");
         assert_eq!(revoke(Some(&["/registry/events/x"])), Err("lease_in_use"));
         assert_eq!(revoke(None), Err("lease_not_found"));
     }
