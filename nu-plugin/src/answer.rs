@@ -21,13 +21,13 @@ const MAX_BUFFERING_TIME: Duration = Duration::from_millis(50);
 
 /// Converts a result into a pipeline.
 ///
-/// A stream that ends soon becomes a plain list. Many Nushell commands ignore an error inside a stream, so a short
+/// A stream that ends soon becomes a list. Many Nushell commands ignore an error inside a stream, so a short
 /// result fails the command itself.
 ///
 /// # Errors
 /// A short stream failed.
 pub fn to_pipeline(
-    answer: OperationOutput,
+    result: OperationOutput,
     shape: ReportShape,
     engine: &EngineInterface,
     spans: &ArgumentSpans,
@@ -39,11 +39,11 @@ pub fn to_pipeline(
         arrange_result(&mut value, shape.columns(), &styles);
         Ok(PipelineData::value(value, metadata.clone()))
     };
-    let mut stream = match answer {
+    let mut stream = match result {
         OperationOutput::Value(value) => return to_complete(to_nu(value, spans.head_span())),
         OperationOutput::Stream(stream) => stream,
     };
-    // Nobody knows when the first row of a live stream comes.
+    // The first row of a live stream may take arbitrarily long.
     let buffered =
         if stream.is_live() { Ok(BufferedRows::default()) } else { buffer_rows(&mut stream, spans.head_span()) };
     let BufferedRows { rows, ended } = buffered?;
@@ -59,7 +59,8 @@ pub fn to_pipeline(
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
 }
 
-/// Returns the columns that a wide table keeps: `cluster`, `name`, and columns with a fixed set of words, such as verdicts.
+/// Returns the columns that a wide table keeps: `cluster`, `name`, and columns with a fixed set of words, such as
+/// verdicts.
 fn table_metadata(shape: ReportShape, span: Span) -> Option<PipelineMetadata> {
     if matches!(shape, ReportShape::Record(_)) {
         return None;

@@ -13,25 +13,25 @@ use crate::value::NuValueReader;
 #[derive(Debug, Clone)]
 pub struct ArgumentSpans {
     head: Span,
-    dirs: Vec<(String, Span)>,
+    positional: Vec<(String, Span)>,
     named: Vec<(String, Span)>,
 }
 
 impl ArgumentSpans {
     /// Creates spans for a call without arguments.
     pub fn new(head: Span) -> Self {
-        ArgumentSpans { head, dirs: Vec::new(), named: Vec::new() }
+        ArgumentSpans { head, positional: Vec::new(), named: Vec::new() }
     }
 
     /// Removes the positional arguments before a connection error is labelled. `get KEY` and the connection both have
     /// an argument `key`.
     pub fn remove_positional(&mut self) {
-        self.dirs.clear();
+        self.positional.clear();
     }
 
     /// Adds the span of a positional argument.
     pub fn add_positional(&mut self, name: impl Into<String>, span: Span) {
-        self.dirs.push((name.into(), span));
+        self.positional.push((name.into(), span));
     }
 
     pub fn add_flag(&mut self, name: impl Into<String>, span: Span) {
@@ -46,7 +46,7 @@ impl ArgumentSpans {
     /// Returns the span of an argument, or `None` if it was not passed.
     pub fn find_span(&self, argument: &str) -> Option<Span> {
         let name = argument.replace('-', "_");
-        self.dirs.iter().chain(&self.named).find(|(known, _)| *known == name).map(|(_, span)| *span)
+        self.positional.iter().chain(&self.named).find(|(known, _)| *known == name).map(|(_, span)| *span)
     }
 }
 

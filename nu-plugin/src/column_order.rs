@@ -1,31 +1,33 @@
 //! Orders the columns of a result so that Nushell draws one line for each row.
 //!
-//! A plugin cannot draw its tables, and Nushell fills a line from the left: the first column that does not fit is wrapped into the room
-//! that is left, even if that is one letter. Only the order is ours. Short columns come first, long and empty ones last, and columns
-//! change places where that saves lines or shows what is wrong. No name, type or value changes.
+//! A plugin cannot render its own tables. Nushell fills a line from the left and wraps the first column that does not
+//! fit into the remaining width, even if that is one character. The plugin controls only the column order: short
+//! columns come first, long and empty ones last, and columns are reordered where that saves lines or keeps a problem
+//! visible. Names, types and values are unchanged.
 
 use etcdsh_core::args::{Column, ColumnRole, Kind};
 use etcdsh_core::result_level::ResultLevel;
 use nu_protocol::{Config, Record, Value};
 
-/// Width from which a text is long.
+/// Minimum width of a string that counts as long.
 const LONG_TEXT: usize = 41;
-/// Width at which measuring stops. A value may have megabytes.
+/// Width at which measuring stops. A value may be megabytes long.
 const MAX_MEASURED: usize = 600;
 /// Number of rows that are measured.
 const MEASURED_ROWS: usize = 1000;
-/// Number of columns up to which many orders can be tried.
+/// Maximum number of columns for which the wider search is fast enough.
 const FEW_COLUMNS: usize = 7;
-/// Width of the terminal from which Nushell expands nested values by default.
+/// Minimum terminal width at which Nushell expands nested values by default.
 const EXPANDS_FROM: usize = 100;
-/// Width that a column takes besides its text: two blanks and a line.
+/// Width that a column takes besides its text: two spaces and a border.
 const FRAME: usize = 3;
 /// Width of the column `...`, which stands for the hidden ones.
 const ELLIPSIS: usize = 3 + FRAME;
-/// Least width into which a table that is not expanded wraps a column.
+/// Minimum width of a wrapped column in a table that is not expanded.
 const MIN_WRAPPED: usize = 5 + FRAME;
 
-// Costs of an order. One further line in a row is worse than a hidden sentence, and nothing is worse than not to know who it is about.
+// Costs of an order. An extra line in a row is worse than a hidden message. Hiding the column that identifies the row
+// is worst.
 const HIDDEN_SUBJECT: usize = 1_000_000;
 const FURTHER_LINE: usize = 1000;
 const FURTHER_LINE_OF_PROBLEM: usize = 400;
@@ -35,7 +37,7 @@ const HIDDEN_CAUSE: usize = 200;
 const HIDDEN_FIRST_VALUE: usize = 40;
 const SHOWN_EMPTY: usize = 10;
 
-/// A way in which Nushell draws a table, with the width that it has.
+/// A table style of Nushell, with the available width.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum TableStyle {
     /// As `table`: a nested value is named by its type.
@@ -45,7 +47,7 @@ pub enum TableStyle {
 }
 
 impl TableStyle {
-    /// Returns the style for a terminal of this width, or without one the usual styles.
+    /// Returns the style for a terminal of this width, or the common styles if there is no terminal.
     pub fn list_for_terminal(width: Option<usize>) -> Vec<TableStyle> {
         match width {
             Some(width) if width < EXPANDS_FROM => vec![TableStyle::Folded(width)],
@@ -54,7 +56,7 @@ impl TableStyle {
         }
     }
 
-    /// Returns the style of a table in a record. A folded one is only seen by itself, after `get`.
+    /// Returns the style of a table in a record. A folded table is shown only on its own, after `get`.
     fn nest(self, name_width: usize) -> TableStyle {
         match self {
             TableStyle::Expanded(width) => TableStyle::Expanded(width.saturating_sub(name_width + 2 * FRAME + 1)),
@@ -87,7 +89,7 @@ pub fn arrange_result(value: &mut Value, columns: &'static [Column], styles: &[T
     }
 }
 
-/// Names of columns in the order to show. Without names, nothing changes.
+/// Column names in display order. An empty list keeps the original order.
 pub struct ColumnOrder(Vec<&'static str>);
 
 impl ColumnOrder {
@@ -107,8 +109,8 @@ impl ColumnOrder {
         ColumnOrder(order.iter().map(|column| column.name).collect())
     }
 
-    /// Orders the fields of a record. They stand below each other and the last ones stay on the screen, so the tables that matter come
-    /// last, and those that only repeat them first.
+    /// Orders the fields of a record. They are listed vertically and the last ones stay on the screen, so the important
+    /// tables come last, and tables that only repeat them come first.
     fn for_record(record: &Record, columns: &'static [Column]) -> Self {
         let mut follows_empty = true;
         let rank = |column: &Column| {
@@ -153,12 +155,12 @@ struct MeasuredColumn {
     name: &'static str,
     group: ColumnGroup,
     /// Position in the natural order.
-    place: usize,
+    index: usize,
     folded: CellSize,
     expanded: CellSize,
-    /// True for the first column with sentences.
+    /// True for the first column with messages.
     is_problem: bool,
-    /// True for long text that tells neither who nor what is wrong, nor what to do.
+    /// True for long text that is not the subject, the problem or the remedy.
     is_bulk: bool,
     hidden_cost: usize,
 }
@@ -201,7 +203,7 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
         let hidden_cost = match (column.name, column.kind) {
             _ if group == ColumnGroup::Empty => 0,
             ("code", _) => HIDDEN_CAUSE,
-            // A finding says nothing without its message.
+            // A finding is useless without its message.
             ("name" | "member" | "target" | "key" | "message", _) => HIDDEN_SUBJECT,
             _ if position == 0 || column.role == ColumnRole::Verdict => HIDDEN_SUBJECT,
             _ if is_problem => HIDDEN_PROBLEM,
@@ -211,11 +213,11 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             _ => HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2),
         };
         let is_bulk = group == ColumnGroup::Long && hidden_cost < HIDDEN_CAUSE && column.kind != Kind::Message;
-        MeasuredColumn { name: column.name, group, place: position, folded, expanded, is_problem, is_bulk, hidden_cost }
+        MeasuredColumn { name: column.name, group, index: position, folded, expanded, is_problem, is_bulk, hidden_cost }
     };
     let mut measured: Vec<_> = columns.iter().enumerate().map(measure).collect();
     measured.sort_by_key(|column| column.group);
-    measured.iter_mut().enumerate().for_each(|(place, column)| column.place = place);
+    measured.iter_mut().enumerate().for_each(|(index, column)| column.index = index);
     measured
 }
 
@@ -243,8 +245,8 @@ fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
     }
 }
 
-/// Finds the best of the similar orders, if it is better. Where lines are still lost, two changes are tried: any two among few
-/// columns, or else the first is that a short column gives up its place.
+/// Returns the best neighbouring order, if it is an improvement. If lines still wrap, two moves are tried at once: any
+/// two if there are few columns, and otherwise the first move puts a short column behind the other short ones.
 fn find_better_order<'c>(
     order: &[&'c MeasuredColumn],
     rate: &impl Fn(&[&MeasuredColumn]) -> usize,
@@ -255,24 +257,24 @@ fn find_better_order<'c>(
         rated.filter(|(lower, _)| *lower < cost).min_by_key(|(lower, _)| *lower)
     };
     let short = order.iter().rposition(|column| column.group < ColumnGroup::Long).map_or(0, |last| last + 1);
-    let give_up_place = |place: usize| {
+    let demote_column = |index: usize| {
         let mut start = order.to_vec();
-        start.get_mut(place..short)?.rotate_left(1);
+        start.get_mut(index..short)?.rotate_left(1);
         Some(start)
     };
     let find_further = || {
         let starts: Vec<_> = match order.len() {
             _ if cost < FURTHER_LINE_OF_HEADER => Vec::new(),
             ..=FEW_COLUMNS => list_similar_orders(order).collect(),
-            _ => (1..short).filter_map(give_up_place).collect(),
+            _ => (1..short).filter_map(demote_column).collect(),
         };
         starts.iter().filter_map(|start| find_best(start)).min_by_key(|(lower, _)| *lower)
     };
     find_best(order).or_else(find_further).map(|(_, better)| better)
 }
 
-/// Returns the orders in which one column has moved, or two have changed places. No empty column comes before a short one,
-/// and no bulk either.
+/// Returns the orders in which one column has moved or two are swapped. Empty and bulk columns never come before a
+/// short one.
 fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item = Vec<&'c MeasuredColumn>> {
     let pairs = (0..order.len()).flat_map(|from| (0..order.len()).map(move |to| (from, to)));
     let orders = pairs.flat_map(|(from, to)| {
@@ -289,9 +291,9 @@ fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item =
 }
 
 fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyle]) -> usize {
-    let distance: usize = order.iter().enumerate().map(|(place, column)| place.abs_diff(column.place)).sum();
-    // The first column tells what a row is about.
-    let moved_first = order.first().filter(|first| first.place != 0).map_or(0, |_| HIDDEN_FIRST_VALUE);
+    let distance: usize = order.iter().enumerate().map(|(index, column)| index.abs_diff(column.index)).sum();
+    // The first column identifies the row.
+    let moved_first = order.first().filter(|first| first.index != 0).map_or(0, |_| HIDDEN_FIRST_VALUE);
     let rate_style = |style: &TableStyle| {
         let (widths, expands) = match *style {
             TableStyle::Folded(width) => (fit_folded(order, width.saturating_sub(1 + index_width + FRAME)), false),
@@ -315,7 +317,7 @@ fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyl
     distance / 2 + moved_first + styles.iter().map(rate_style).sum::<usize>()
 }
 
-/// Predicts the widths of the columns that `table` shows in this room.
+/// Predicts the widths of the columns that `table` shows in this width.
 fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
     let mut natural = order.iter().map(|column| column.folded.width.max(column.name.len())).peekable();
     let mut widths = Vec::new();
@@ -329,7 +331,7 @@ fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
         [_, last] if room >= MIN_WRAPPED + last + FRAME => widths.extend([room - last - 2 * FRAME, last]),
         [_, _, ..] if room >= MIN_WRAPPED + ELLIPSIS => widths.push(room - ELLIPSIS - FRAME),
         _ if room >= ELLIPSIS => {}
-        // The last column gives way to the ellipsis, with a part of its width if it can.
+        // The last column is narrowed to fit the ellipsis, or dropped if it would become too narrow.
         _ => {
             let narrowed = widths.pop().map(|last| (last + room).saturating_sub(ELLIPSIS));
             widths.extend(narrowed.filter(|width| width + FRAME >= MIN_WRAPPED));
@@ -338,10 +340,10 @@ fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
     widths
 }
 
-/// Predicts the widths of the columns that `table --expand` shows in this room.
+/// Predicts the widths of the columns that `table --expand` shows in this width.
 fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
     let mut widths = Vec::new();
-    for (place, column) in order.iter().enumerate() {
+    for (index, column) in order.iter().enumerate() {
         if room <= FRAME {
             while room < ELLIPSIS - 1
                 && let Some(width) = widths.pop()
@@ -350,7 +352,7 @@ fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
             }
             break;
         }
-        let reserved = match order.len() - place {
+        let reserved = match order.len() - index {
             1 => 0,
             2 => FRAME + 1,
             _ => ELLIPSIS,
@@ -372,7 +374,7 @@ mod tests {
         find_entry(operation).unwrap().shape.columns()
     }
 
-    /// Returns a record with all columns: these with a value, and the others null.
+    /// Returns a record with all columns: the given ones have a value, and the others are null.
     fn build_row(columns: &[Column], given: &[(&str, Value)]) -> Value {
         let find = |name| given.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
         let cells = columns.iter().map(|c| (c.name.to_owned(), find(c.name).unwrap_or_else(Value::test_nothing)));
@@ -435,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_without_room_is_no_error() {
+    fn a_very_narrow_terminal_is_not_an_error() {
         let columns = columns_of("health");
         let rows = [build_row(columns, &[("name", Value::test_string("infra1"))])];
         for style in (0..30).flat_map(|width| [TableStyle::Folded(width), TableStyle::Expanded(width)]) {

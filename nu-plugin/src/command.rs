@@ -39,7 +39,7 @@ impl OperationCommand {
         let to_csv = to_csv.map(|(example, pipeline)| {
             (
                 format!("{} | {pipeline}", format_example(example)),
-                "The first example as CSV, which cannot hold lists or records",
+                "Convert the result of the first example to CSV, which cannot hold lists or records",
             )
         });
         OperationCommand {
@@ -163,7 +163,7 @@ fn explain_missing_parameter(error: ShellError, closure: &Spanned<Closure>) -> S
         .with_code("etcd::closure_failed")
         .with_label("this closure", closure.span)
         .with_help(
-            "remove all parameters but the first; the closure gets one record, as this parameter and as its input",
+            "keep only the first parameter; the closure receives one record, both as that parameter and as pipeline input",
         )
         .with_inner(error)
         .into()
@@ -220,7 +220,7 @@ impl PluginCommand for OperationCommand {
         match param.kind {
             // Nushell completes files itself.
             Kind::Path | Kind::SecretFile | Kind::List(Kind::Path) => None,
-            // Nushell offers files if there is no answer, so return an empty list.
+            // Nushell offers files if the plugin returns `None`, so return an empty list.
             kind => Some(complete::suggest_values(plugin, engine, self.entry, &call.call, kind).unwrap_or_default()),
         }
     }

@@ -65,7 +65,7 @@ impl MemberCache {
 /// Returns the parameter that is being completed.
 pub fn find_param(entry: &CatalogueEntry, argument: &ArgType<'_>) -> Option<&'static Param> {
     match argument {
-        ArgType::Positional(place) => entry.positional_params().nth(*place),
+        ArgType::Positional(index) => entry.positional_params().nth(*index),
         ArgType::Flag(flag) => {
             command_params(entry).find(|param| !param.positional && to_flag_name(param.name) == **flag)
         }

@@ -1,4 +1,4 @@
-//! Rules that every command follows. Nushell has similar rules for its own commands.
+//! Rules that every command follows. Nushell has similar rules for its built-in commands.
 
 use std::collections::HashSet;
 
@@ -95,16 +95,16 @@ fn flags_are_kebab_case_and_distinct() {
 #[test]
 fn connection_flags_are_the_same_everywhere() {
     let with_profile = |command: &Command| command.signature().named.iter().any(|flag| flag.long == "profile");
-    let (mut described, mut for_many) = (HashSet::new(), HashSet::new());
+    let (mut described, mut multi_cluster) = (HashSet::new(), HashSet::new());
     for command in commands().iter().filter(|command| with_profile(command)) {
         let flags = command.signature().named;
         let settings =
             flags.iter().skip_while(|flag| flag.long != "profile").map(|flag| (flag.long.clone(), flag.desc.clone()));
         let (many, one): (Vec<_>, Vec<_>) = settings.partition(|(name, _)| ["profiles", "label"].contains(&&**name));
         described.insert(one);
-        for_many.extend((!many.is_empty()).then_some(many));
+        multi_cluster.extend((!many.is_empty()).then_some(many));
     }
-    assert_eq!((described.len(), for_many.len()), (1, 1));
+    assert_eq!((described.len(), multi_cluster.len()), (1, 1));
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn with_change_report(native: ShellError, error: &Error, spans: &ArgumentSpans) 
 
 fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
     let (label, span) = match error.argument_name().and_then(|argument| spans.find_span(argument)) {
-        Some(span) => ("given here", span),
+        Some(span) => ("passed here", span),
         None => ("in this call", spans.head_span()),
     };
     let message = translate_text(&error.to_string());
@@ -50,16 +50,16 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
 
 /// Returns details that the message lacks: member, endpoint, and the outcome of a change.
 fn error_details(error: &Error, message: &str) -> Vec<String> {
-    let mut facts = Vec::new();
-    let mut place = |what: &str, value: Option<String>| {
+    let mut details = Vec::new();
+    let mut add_detail = |what: &str, value: Option<String>| {
         if let Some(value) = value.filter(|value| !message.contains(value.as_str())) {
-            facts.push(format!("{what}: {value}"));
+            details.push(format!("{what}: {value}"));
         }
     };
-    place("member", error.member());
-    place("endpoint", error.endpoint());
-    facts.extend(error.outcome_text());
-    facts
+    add_detail("member", error.member());
+    add_detail("endpoint", error.endpoint());
+    details.extend(error.outcome_text());
+    details
 }
 
 #[cfg(test)]
@@ -79,10 +79,10 @@ mod tests {
     }
 
     #[derive(Debug, thiserror::Error, ErrorInfo)]
-    #[error("no answer from infra1")]
+    #[error("no response from infra1")]
     #[info(code = "unreachable", member = "infra1".to_owned(), sent = SendState::Maybe)]
-    #[help("start it")]
-    struct NoAnswer(#[source] std::io::Error);
+    #[help("start the member")]
+    struct NoResponse(#[source] std::io::Error);
 
     #[test]
     fn an_error_labels_its_argument() {
@@ -103,20 +103,20 @@ mod tests {
     #[test]
     fn causes_and_details_are_not_repeated() {
         let source = std::io::Error::other("connection reset");
-        let error = Error::from(NoAnswer(source)).at_endpoint("http://a:1").mark_as_change();
+        let error = Error::from(NoResponse(source)).at_endpoint("http://a:1").mark_as_change();
         let outcome = error.outcome_text().unwrap();
         let labeled = to_labeled_error(error, &spans());
         assert_eq!(labeled.inner.len(), 1);
         assert_eq!(labeled.inner[0].to_string(), "connection reset");
         let help = labeled.help.unwrap();
         let lines: Vec<_> = help.lines().collect();
-        assert_eq!(lines, ["start it", "endpoint: http://a:1", outcome.as_str()]);
+        assert_eq!(lines, ["start the member", "endpoint: http://a:1", outcome.as_str()]);
     }
 
     #[test]
     fn a_failed_read_has_no_outcome() {
-        let error = Error::from(NoAnswer(std::io::Error::other("connection reset")));
-        assert_eq!(to_labeled_error(error, &spans()).help.as_deref(), Some("start it"));
+        let error = Error::from(NoResponse(std::io::Error::other("connection reset")));
+        assert_eq!(to_labeled_error(error, &spans()).help.as_deref(), Some("start the member"));
     }
 
     #[test]

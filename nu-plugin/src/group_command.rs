@@ -51,7 +51,7 @@ impl GroupCommand {
         let help = match (spec, find_similar_name(&word, &next)) {
             (Some(spec), _) => format!("did you mean `etcd {}`?", spec.name),
             (None, Some(near)) => format!("did you mean `{name} {near}`?"),
-            (None, None) => format!("`{name} --help` shows the commands"),
+            (None, None) => format!("run `{name} --help` to list the commands"),
         };
         LabeledError::new(format!("there is no command `{name} {word}`"))
             .with_code("etcd::unknown_command")
@@ -110,7 +110,7 @@ impl PluginCommand for GroupCommand {
         _argument: ArgType<'_>,
         _experimental: nu_protocol::engine::ExperimentalMarker,
     ) -> Option<Vec<DynamicSuggestion>> {
-        // Nushell completes subcommands itself. Without an answer it would also offer files.
+        // Nushell completes subcommands itself. With `None`, it would also offer files.
         Some(Vec::new())
     }
 }

@@ -54,7 +54,8 @@ pub fn run_plugin(catalogue: &'static [CatalogueEntry]) {
 /// Interval for checking whether Nushell still runs.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Cancels running operations when Nushell has exited, because their result would be lost and the user could not stop them.
+/// Cancels running operations when Nushell has exited, because their result would be lost and the user could not stop
+/// them.
 fn cancel_when_shell_exits(orphaned: &CancelToken) {
     let (orphaned, shell) = (orphaned.clone(), rustix::process::getppid());
     std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! Logging of the plugin. Its variables are read when Nushell starts the plugin; run `plugin stop etcd` to apply a change.
+//! Logging of the plugin. Its variables are read when Nushell starts the plugin; run `plugin stop etcd` to apply a
+//! change.
 
 use std::io::Write;
 

@@ -1,5 +1,5 @@
-//! Reads a secret that an operation asks for: from the input of the command, or with Nushell's own `input`, which does not show it. It is never
-//! an argument, which would stand in the history.
+//! Reads a secret for an operation, from the pipeline input or with Nushell's `input` command without echo. A secret is
+//! never an argument, because it would be saved in the history.
 
 use etcdsh_core::context::refuse_secret;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
@@ -13,15 +13,16 @@ use crate::settings::wrap_shell_error;
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "invalid_password", sent = SendState::Never)]
 enum SecretInputError {
-    #[error("the two entries differ")]
+    #[error("the passwords do not match")]
     #[help("nothing was changed; try again")]
     Different,
-    #[error("the input of the command is not text")]
-    #[help("send the password as UTF-8 text, or pass a file")]
+    #[error("the pipeline input is not valid text")]
+    #[help("pipe the password in as UTF-8 text, or pass a file")]
     NotText,
 }
 
-/// Reads a secret. `what` says which. If there is no input, it is entered twice, because nobody sees a typing error.
+/// Reads a secret; `what` is the prompt. Without pipeline input, it is entered twice, because typing errors are not
+/// visible.
 ///
 /// # Errors
 /// The input is not text, the two entries differ, or there is no terminal.
@@ -33,7 +34,7 @@ pub fn read_secret(engine: &EngineInterface, input: &NuValue, what: &str, span: 
         _ => return Err(SecretInputError::NotText.into()),
     }
     let secret = enter_secret(engine, &format!("{what}: "), span)?;
-    let again = enter_secret(engine, "The same again: ", span)?;
+    let again = enter_secret(engine, "Enter it again: ", span)?;
     if again == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
 }
 

@@ -1,5 +1,5 @@
-//! Settings from the caller's shell: environment variables, current folder and configuration. They are read for each
-//! call, because `cd`, `with-env` and configuration changes do not reach the plugin process.
+//! Settings from the caller's shell: environment variables, current directory and configuration. They are read for
+//! each call, because `cd`, `with-env` and configuration changes do not reach the plugin process.
 
 use std::path::PathBuf;
 
@@ -19,15 +19,15 @@ const CONFIG_NOT_SET: &str = "`$env.config.plugins.etcd` is not set; for scripts
 
 pub struct CallerShell<'a> {
     engine: &'a EngineInterface,
-    /// Folders of the caller.
+    /// Directories of the caller.
     pub dirs: CallerDirs,
 }
 
 impl<'a> CallerShell<'a> {
-    /// Reads the caller's folders.
+    /// Reads the caller's directories.
     ///
     /// # Errors
-    /// The shell has no current folder.
+    /// The shell has no current directory.
     pub fn new(engine: &'a EngineInterface) -> Result<Self> {
         let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
         let (dirs, later) =
@@ -103,7 +103,7 @@ pub(crate) fn wrap_shell_error(error: ShellError) -> Error {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("$env.config.plugins.etcd should be a record, not {0}")]
 #[info(code = "invalid_config")]
-#[help("for example {{endpoints: [\"10.0.0.1:2379\"], profiles: {{prod: {{endpoints: [\"10.1.0.1:2379\"]}}}}}}")]
+#[help("set it to a record such as {{endpoints: [\"10.0.0.1:2379\"], profiles: {{prod: {{endpoints: [\"10.1.0.1:2379\"]}}}}}}")]
 struct ConfigNotRecord(&'static str);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Builds command signatures and help texts from operation cards.
+//! Builds command signatures and help texts from operation specs.
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::operation::CatalogueEntry;
@@ -20,7 +20,7 @@ use Nushell's get command with the name of the field.";
 
 /// Help for commands that return a table.
 const COLUMN_ORDER_HELP: &str = "\
-Long and empty columns come last, so that a row fits into a line. To see a hidden column, or to fix the order, use Nushell's \
+Long and empty columns come last, so that each row fits on one line. To show a hidden column or to set the order, use Nushell's \
 select command.";
 
 /// Returns the category of all etcd commands in `help commands`.
@@ -179,7 +179,8 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     parts.join("\n\n")
 }
 
-/// Returns the pipeline that makes CSV of a result, if `to csv` alone would refuse it. Of a record with tables, the last one is written.
+/// Returns the pipeline that converts a result to CSV, if `to csv` alone would fail. For a record that contains tables,
+/// the last table is written.
 pub fn build_csv_pipeline(shape: ReportShape) -> Option<String> {
     let find_table = |column: &'static Column| match column.kind {
         Kind::List(&Kind::Record(inner)) if column.role != ColumnRole::Detail => Some((column.name, inner)),

@@ -1,5 +1,5 @@
-//! The `etcdsh` binary: the command line, a Rhai runtime and an interactive shell. This crate is internal: its Rust API may change in
-//! any version.
+//! The `etcdsh` binary: the command line, a Rhai runtime and an interactive shell. This crate is internal: its Rust API
+//! may change in any version.
 //!
 //! Each module imports only those before it: [`terminal`], [`render`], [`script`], [`commands`], [`repl`], [`app`].
 

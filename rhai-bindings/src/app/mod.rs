@@ -42,7 +42,7 @@ use crate::terminal::interrupt::InterruptState;
 use crate::terminal::signals::{self, ExitFn, ReceivedSignals};
 use scripts::{ScriptJob, read_script};
 
-/// Exit codes for failures. A script can choose its own with `exit`, and a plain command has more for its result.
+/// Exit codes for failures. A script can choose its own with `exit`, and operations have more codes for their results.
 const EXIT_FAILURE: i32 = 1;
 const EXIT_USAGE: i32 = 2;
 const EXIT_BROKEN_PIPE: i32 = 141;
@@ -53,9 +53,9 @@ struct CommandRunner {
     output: Arc<OutputStreams>,
     interrupt: Arc<InterruptState>,
     received: Arc<ReceivedSignals>,
-    /// True if scripts run inside of the interactive shell, which goes on after them.
+    /// True if scripts run inside the interactive shell, which continues afterwards.
     has_shell: bool,
-    /// The recording of `--replay`, and the folder that takes the place of the state folder.
+    /// The recording of `--replay`, and the temporary directory that replaces the state directory.
     recording: Option<(SimulatedCluster, Arc<TempDir>)>,
 }
 
@@ -76,9 +76,9 @@ enum CommandLineError {
 }
 
 /// Runs the command line and returns the exit code.
-pub fn run(leave: ExitFn) -> i32 {
+pub fn run(exit_process: ExitFn) -> i32 {
     let words: Vec<OsString> = std::env::args_os().collect();
-    match complete::answer_request(words.clone(), &current_directory(), completion_session) {
+    match complete::handle_request(words.clone(), &current_directory(), completion_session) {
         Ok(false) => {}
         Ok(true) => return 0,
         Err(error) => return exit_with_syntax_error(&error),
@@ -106,7 +106,7 @@ pub fn run(leave: ExitFn) -> i32 {
     let output = OutputStreams::new(no_colour, dumb, json_events);
     // Only scripts need a deep stack.
     let done = run_on_deep_stack(move || {
-        run_command(command, dumb, &output, leave).unwrap_or_else(|problem| {
+        run_command(command, dumb, &output, exit_process).unwrap_or_else(|problem| {
             output.write_problem(&problem);
             report_misuse(&words, &problem).unwrap_or(EXIT_USAGE)
         })
@@ -127,16 +127,16 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
     };
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
-        let help = format!("put it behind the operation: etcdsh {} --allow CODE", call.entry.spec.name);
+        let help = format!("put the option after the command: etcdsh {} --allow CODE", call.entry.spec.name);
         let error =
-            BadArgument::invalid("allow", "stands before the operation, where it applies to scripts only", help);
+            BadArgument::invalid("allow", "comes before the command, where it applies only to scripts", help);
         return Err(CommandLineError::Argument(error));
     }
     let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
     call.connection = merge_settings(before.0, call.connection);
     if let Some(at) = matches.get_one::<String>("db-at") {
         if call.args.get("at").is_some() {
-            return Err(CommandLineError::Argument(BadArgument::invalid("at", "is given twice", "give it once")));
+            return Err(CommandLineError::Argument(BadArgument::invalid("at", "is given twice", "pass `--at` only once")));
         }
         call.args.insert("at", at.clone());
     }
@@ -162,14 +162,14 @@ fn completion_session() -> Arc<ScriptSession> {
     ScriptSession::new(setup, Arc::default())
 }
 
-fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, leave: ExitFn) -> Result<i32, String> {
+fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, exit_process: ExitFn) -> Result<i32, String> {
     etcdsh_core::logging::start_logging(read_env)?;
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
     let shell = terminal && matches!(&command, ParsedCommand::Program(CliArgs { command: None, .. }));
     let interrupt = Arc::new(InterruptState::default());
-    let received = signals::handle_signals(Arc::clone(&interrupt), shell, leave);
-    let received = received.map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let received = signals::handle_signals(Arc::clone(&interrupt), shell, exit_process);
+    let received = received.map_err(|error| format!("cannot install the signal handlers: {error}"))?;
     let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
     match command {
         ParsedCommand::Operation(call) => {
@@ -192,17 +192,17 @@ impl CommandRunner {
                     .to_owned(),
             );
         }
-        let behind = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
-        let mut connection = merge_settings(cli.connection.0, behind);
+        let after = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+        let mut connection = merge_settings(cli.connection.0, after);
         cli.at.into_iter().for_each(|at| connection.insert("at", at));
         etcdsh_core::data_source::move_time_into_db(&mut connection).map_err(|bad| bad.to_string())?;
         if connection.get("skip_hash_check").is_some() && connection.get("db").is_none() {
-            return Err("--skip-hash-check needs --db, because it applies only to that file".to_owned());
+            return Err("--skip-hash-check requires --db, because it applies only to a database file".to_owned());
         }
         self.with_recording(&connection.clone(), |app| app.run_subcommand(cli.command, cli.allow, connection, shell))
     }
 
-    /// Does work on the recording that the flags name, if they do.
+    /// Runs `work`, on the recording of `--replay` if that flag is set.
     fn with_recording(&self, flags: &Record, work: impl FnOnce(&Self) -> Result<i32, String>) -> Result<i32, String> {
         // A command in the shell of a replay stays in that replay.
         let Some(given) = flags.get("replay").filter(|_| self.recording.is_none()) else { return work(self) };
@@ -211,12 +211,12 @@ impl CommandRunner {
             DataSource::from_layers(layers, &CallerDirs::from_env(current_directory(), read_env)).and_then(|source| {
                 match source {
                     DataSource::Recording(path) => Replay::load(&path),
-                    _ => Err(etcdsh_core::Error::internal("--replay has selected no recording")),
+                    _ => Err(etcdsh_core::Error::internal("--replay did not select a recording")),
                 }
             });
         match loaded {
             Ok(replay) => {
-                let recording = (SimulatedCluster::Recording(replay, given.clone()), Arc::new(create_own_dir()?));
+                let recording = (SimulatedCluster::Recording(replay, given.clone()), Arc::new(create_private_temp_dir()?));
                 work(&CommandRunner { recording: Some(recording), ..self.clone() })
             }
             Err(error) => {
@@ -292,7 +292,7 @@ impl CommandRunner {
         let running = self.interrupt.begin_evaluation();
         let source = |call: &CliCall| session.resolve_with_environment(call.connection.clone());
         let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || source(&call))) {
-            Ok(answer) => runner.write(&call, answer),
+            Ok(result) => runner.write(&call, result),
             Err(error) => match error.refused_plan() {
                 Some(plan) => runner
                     .write(&call, OperationOutput::Value(plan.clone()))
@@ -306,9 +306,9 @@ impl CommandRunner {
         drop(running);
         let code = match done {
             Ok(0) if call.entry.spec.runs_until_stopped => 0,
-            // Ctrl-C is the usual end of a live stream, and no error.
+            // Ctrl-C is the normal way to end a live stream, not an error.
             Ok(0) if self.interrupt.is_cancelled() => {
-                self.output.note_echoed_keys();
+                self.output.mark_echoed_keys();
                 self.received.exit_code()
             }
             Ok(code) => code,
@@ -325,7 +325,7 @@ impl CommandRunner {
             Err(CliFailure::Operation(error)) => {
                 let code = match error.code() {
                     _ if self.interrupt.is_cancelled() => {
-                        self.output.note_echoed_keys();
+                        self.output.mark_echoed_keys();
                         self.received.exit_code()
                     }
                     codes::INVALID_ARGUMENT => EXIT_USAGE,
@@ -342,17 +342,17 @@ impl CommandRunner {
     }
 }
 
-/// Creates a folder that is deleted when it is dropped.
-fn create_own_dir() -> Result<TempDir, String> {
+/// Creates a private directory that is deleted when it is dropped.
+fn create_private_temp_dir() -> Result<TempDir, String> {
     let mut builder = tempfile::Builder::new();
     let created = builder.prefix("etcdsh-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
-    created.map_err(|error| format!("cannot create a temporary folder: {error}; set TMPDIR to a writable one"))
+    created.map_err(|error| format!("cannot create a temporary directory: {error}; set TMPDIR to a writable directory"))
 }
 
 /// Writes the manual pages of all commands.
 fn write_manual(directory: &Path) -> Result<i32, String> {
     if directory == Path::new("-") {
-        return Err("the manual pages need a folder, and - is standard output".to_owned());
+        return Err("cannot write the manual pages to standard output; pass a directory instead of -".to_owned());
     }
     let grammar = build_grammar(&GrammarOptions { documented: true, values: None });
     let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(grammar, directory));
@@ -402,8 +402,8 @@ fn read_env(name: &str) -> Option<String> {
     std::env::var(name).ok().or_else(|| etcdsh_core::caller_dirs::default_variable(name))
 }
 
-#[expect(clippy::disallowed_methods, reason = "relative paths start at the current folder")]
+#[expect(clippy::disallowed_methods, reason = "relative paths start at the current directory")]
 fn current_directory() -> PathBuf {
-    // If the folder was deleted, only absolute paths work.
+    // If the directory was deleted, only absolute paths work.
     std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
 }

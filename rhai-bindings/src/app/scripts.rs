@@ -114,7 +114,7 @@ impl CommandRunner {
             ScriptFailure::Thrown { .. } => EXIT_FAILURE,
             ScriptFailure::Stopped(StopReason::Exit(code)) => i32::from(*code),
             ScriptFailure::Stopped(StopReason::Interrupted(_)) => {
-                self.output.note_echoed_keys();
+                self.output.mark_echoed_keys();
                 self.received.exit_code()
             }
             ScriptFailure::Stopped(StopReason::OutputClosed) => EXIT_BROKEN_PIPE,
@@ -129,7 +129,7 @@ impl CommandRunner {
         code
     }
 
-    /// Checks scripts. Without `--allow`, a grant that the first line of a script lacks is only a warning.
+    /// Checks scripts. Without `--allow`, a capability that is missing from the `#!` line is only a warning.
     pub(super) fn check_files(&self, files: &[PathBuf], connection: &Record, allow: &AllowFlag) -> Result<i32, String> {
         let mut worst = 0;
         for file in files {
@@ -150,9 +150,9 @@ impl CommandRunner {
             let interpreter = Interpreter::with_setup(session, check::keep_all_code);
             for finding in check::lint_script(&interpreter, &source, &text) {
                 if allow.is_empty() && finding.code == check::NOT_ALLOWED {
-                    let ScriptFinding { source, problem, help, place, .. } = finding;
-                    let (line, help) = (place.line().unwrap_or_default(), help.unwrap_or_default());
-                    let warning = format!("warning: {source}:{line}: by its first line, {problem}; {help}");
+                    let ScriptFinding { source, problem, help, pos, .. } = finding;
+                    let (line, help) = (pos.line().unwrap_or_default(), help.unwrap_or_default());
+                    let warning = format!("warning: {source}:{line}: according to the #! line, {problem}; {help}");
                     let _ = self.output.write_message(&escape_text(&warning));
                     continue;
                 }
@@ -179,11 +179,11 @@ impl CommandRunner {
     }
 }
 
-/// Returns help for a script that begins with a plain command.
+/// Returns help for a script that begins with a CLI command.
 fn explain_language(script: &str) -> Option<String> {
     let first = script.lines().find(|line| !line.trim().is_empty() && !line.starts_with(['#', '/']))?;
     let command = find_command(first, &Scope::new())?;
-    Some(format!("this is read as a Rhai script; a plain command goes on the command line: `etcdsh {command}`"))
+    Some(format!("the input is parsed as a Rhai script; to run a command, pass it as arguments: `etcdsh {command}`"))
 }
 
 /// Reports whether a script is a single expression.

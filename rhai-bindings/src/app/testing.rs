@@ -1,4 +1,4 @@
-//! `etcdsh test`: runs the functions `test_…` of scripts, each with its own engine, state folder and cluster.
+//! `etcdsh test`: runs the functions `test_…` of scripts, each with its own engine, state directory and cluster.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -48,11 +48,11 @@ impl CommandRunner {
         if let Some((name, _)) = connection.iter().find(|(name, _)| *name != "replay") {
             let flag = name.replace('_', "-");
             return Err(format!(
-                "tests take no --{flag}, because they never reach a real cluster; pass --replay FILE or --sandbox"
+                "--{flag} cannot be used with tests, because they never connect to a real cluster; pass --replay FILE or --sandbox"
             ));
         }
         let cluster = match (self.recording.clone(), options.sandbox) {
-            (Some(_), true) => return Err("pass either --replay or --sandbox".to_owned()),
+            (Some(_), true) => return Err("--replay and --sandbox cannot be used together".to_owned()),
             (Some((recording, _)), false) => recording,
             (None, true) => SimulatedCluster::Sandbox,
             (None, false) => SimulatedCluster::None,
@@ -64,19 +64,19 @@ impl CommandRunner {
         let setting = TestSetting { options, cluster, capabilities: GrantedCapabilities::all().without(&withheld) };
         let Some(all) = self.find_tests(&options.files)? else { return Ok(EXIT_USAGE) };
         let filter = options.filter.as_deref().unwrap_or_default();
-        let (tests, left_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
-        match (tests.len(), left_out.len()) {
+        let (tests, filtered_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
+        match (tests.len(), filtered_out.len()) {
             (0, 0) => {
-                Err("found no tests; write them as functions without parameters: fn test_name() { … }".to_owned())
+                Err("no tests found; a test is a function without parameters: fn test_name() { … }".to_owned())
             }
             (0, all) => Err(format!("none of the {all} tests has {filter:?} in its name")),
-            (_, left_out) => Ok(self
-                .report_tests(&setting, &tests, left_out)
+            (_, filtered_out) => Ok(self
+                .report_tests(&setting, &tests, filtered_out)
                 .unwrap_or_else(|error| self.report_write_error(&error))),
         }
     }
 
-    /// Lists the tests in the order of their files. Returns none after a syntax error, which is reported.
+    /// Lists the tests in the order of their files. Returns `None` after a syntax error, which is reported.
     fn find_tests(&self, paths: &[PathBuf]) -> Result<Option<Vec<ScriptTest>>, String> {
         let mut files = Vec::new();
         for path in paths {
@@ -112,7 +112,7 @@ impl CommandRunner {
     }
 
     /// Runs the tests, and returns the exit code.
-    fn report_tests(&self, setting: &TestSetting<'_>, tests: &[ScriptTest], left_out: usize) -> io::Result<i32> {
+    fn report_tests(&self, setting: &TestSetting<'_>, tests: &[ScriptTest], filtered_out: usize) -> io::Result<i32> {
         let (start, mut out, mut shown, mut failed) = (Instant::now(), io::stdout(), String::new(), 0);
         let is_coloured = self.output.text_layout(0).colour;
         let name_outcome = |is_ok: bool| {
@@ -139,7 +139,7 @@ impl CommandRunner {
         let (outcome, passed, took) = (name_outcome(failed == 0), tests.len() - failed, start.elapsed().as_secs_f64());
         writeln!(
             out,
-            "{shown}\ntest result: {outcome}. {passed} passed; {failed} failed; {left_out} filtered out; finished in {took:.2}s"
+            "{shown}\ntest result: {outcome}. {passed} passed; {failed} failed; {filtered_out} filtered out; finished in {took:.2}s"
         )?;
         Ok(if failed == 0 { 0 } else { EXIT_FAILURE })
     }
@@ -151,16 +151,16 @@ impl CommandRunner {
         test: &ScriptTest,
         printed: &Arc<Mutex<String>>,
     ) -> Result<(), String> {
-        let directory = super::create_own_dir()?;
+        let directory = super::create_private_temp_dir()?;
         let mut setup = self.session_setup(Record::new(), setting.capabilities.clone());
         (setup.dirs.state, setup.dirs.config) = (directory.path().join("state"), directory.path().join("config"));
         setup.env = Box::new(|_| None);
         setup.script_path = Some(test.source.clone());
         (setup.print, setup.debug) = (collect_lines(printed), collect_lines(printed));
-        let note = collect_lines(printed);
+        let write_line = collect_lines(printed);
         setup.events = Box::new(move |event: &OperationEvent| {
             if let OperationEvent::Warning { message } = event {
-                let _ = note(&escape_text(&format!("warning: {message}")));
+                let _ = write_line(&escape_text(&format!("warning: {message}")));
             }
         });
         let cluster = match &setting.cluster {
@@ -172,7 +172,7 @@ impl CommandRunner {
         let interpreter = Interpreter::new(Arc::clone(&session));
         let format = |report: &FailureReport| interpreter.format_report(report, false);
         let on_sandbox = |operation: &str, args: Record, cancel: CancelToken| {
-            // Ctrl-C would otherwise end the program at once, and leave the members running.
+            // Ctrl-C would otherwise end the process at once, and leave the members running.
             let _running = self.interrupt.resume_evaluation();
             let done = if setting.options.sandbox { run_on_sandbox(&session, operation, args, cancel) } else { Ok(()) };
             done.map_err(|error| format(&FailureReport::from_core_error(&error, &translate_text)))
@@ -180,8 +180,8 @@ impl CommandRunner {
         let etcd = setting.options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect();
         let ended = on_sandbox("sandbox start", etcd, self.interrupt.stop_token()).and_then(|()| {
             call_test(&interpreter, test).map_err(|failure| {
-                let exited = FailureReport::from_message("the test called exit before its end")
-                    .with_help("run a script that exits with run_script(path), and check its exit_code");
+                let exited = FailureReport::from_message("the test called exit before it finished")
+                    .with_help("to test a script that calls exit, use run_script(path) and check the exit_code of the result");
                 format(&interpreter.describe_failure(failure).unwrap_or(exited))
             })
         });
@@ -203,7 +203,7 @@ fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptF
     let statements = script.statements().iter().filter(is_declaration).chain(call.statements()).cloned();
     let script = AST::new_with_source(statements, script.shared_lib().clone(), test.source.as_str());
     interpreter.evaluate(&mut Scope::new(), &script).map(drop).map_err(|failure| match failure {
-        // The call of the test is in no file.
+        // The generated call of the test has no source file, so its frame is dropped.
         ScriptFailure::Thrown { source, error, maps } => match *error {
             EvalAltResult::ErrorInFunctionCall(name, _, error, _) if name == test.name => {
                 ScriptFailure::Thrown { source, error, maps }
@@ -214,7 +214,7 @@ fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptF
     })
 }
 
-/// Adds a file, or the scripts below a folder. Hidden folders and links to folders are left out.
+/// Adds a file, or the scripts below a directory. Hidden directories and links to directories are skipped.
 fn list_scripts(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     if !path.is_dir() {
         files.push(path.to_owned());

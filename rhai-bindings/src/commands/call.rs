@@ -18,15 +18,15 @@ use super::params::ParamGroup;
 use super::template::CommandTemplate;
 use crate::render::result_output::OutputFormat;
 
-/// The verdict from which on the exit code is not 0.
+/// The lowest verdict that causes a non-zero exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum FailLevel {
-    /// 3 for a warning, 4 for an error
+    /// Exit with code 3 for a warning, and 4 for an error
     #[default]
     Warning,
-    /// 4 for an error
+    /// Exit with code 4 for an error, and ignore warnings
     Error,
-    /// Always 0
+    /// Exit with code 0 regardless of the verdict
     Never,
 }
 
@@ -36,17 +36,17 @@ pub struct CliCall {
     pub entry: &'static CatalogueEntry,
     /// Its arguments.
     pub args: Record,
-    /// Command lines that stand in place of closures, indexed by `Value::Closure`.
+    /// Command lines that are used instead of closures, indexed by `Value::Closure`.
     pub templates: Vec<CommandTemplate>,
     /// Settings that select the cluster or file.
     pub connection: Record,
-    /// True if it works on many clusters.
+    /// True if it works on multiple clusters.
     pub is_multi_cluster: bool,
     /// Output format.
     pub output: OutputFormat,
     /// The file that gets the result.
     pub output_file: Option<String>,
-    /// What the call has told for monitoring systems.
+    /// Measurements that the call has reported for monitoring systems.
     pub readings: CallReadings,
     /// True if the user has named the format.
     pub has_output: bool,
@@ -54,21 +54,21 @@ pub struct CliCall {
     pub sort_by: Vec<String>,
     /// True if progress and errors are written as JSON.
     pub json_events: bool,
-    /// The verdict from which on the exit code is not 0.
+    /// The lowest verdict that causes a non-zero exit code.
     pub fail_on: FailLevel,
     /// The columns that the user has chosen.
     pub columns: Option<&'static [Column]>,
-    /// True if the names of the columns are left out.
+    /// True if the column names are omitted.
     pub no_header: bool,
-    /// True if only what is wrong is written.
+    /// True if only problems are written.
     pub quiet: bool,
-    /// The streams that stand in place of files.
+    /// The standard streams that are used instead of files.
     pub streams: StandardStreams,
 }
 
 impl CliCall {
-    /// Returns true if the result is the usual text for people, which may leave things out.
-    pub fn is_for_people(&self, format: OutputFormat) -> bool {
+    /// Returns true if the result is the default human-readable output, which may omit details.
+    pub fn is_human_readable(&self, format: OutputFormat) -> bool {
         format == OutputFormat::Table && self.columns.is_none() && !self.no_header && self.sort_by.is_empty()
     }
 
@@ -89,8 +89,8 @@ impl CliCall {
         let mut named = chosen.chain(self.sort_by.iter().map(|name| (SORT_BY, name.trim_start_matches('-'))));
         match named.find(|(_, name)| self.result_shape().columns().iter().all(|column| column.name != *name)) {
             Some((option, name)) => {
-                let problem = format!("has {name}, a column of the result for many clusters");
-                Err(BadArgument::invalid(option, problem, "leave it out, or pass `--profiles`").into())
+                let problem = format!("includes the column {name}, which exists only with multiple clusters");
+                Err(BadArgument::invalid(option, problem, "omit the column, or pass `--profiles`").into())
             }
             None => Ok(()),
         }
@@ -109,8 +109,8 @@ impl CliCall {
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
         if output.is_for_monitoring() && !has_verdict(entry) {
-            let problem = format!("is for monitoring, and `{name}` does not judge");
-            return Err(BadArgument::invalid(OUTPUT, problem, "use it with `doctor`, `health` or `maintain`"));
+            let problem = format!("is a monitoring format, but `{name}` is not a check command");
+            return Err(BadArgument::invalid(OUTPUT, problem, "use this format with `doctor`, `health` or `maintain`"));
         }
         let is_on = |id: &str| matches!(matches.try_get_one(id), Ok(Some(true)));
         let names = match matches.try_get_many::<String>(COLUMNS) {
@@ -159,7 +159,7 @@ fn find_operation_matches(matches: &ArgMatches) -> Option<(String, &ArgMatches)>
     Some((name, matches))
 }
 
-/// Refuses a misspelled `--dry-run`, such as one with a long dash from a text processor. It would be read as a name.
+/// Refuses a misspelled `--dry-run`, such as one with a long dash from a word processor. It would be read as a name.
 ///
 /// # Errors
 /// There is such a word.

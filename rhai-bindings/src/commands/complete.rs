@@ -1,4 +1,5 @@
-//! Completion for bash, zsh and fish. The shell asks `etcdsh` at each Tab, so that members, profiles and changes are current.
+//! Completion for bash, zsh and fish. The shell asks `etcdsh` at each Tab, so that members, profiles and changes are
+//! current.
 
 use std::ffi::OsString;
 use std::io;
@@ -24,14 +25,14 @@ use crate::script::session::ScriptSession;
 
 /// Variable in which the shell's script asks for completions.
 const REQUEST_VARIABLE: &str = "ETCDSH_COMPLETE";
-/// Time limit for reading members or keys. Typing should not stop for a cluster that does not answer.
+/// Time limit for reading members or keys. Typing should not stop for a cluster that does not respond.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(350);
 
-/// Answers a request of a shell. Returns false if there is none.
+/// Handles a completion request from a shell. Returns false if there is none.
 ///
 /// # Errors
-/// The shell is unknown, or the answer cannot be written.
-pub fn answer_request(
+/// The shell is unknown, or the completions cannot be written.
+pub fn handle_request(
     words: Vec<OsString>,
     directory: &Path,
     session: impl Fn() -> Arc<ScriptSession> + 'static,
@@ -77,7 +78,8 @@ pub(crate) fn typed_settings(words: &[OsString]) -> Record {
     settings
 }
 
-/// Returns the current values of a kind. If they cannot be read, nothing is suggested: the command itself reports the error.
+/// Returns the current values of a kind. If they cannot be read, nothing is suggested: the command itself reports the
+/// error.
 pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Vec<SuggestedValue> {
     let dirs = &session.setup.dirs;
     let without_text = |names: Vec<String>| names.into_iter().map(|name| (name, String::new())).collect();
@@ -97,7 +99,8 @@ pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Ve
     }
 }
 
-/// Returns the next level of the keys of a cluster. Keys with special characters are left out: a shell would run them.
+/// Returns the next level of the keys of a cluster. Keys with special characters are omitted, because a shell would
+/// interpret them.
 fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -> Option<Vec<SuggestedValue>> {
     let DataSource::Cluster(profile) = source? else { return None };
     let driver = session.driver().ok()?;
@@ -109,7 +112,8 @@ fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -
     Some(keys.into_iter().flat_map(String::from_utf8).filter(is_plain).map(|key| (key, String::new())).collect())
 }
 
-/// Returns the members by name. One whose name has special characters is suggested by its ID: a shell would run them.
+/// Returns the members by name. A member whose name has special characters is suggested by ID, because a shell would
+/// interpret them.
 fn list_members(session: &ScriptSession, settings: &Record) -> Option<Vec<SuggestedValue>> {
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let DataSource::Cluster(profile) = session.resolve_with_environment(settings.clone()).ok()? else { return None };

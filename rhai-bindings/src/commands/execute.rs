@@ -1,4 +1,4 @@
-//! Runs a plain command, and writes its result.
+//! Runs a CLI command, and writes its result.
 
 use std::cmp::Ordering;
 use std::fs::File;
@@ -30,13 +30,13 @@ use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, Write
 use crate::script::session::ScriptSession;
 use crate::terminal::secret_input::{InterruptibleInput, read_secret};
 
-/// Exit codes of results that are no failure of the command, but say that something is wrong.
+/// Exit codes of commands that succeeded but found a problem.
 const EXIT_WARNING: i32 = 3;
 const EXIT_ERROR: i32 = 4;
-/// Width of a text for people in a file, a pager or a mail.
+/// Width of human-readable output in a file, a pager or an email.
 const PIPE_WIDTH: u16 = 120;
 
-/// Runs plain commands in a session.
+/// Runs CLI commands in a session.
 pub struct CliRunner<'s> {
     /// Session with the connections and the settings of the caller.
     pub session: &'s Arc<ScriptSession>,
@@ -46,7 +46,7 @@ pub struct CliRunner<'s> {
     pub has_input: bool,
 }
 
-/// Reason why a plain command has no complete result.
+/// Reason why a CLI command has no complete result.
 pub enum CliFailure {
     /// The operation failed, or its stream did.
     Operation(Error),
@@ -69,13 +69,14 @@ impl CliRunner<'_> {
         call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.dirs, &mut input)
             .map_err(|error| if self.session.interrupt.is_cancelled() { CallInterrupted.into() } else { error })?;
         if call.streams.writes_output && io::stdout().is_terminal() {
-            let help = "send it into a pipe or a file, or give a path";
+            let help = "redirect standard output to a pipe or a file, or pass a path";
             return Err(BadArgument::invalid("path", "is standard output, which is a terminal", help).into());
         }
         Ok(())
     }
 
-    /// Writes the error of a call. A command that resumes it has the command line of this call, so that it can be pasted.
+    /// Writes the error of a call. A suggested resume command includes the command line of this call, so that it can be
+    /// pasted.
     pub fn report_error(&self, call: &CliCall, error: &Error) {
         self.output.write_core_error(error, &|text| {
             let text = call.streams.hide_copy(text);
@@ -87,7 +88,7 @@ impl CliRunner<'_> {
         });
     }
 
-    /// Runs an operation. Whoever types a command may use everything.
+    /// Runs an operation. Commands that the user types have all capabilities.
     ///
     /// # Errors
     /// The operation failed.
@@ -100,7 +101,7 @@ impl CliRunner<'_> {
             .map(|template| -> ClosureFn<'_> { Box::new(move |record| template.run(self.session, record)) });
         let output = call.streams.writes_output.then(|| io::stdout().as_fd().try_clone_to_owned().map(File::from));
         let output = output.transpose().map_err(Error::internal)?;
-        let show_event = self.output.event_handler(CommandLanguage::Plain);
+        let show_event = self.output.event_handler(CommandLanguage::Cli);
         self.session.driver()?.run_call(OperationCall {
             source: call
                 .entry
@@ -108,15 +109,15 @@ impl CliRunner<'_> {
                 .needs_source(&call.args, call.is_multi_cluster)
                 .then(source)
                 .transpose()?
-                .inspect(|source| call.readings.note_source(source)),
+                .inspect(|source| call.readings.record_source(source)),
             closures: &closures.collect::<Vec<_>>(),
             events: &|event| {
                 if let OperationEvent::Reading(reading) = event {
                     call.readings.add_reading(reading);
                 }
-                // The overview of many clusters begins with their summary, and monitoring systems get their own.
+                // The multi-cluster overview already begins with a summary, and monitoring formats have their own.
                 let has_summary =
-                    call.is_multi_cluster && (call.is_for_people(call.output) || call.output.is_for_monitoring());
+                    call.is_multi_cluster && (call.is_human_readable(call.output) || call.output.is_for_monitoring());
                 let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
                 if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
@@ -130,17 +131,17 @@ impl CliRunner<'_> {
         })
     }
 
-    /// Writes a result, and returns the exit code that it stands for.
+    /// Writes a result, and returns its exit code.
     ///
     /// # Errors
     /// A stream failed, the output cannot be written, or the result does not fit the format.
-    pub fn write(&self, call: &CliCall, answer: OperationOutput) -> std::result::Result<i32, CliFailure> {
+    pub fn write(&self, call: &CliCall, result: OperationOutput) -> std::result::Result<i32, CliFailure> {
         let mut out: Box<dyn Write> =
             if call.streams.writes_output { Box::new(io::stderr()) } else { Box::new(io::stdout().lock()) };
-        self.write_data(call, call.sort_answer(answer)?, self.output.text_layout(usize::MAX), &mut out)
+        self.write_data(call, call.sort_result(result)?, self.output.text_layout(usize::MAX), &mut out)
     }
 
-    /// The same for a result that is sorted, and for any output.
+    /// Writes an already sorted result to any output, and returns its exit code.
     ///
     /// # Errors
     /// A stream failed, the output cannot be written, or the result does not fit the format.
@@ -181,17 +182,17 @@ impl CliRunner<'_> {
                     self.report_nothing();
                     return Ok(code);
                 }
-                // Keys and values are cut on a terminal only.
-                if call.is_for_people(format) && !has_keys(call.entry.shape.columns()) {
+                // Keys and values are truncated only on a terminal.
+                if call.is_human_readable(format) && !has_keys(call.entry.shape.columns()) {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
-                    table if call.is_for_people(format) && call.is_multi_cluster => {
+                    table if call.is_human_readable(format) && call.is_multi_cluster => {
                         let overview;
                         (overview, columns) = build_overview(call.entry, &table);
                         overview
                     }
-                    value if call.is_for_people(format) => (call.entry.condense)(value),
+                    value if call.is_human_readable(format) => (call.entry.condense)(value),
                     row @ Value::Record(_) if is_table && call.no_header => Value::List(vec![row]),
                     value => value,
                 };
@@ -214,7 +215,7 @@ impl CliRunner<'_> {
             format: if format == OutputFormat::Raw && chosen.is_some() { OutputFormat::Lines } else { format },
             layout,
             columns: chosen.or(Some(columns)),
-            language: CommandLanguage::Plain,
+            language: CommandLanguage::Cli,
         };
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
@@ -232,12 +233,12 @@ impl CliRunner<'_> {
     /// Writes the rows of a table that are known although its operation failed.
     pub fn write_known_rows(&self, call: &CliCall, error: &Error) {
         if let Some(rows) = call.find_known_rows(error) {
-            // The operation's error matters more than one of the output.
+            // The operation's error matters more than a write error.
             let _ = self.write(call, OperationOutput::Value(rows));
         }
     }
 
-    /// Reports that a result has no rows, unless the operation has already told it in a sentence.
+    /// Reports that a result has no rows, unless the operation has already printed a summary.
     fn report_nothing(&self) {
         if !self.output.take_summary() {
             let _ = self.output.write_message("nothing found");
@@ -259,15 +260,15 @@ impl CliCall {
     ///
     /// # Errors
     /// The stream failed, or has no end.
-    pub fn sort_answer(&self, answer: OperationOutput) -> std::result::Result<ResultData<Error>, CliFailure> {
-        let mut rows = match (answer, self.sort_by.is_empty()) {
+    pub fn sort_result(&self, result: OperationOutput) -> std::result::Result<ResultData<Error>, CliFailure> {
+        let mut rows = match (result, self.sort_by.is_empty()) {
             (OperationOutput::Value(Value::List(rows)), _) => rows,
             (OperationOutput::Value(value), _) => return Ok(ResultData::Value(value)),
             (OperationOutput::Stream(rows), true) if rows.is_live() => return Ok(ResultData::LiveRows(Box::new(rows))),
             (OperationOutput::Stream(rows), true) => return Ok(ResultData::Rows(Box::new(rows))),
             (OperationOutput::Stream(rows), false) if rows.is_live() => {
                 return Err(CliFailure::Unsuitable(
-                    "these rows have no end, so they cannot be sorted; remove --sort-by",
+                    "cannot sort the output of a command that streams rows until Ctrl-C; remove --sort-by",
                 ));
             }
             (OperationOutput::Stream(rows), false) => {
@@ -323,7 +324,7 @@ fn compare_cells(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// Leaves out the first line of an output, if asked to.
+/// Skips the first line of an output, if asked to.
 struct HeaderFilter<'w> {
     out: &'w mut dyn Write,
     skips_line: bool,
@@ -375,8 +376,8 @@ fn is_nothing(value: &Value) -> bool {
     *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty)
 }
 
-/// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was found.
-/// The failure for one of many clusters is worse than a warning, and less so than an error.
+/// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was
+/// found. With multiple clusters, a failure on one of them ranks above a warning and below an error.
 fn choose_exit_code(call: &CliCall, value: &Value) -> i32 {
     let (shape, fail_on) = (call.result_shape(), call.fail_on);
     match (shape, ResultLevel::of_result(shape.columns(), value)) {

@@ -1,4 +1,4 @@
-//! Results of plain commands for monitoring systems, and in a file that is replaced in one step.
+//! Writes results of CLI commands for monitoring systems, and to a file that is replaced atomically.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use super::execute::{CliFailure, CliRunner};
 use crate::render::display::TextLayout;
 use crate::render::result_output::{OutputFormat, ResultData};
 
-/// What a call tells about its clusters besides its result.
+/// Measurements that a call reports about its clusters in addition to its result.
 #[derive(Default)]
 pub struct CallReadings {
     readings: Mutex<Vec<ClusterReading>>,
@@ -30,7 +30,7 @@ impl CallReadings {
         lock_value(&self.readings).push(reading.clone());
     }
 
-    pub(super) fn note_source(&self, source: &DataSource) {
+    pub(super) fn record_source(&self, source: &DataSource) {
         if let DataSource::Cluster(profile) = source {
             *lock_value(&self.cluster) = Some(profile.display_name());
         }
@@ -52,7 +52,7 @@ impl CliRunner<'_> {
     ) -> std::result::Result<i32, CliFailure> {
         let mut text = Vec::new();
         let code = if call.output.is_for_monitoring() {
-            // These formats have no place for what is reported only once, so it goes to the log.
+            // These formats cannot represent one-time notices, so those go to the log.
             if has_news(&value).is_some() {
                 let for_log = TextLayout { width: None, colour: false, ..layout };
                 let data = ResultData::Value(value.clone());
@@ -119,7 +119,7 @@ impl CliRunner<'_> {
     }
 }
 
-/// Writes the line for Nagios if a command line that cannot be run asks for it, and returns its exit code.
+/// Writes a Nagios status line if an invalid command line asks for that format, and returns its exit code.
 pub fn report_misuse(words: &[OsString], problem: &str) -> Option<i32> {
     let is_option = |word: &OsString| word == "-o" || word == "--output";
     let is_asked = words

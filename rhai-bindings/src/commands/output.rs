@@ -17,13 +17,13 @@ use crate::script::report::{FailureReport, format_report};
 use crate::script::session::{EventFn, PrintFn, ScriptSession};
 use crate::script::source::SourceTexts;
 
-/// Width for which texts are made at least.
+/// Minimum width for formatting text.
 const MIN_WIDTH: u16 = 20;
-/// Indentation of the further lines of a wrapped message at least.
+/// Minimum indentation of the continuation lines of a wrapped message.
 const MESSAGE_INDENT: usize = 4;
 
 /// Time after which the shell names a member that it waits for.
-const LATE_ANSWER: Duration = Duration::from_millis(400);
+const LATE_RESPONSE: Duration = Duration::from_millis(400);
 
 /// Standard output and standard error.
 #[derive(Debug)]
@@ -31,10 +31,10 @@ pub struct OutputStreams {
     stdout_terminal: bool,
     stderr_terminal: bool,
     /// True if `NO_COLOR` is set or the terminal is dumb.
-    plain: AtomicBool,
+    is_colourless: AtomicBool,
     /// True if progress and errors are written as JSON.
     json_events: bool,
-    /// True once an operation has told its result in a sentence.
+    /// True once an operation has printed a summary.
     has_summary: AtomicBool,
     /// The lines since `start_capture`.
     captured: Mutex<Option<String>>,
@@ -51,7 +51,7 @@ impl OutputStreams {
         Arc::new(OutputStreams {
             stdout_terminal: io::stdout().is_terminal(),
             stderr_terminal,
-            plain: AtomicBool::new(no_color || dumb),
+            is_colourless: AtomicBool::new(no_color || dumb),
             captured: Mutex::default(),
             last_event: Mutex::default(),
             json_events,
@@ -65,7 +65,7 @@ impl OutputStreams {
         TextLayout {
             width: self.stdout_terminal.then(|| terminal_width().max(MIN_WIDTH)),
             rows,
-            colour: self.stdout_terminal && !self.plain.load(Ordering::Relaxed),
+            colour: self.stdout_terminal && !self.is_colourless.load(Ordering::Relaxed),
         }
     }
 
@@ -77,7 +77,7 @@ impl OutputStreams {
 
     /// Reports whether errors are coloured.
     pub fn has_coloured_errors(&self) -> bool {
-        self.stderr_terminal && !self.plain.load(Ordering::Relaxed) && !self.json_events
+        self.stderr_terminal && !self.is_colourless.load(Ordering::Relaxed) && !self.json_events
     }
 
     /// Returns the output function of `print`.
@@ -103,7 +103,8 @@ impl OutputStreams {
         })
     }
 
-    /// Returns the handler for events. JSON output and terminals get all events; a log gets a line for each step and warning.
+    /// Returns the handler for events. JSON output and terminals get all events; a log gets a line for each step and
+    /// warning.
     pub fn event_handler(self: &Arc<Self>, language: CommandLanguage) -> EventFn {
         let out = Arc::clone(self);
         Box::new(move |event| {
@@ -121,7 +122,7 @@ impl OutputStreams {
                     let text = out.lock_progress().render_event(&event, terminal_width().into());
                     write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text })
                 }
-                OperationEvent::Step { .. } if language == CommandLanguage::Plain => {
+                OperationEvent::Step { .. } if language == CommandLanguage::Cli => {
                     let now = UtcTimestamp::now().0;
                     out.write_line(&format!("{} ({})", event.to_line(), format_rfc3339(now - now % 1_000_000_000)))
                 }
@@ -131,12 +132,12 @@ impl OutputStreams {
         })
     }
 
-    /// Reports whether an operation has told its result in a sentence since the last call.
+    /// Reports whether an operation has printed a summary since the last call.
     pub fn take_summary(&self) -> bool {
         self.has_summary.swap(false, Ordering::Relaxed)
     }
 
-    /// Writes a message to standard error. A terminal would break its words and commands, so it is wrapped.
+    /// Writes a message to standard error. It is wrapped, because a terminal would break words and commands.
     ///
     /// # Errors
     /// Standard error is closed.
@@ -158,7 +159,7 @@ impl OutputStreams {
         let _ = self.write_failure(&FailureReport::from_message(problem), &format!("error: {problem}"));
     }
 
-    /// Writes an error of core for a plain command. `translate` gets each of its texts.
+    /// Writes an error of core for a CLI command. `translate` gets each of its texts.
     pub fn write_core_error(&self, error: &Error, translate: &dyn Fn(&str) -> String) {
         let report = FailureReport::from_core_error(error, translate);
         // Write errors are ignored, because they could not be reported.
@@ -182,7 +183,7 @@ impl OutputStreams {
     }
 
     /// Records that the terminal may have echoed keys such as Ctrl-C. The next output then starts on a new line.
-    pub fn note_echoed_keys(&self) {
+    pub fn mark_echoed_keys(&self) {
         self.lock_progress().mark_line_written();
     }
 
@@ -200,7 +201,7 @@ impl OutputStreams {
 impl OutputStreams {
     /// Switches colours on or off.
     pub(crate) fn set_colours(&self, is_on: bool) {
-        self.plain.store(!is_on, Ordering::Relaxed);
+        self.is_colourless.store(!is_on, Ordering::Relaxed);
     }
 
     /// Returns a text in the colour of a role, if there are colours.
@@ -208,12 +209,12 @@ impl OutputStreams {
         if self.has_coloured_errors() { role.style().paint(text).to_string() } else { text.to_owned() }
     }
 
-    /// Keeps all further lines, in place of writing them.
+    /// Captures all further lines instead of writing them.
     pub(crate) fn start_capture(&self) {
         *lock_value(&self.captured) = Some(String::new());
     }
 
-    /// Returns the kept lines, and writes further ones again.
+    /// Stops capturing, and returns the captured lines.
     pub(crate) fn end_capture(&self) -> String {
         lock_value(&self.captured).take().unwrap_or_default()
     }
@@ -226,14 +227,14 @@ impl OutputStreams {
         lock_value(&self.captured).as_mut().map(|text| text.extend([line, "\n"])).is_some()
     }
 
-    /// Does some work, and meanwhile shows the members whose answers are late, unless the work shows its own progress.
+    /// Runs `work`, and meanwhile lists the members that are slow to respond, unless `work` shows its own progress.
     pub(crate) fn show_late_members<T>(&self, session: &ScriptSession, work: impl FnOnce() -> T) -> T {
         let (running, ended) = mpsc::channel::<()>();
         let watch = move || {
             let mut is_shown = false;
-            while ended.recv_timeout(LATE_ANSWER / 2) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let has_progress = lock_value(&self.last_event).is_some_and(|time| time.elapsed() < 4 * LATE_ANSWER);
-                let late = session.driver().map(|driver| driver.list_late_members(LATE_ANSWER)).unwrap_or_default();
+            while ended.recv_timeout(LATE_RESPONSE / 2) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let has_progress = lock_value(&self.last_event).is_some_and(|time| time.elapsed() < 4 * LATE_RESPONSE);
+                let late = session.driver().map(|driver| driver.list_late_members(LATE_RESPONSE)).unwrap_or_default();
                 if !late.is_empty() && !has_progress {
                     let line = cut_text(
                         &format!("waiting for {}", late.join(", ")),

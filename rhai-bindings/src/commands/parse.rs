@@ -1,4 +1,4 @@
-//! Parses a command line, also one in the words of etcdctl or kubectl.
+//! Parses a command line, including one in the syntax of etcdctl or kubectl.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -13,10 +13,10 @@ use super::grammar::build_grammar;
 use super::params::GrammarOptions;
 use crate::render::cli_syntax::translate_text;
 
-/// Parses words that begin with the program. Help texts are built only if they are asked for.
+/// Parses words that begin with the name of the binary. Help texts are built only if they are asked for.
 ///
 /// # Errors
-/// The words are no command, or ask for help.
+/// The words are not a valid command, or ask for help.
 pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
     let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
@@ -39,7 +39,7 @@ pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
         (Some(ContextValue::String(word)), None) if Path::new(word).is_file() => {
             format!("to run a script, use 'etcdsh run {word}'")
         }
-        // Another order alone is no translation: before the operation, `--allow` means something else.
+        // Reordering alone is not a translation: before the operation, `--allow` means something else.
         (_, Some(WordTranslation::Accepted(ours))) if Some(sorted(&ours)) != typed.as_deref().map(sorted) => {
             return parse(&ours).map_err(remove_guesses);
         }
@@ -68,7 +68,7 @@ fn hide_password(mut words: Vec<String>) -> Vec<String> {
     words
 }
 
-/// Removes the parser's tips for an unknown option, unless it is a slip of the fingers, or a value such as `-1`.
+/// Removes the parser's tips for an unknown option, unless it is a likely typo, or a value such as `-1`.
 fn remove_guesses(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg).cloned() else { return error };
     let name = typed.strip_prefix("--").or_else(|| typed.strip_prefix('-')).unwrap_or_default();
@@ -79,7 +79,7 @@ fn remove_guesses(mut error: clap::Error) -> clap::Error {
         && (near.len().abs_diff(typed.len()) > 2 || find_similar_name(name, &[near.trim_start_matches('-')]).is_none())
     {
         error.remove(ContextKind::SuggestedArg);
-        // It has the guess in it.
+        // The usage line repeats the suggestion.
         error.remove(ContextKind::Usage);
     }
     error

@@ -1,5 +1,5 @@
-//! Command lines in place of closures: `etcdsh rolling-restart 'ssh {name} systemctl restart etcd'`. No shell runs them, and
-//! a replaced field is always part of one word.
+//! Command lines in place of closures: `etcdsh rolling-restart 'ssh {name} systemctl restart etcd'`. No shell runs
+//! them, and a replaced field is always part of one word.
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::change::hosts::{HostTask, RestartTask};
@@ -53,8 +53,8 @@ impl CommandTemplate {
             return Ok(());
         }
         let help =
-            "give a command line such as 'ssh {name} systemctl restart etcd'. Members are chosen with `--members`";
-        Err(BadArgument::invalid("command", format!("needs the program {program}, which does not exist"), help))
+            "pass a command line such as 'ssh {name} systemctl restart etcd'; to select members, use `--members`";
+        Err(BadArgument::invalid("command", format!("runs the program {program}, which was not found"), help))
     }
 
     /// Runs the command for a record of core. Start settings become environment variables.
@@ -102,7 +102,7 @@ struct CommandFailed {
 }
 
 fn describe_status(status: Option<i64>) -> String {
-    status.map_or_else(|| " by a signal".to_owned(), |status| format!(" with exit code {status}"))
+    status.map_or_else(|| " (terminated by a signal)".to_owned(), |status| format!(" with exit code {status}"))
 }
 
 fn describe_output(output: &str) -> String {

@@ -6,7 +6,8 @@ use etcdsh_core::value::Value;
 /// Command line in examples, where other languages have a closure.
 const EXAMPLE_TEMPLATE: &str = "ssh {name} sudo systemctl restart etcd";
 
-/// Core's words for a closure, and those for a command line. The word alone stays: it may be a key or a name.
+/// Phrases of core about closures, and their CLI equivalents. The bare word is not replaced, because it may be a key or
+/// a name.
 const CLOSURE_PHRASES: [(&str, &str); 6] = [
     ("pass a closure that stops", "pass `--host` with a command that stops"),
     ("a closure", "a command"),
@@ -16,12 +17,12 @@ const CLOSURE_PHRASES: [(&str, &str); 6] = [
     ("Closure that", "Command that"),
 ];
 
-/// Returns a text of core with its commands as command lines. Options that stand alone are the same in core's texts.
+/// Returns a text of core with its commands as command lines. Options without a command need no translation.
 pub fn translate_text(text: &str) -> String {
     let text = rewrite_commands(text, |command| command.entry.map(|_| format_command(command)));
     let reword =
         |prose: &str| CLOSURE_PHRASES.iter().fold(prose.to_owned(), |text, (core, own)| text.replace(core, own));
-    // Odd parts stand between backticks.
+    // Odd parts are between backticks.
     let parts = text.split('`').enumerate().map(|(at, part)| if at % 2 == 0 { reword(part) } else { part.to_owned() });
     parts.collect::<Vec<_>>().join("`")
 }

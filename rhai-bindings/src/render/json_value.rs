@@ -6,7 +6,8 @@ use serde::ser::{Serialize, Serializer};
 
 use crate::render::language::CommandLanguage;
 
-/// Serializes a value of core as JSON: sizes as bytes, durations as nanoseconds, and times as RFC 3339 text, as scripts see them.
+/// Serializes a value of core as JSON: sizes as bytes, durations as nanoseconds, and times as RFC 3339 text, as scripts
+/// see them.
 pub struct SerializedValue<'a>(pub &'a Value, pub CommandLanguage);
 
 impl Serialize for SerializedValue<'_> {

@@ -1,4 +1,4 @@
-//! The languages in which `etcdsh` writes the commands in core's texts: that of the line that the user typed.
+//! The syntax in which commands are shown in core's messages. It matches the syntax that the user typed.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ pub enum CommandLanguage {
     /// Calls in Rhai: `etcd.member_replace("infra2")`.
     Rhai,
     /// Command lines of a shell: `etcdsh member replace infra2`.
-    Plain,
+    Cli,
 }
 
 impl CommandLanguage {
@@ -23,11 +23,11 @@ impl CommandLanguage {
     pub fn translate(self, text: &str) -> String {
         match self {
             CommandLanguage::Rhai => rhai_syntax::translate_text(text),
-            CommandLanguage::Plain => cli_syntax::translate_text(text),
+            CommandLanguage::Cli => cli_syntax::translate_text(text),
         }
     }
 
-    /// Returns a value with its sentences in this language.
+    /// Returns a value with its messages in this language.
     pub fn translate_value(self, value: Value) -> Value {
         match value {
             Value::Message(text) => Value::Message(self.translate(&text)),
@@ -42,7 +42,7 @@ impl CommandLanguage {
     }
 }
 
-/// Reports whether rows may have sentences. Most long streams have none, and need no translation.
+/// Reports whether rows may have messages. Most long streams have none, and need no translation.
 pub fn has_messages(columns: &[Column]) -> bool {
     columns.iter().any(|column| match column.kind {
         Kind::Message | Kind::List(Kind::Message) => true,

@@ -44,8 +44,8 @@ fn format_receiver(source: &[&CommandArgument]) -> String {
     }
 }
 
-/// Formats options that stand alone as named arguments. Options that select the cluster or file stay as they are, because
-/// `etcdsh` has the same flags.
+/// Formats options without a command as named arguments. Options that select the cluster or file stay as they are,
+/// because `etcdsh` has the same flags.
 fn format_options(arguments: &[CommandArgument]) -> Option<String> {
     if arguments.iter().any(|argument| argument.selects_source) {
         return None;

@@ -1,4 +1,4 @@
-//! The words of a plain command at the prompt, such as `member list`: quotes, JSON and `$variables`.
+//! The words of a CLI command at the prompt, such as `member list`: quotes, JSON and `$variables`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -10,13 +10,13 @@ use rhai::{Array, Blob, Dynamic, Map, Scope};
 
 use crate::commands::PROGRAM;
 
-/// Commands of the program that work at the prompt, besides the operations.
+/// Commands of the binary that work at the prompt, besides the operations.
 pub(super) const SCRIPT_COMMANDS: &[&str] = &["run", "check", "test"];
 
-/// Returns the command in a line of plain words. A line that can be a use of a function or variable of that name is Rhai.
+/// Returns the CLI command in a line. A line that could use a function or variable of that name is Rhai.
 pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l str> {
     let line = line.trim_start();
-    // Commands in texts begin with the program, and those of Nushell with `etcd`.
+    // Commands in texts begin with `etcdsh`, and those of Nushell with `etcd`.
     let stripped = [PROGRAM, "etcd"].iter().find_map(|program| line.strip_prefix(program)?.strip_prefix(' '));
     let command = stripped.unwrap_or(line).trim_start();
     let (word, rest) =
@@ -50,19 +50,19 @@ pub(super) struct CliWord {
 /// The end of the words of a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WordsEnd {
-    /// The line ends behind a space or a comment.
+    /// The line ends after a space or a comment.
     Space,
     /// The line ends with its last word.
     Word,
-    /// `|` or `>` stands at this position.
+    /// `|` or `>` is at this position.
     Operator(usize),
     /// A further line can complete the last word.
     Unfinished(&'static str),
     Invalid(String),
 }
 
-/// Splits a line as a shell does, except that an object or array in JSON is one word and keeps its quotes. Without a scope,
-/// variables stay as they are written.
+/// Splits a line as a shell does, except that an object or array in JSON is one word and keeps its quotes. Without a
+/// scope, variables stay as they are written.
 pub(super) fn scan_words(line: &str, scope: Option<&Scope<'_>>) -> (Vec<CliWord>, WordsEnd) {
     let mut scanner = WordScanner { rest: line, scope, word: CliWord::default() };
     let mut words = Vec::new();
@@ -94,7 +94,7 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
     let words = match scan_words(line, Some(scope)) {
         (words, WordsEnd::Space | WordsEnd::Word) => words,
         (_, WordsEnd::Operator(_)) => {
-            return Err("| and > cannot be used here; put them in quotes if they are text".into());
+            return Err("| and > cannot be used here; quote them to use them literally".into());
         }
         (_, WordsEnd::Unfinished(problem)) => return Err(problem.to_owned()),
         (_, WordsEnd::Invalid(problem)) => return Err(problem),
@@ -103,16 +103,16 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
     let mut options = words.iter().take_while(|word| word.is_data || word.bytes != b"--");
     if options.any(|word| word.is_data && word.bytes.starts_with(b"-")) {
         return Err(
-            "the value of a variable begins with -, like an option; write -- before it, or --option=$name".into()
+            "the value of a variable begins with - and looks like an option; put -- before it, or use --option=$name".into()
         );
     }
     Ok(words.into_iter().map(|word| OsString::from_vec(word.bytes)).collect())
 }
 
-const OPEN_QUOTE: WordsEnd = WordsEnd::Unfinished("a quotation mark has no partner");
+const OPEN_QUOTE: WordsEnd = WordsEnd::Unfinished("a closing quotation mark is missing");
 const OPEN_ESCAPE: &str = "the line ends with a backslash";
 const BAD_JSON: &str =
-    "a word begins like JSON but is none, and would lose its quotes; correct it, or put it in single quotes";
+    "an argument looks like JSON but is not valid JSON; correct it, or put it in single quotes to keep its double quotes";
 
 struct WordScanner<'l, 's> {
     rest: &'l str,
@@ -233,7 +233,7 @@ impl WordScanner<'_, '_> {
                     other => {
                         let (digits, rest) = self.rest.split_at_checked(2).ok_or(OPEN_QUOTE)?;
                         let byte = u8::from_str_radix(digits, 16).ok().filter(|_| other == 'x');
-                        let problem = || WordsEnd::Invalid(r"$'…' knows \n, \r, \t, and bytes such as \xff".to_owned());
+                        let problem = || WordsEnd::Invalid(r"$'…' supports only the escapes \n, \r, \t, and bytes such as \xff".to_owned());
                         self.word.bytes.push(byte.ok_or_else(problem)?);
                         self.rest = rest;
                     }
@@ -256,7 +256,7 @@ impl WordScanner<'_, '_> {
         self.rest = match inner {
             Some(_) => rest.strip_prefix('}').ok_or_else(|| {
                 WordsEnd::Invalid(
-                    "${…} takes a variable and its fields; calculate other values with `let` first".to_owned(),
+                    "${…} accepts only a variable and its fields; compute other values with `let` first".to_owned(),
                 )
             })?,
             None => rest,
@@ -270,19 +270,19 @@ impl WordScanner<'_, '_> {
 fn describe_unknown(name: &str, scope: &Scope<'_>) -> String {
     let names: Vec<_> = scope.iter_raw().map(|(name, ..)| name).collect();
     let near = find_similar_name(name, &names).map(|near| format!("did you mean ${near}? ")).unwrap_or_default();
-    format!("there is no variable named {name}\n  = help: {near}if the $ is text, put the word in single quotes")
+    format!("there is no variable named {name}\n  = help: {near}for a literal $, put the argument in single quotes")
 }
 
-/// Follows fields of maps and places in arrays. Behind other values, as in `$name.db`, they are text.
+/// Follows map fields and array indices. After other values, as in `$name.db`, they are literal text.
 fn follow_path(mut value: Dynamic, mut path: &str) -> Result<(Dynamic, &str), String> {
     loop {
         let field = path.strip_prefix('.').map(split_name).filter(|_| value.is_map());
-        let place = path.strip_prefix('[').and_then(|rest| rest.split_once(']')).filter(|_| value.is_array());
+        let index = path.strip_prefix('[').and_then(|rest| rest.split_once(']')).filter(|_| value.is_array());
         (value, path) = if let Some((field, rest)) = field {
             (value.cast::<Map>().remove(field).ok_or_else(|| format!("the variable has no field {field}"))?, rest)
-        } else if let Some((place, rest)) = place {
-            let item = place.parse().ok().and_then(|place| value.cast::<Array>().into_iter().nth(place));
-            (item.ok_or_else(|| format!("the variable has no item [{place}]"))?, rest)
+        } else if let Some((index, rest)) = index {
+            let item = index.parse().ok().and_then(|index| value.cast::<Array>().into_iter().nth(index));
+            (item.ok_or_else(|| format!("the variable has no item [{index}]"))?, rest)
         } else {
             return Ok((value, path));
         };
@@ -306,7 +306,7 @@ pub(super) fn to_word(name: &str, value: &Dynamic) -> Result<Vec<u8>, String> {
     if value.is_unit() || value.is_array() {
         return Err(format!("${name} has no value"));
     }
-    Err(format!("${name} is neither text nor a number; choose a field, as in $m.name or $ans[0].name"))
+    Err(format!("${name} is not a string or a number; choose a field, as in $m.name or $ans[0].name"))
 }
 
 /// Writes bytes as one word, to which more can be appended.
@@ -402,7 +402,7 @@ mod tests {
     #[case("etcd", None)]
     #[case("let a = 1", None)]
     #[case("print(1)", None)]
-    fn plain_words_are_told_from_rhai(#[case] line: &str, #[case] expected: Option<&str>) {
+    fn cli_commands_are_distinguished_from_rhai(#[case] line: &str, #[case] expected: Option<&str>) {
         assert_eq!(find_command(line, &example_scope()), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Completes what stands at the cursor: functions, options, variables, fields, and the values of parameters.
+//! Completes the word at the cursor: functions, options, variables, fields, and the values of parameters.
 
 use std::any::TypeId;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,9 +14,9 @@ use reedline::{Completer, CompletionResult, CompletionStatus, Span, Suggestion};
 use rhai::{AST, Scope};
 
 use super::complete_cli::operation_words;
-use super::fields::{FormFinder, ValueForm};
+use super::fields::{ShapeFinder, ValueShape};
 use super::input::{Destination, InputParser, ShellInput};
-use super::lookup::{ClusterLookup, FoundNames, LookupQuestion, LookupTarget};
+use super::lookup::{ClusterLookup, FoundNames, LookupQuery, LookupTarget};
 use crate::commands::complete::list_values;
 use crate::commands::params::{SuggestedValue, WantedValue};
 use crate::render::rhai_syntax::translate_text;
@@ -67,7 +67,7 @@ struct ShellSnapshot {
 struct ShellVariable {
     name: String,
     about: String,
-    form: ValueForm,
+    shape: ValueShape,
     cluster: Option<Cluster>,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct CompletionState {
 /// The completer of the line editor.
 pub(super) struct ShellCompleter {
     shared: Arc<CompletionState>,
-    /// True while completions depend on an answer of the cluster.
+    /// True while completions depend on a response from the cluster.
     waiting: bool,
 }
 
@@ -151,7 +151,8 @@ impl CompletionItem {
         CompletionItem { text: text.into(), label: None, about: about.into() }
     }
 
-    /// Returns the values that begin with `begun`, which was written as `typed`. `write` quotes a value, if that is possible.
+    /// Returns the values that begin with `begun`, which was written as `typed`. `write` quotes a value, if that is
+    /// possible.
     pub(super) fn from_found(
         found: FoundNames,
         begun: &[u8],
@@ -166,7 +167,7 @@ impl CompletionItem {
             items.push(CompletionItem {
                 text: typed.to_owned(),
                 label: Some("…".to_owned()),
-                about: "there are more".to_owned(),
+                about: "more values not shown".to_owned(),
             });
         }
         items
@@ -214,7 +215,7 @@ impl CompletionState {
                 variables.push(ShellVariable {
                     name: name.to_owned(),
                     about: self.interpreter.engine.map_type_name(value.type_name()).to_owned(),
-                    form: ValueForm::of_value(value),
+                    shape: ValueShape::of_value(value),
                     cluster: value.read_lock::<Cluster>().map(|cluster| cluster.clone()),
                 });
             }
@@ -228,7 +229,7 @@ impl CompletionState {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Completes the last input of a text. Like the functions below, it returns `None` while the cluster may still answer.
+    /// Completes the last input of a text. Like the functions below, it returns `None` while a response is pending.
     fn complete_block(&self, mut typed: &str) -> Option<Completion> {
         let parser = InputParser { engine: &self.interpreter.engine, scope: &self.variable_names() };
         loop {
@@ -268,7 +269,7 @@ impl CompletionState {
             CursorContext::Option { start, function } => (start, named_parameters(function).map(option_item).collect()),
             CursorContext::Word { start, argument } => {
                 let mut items = Vec::new();
-                // A path or a key is completed part by part, inside of its quotes.
+                // A path or a key is completed part by part, inside its quotes.
                 if let Some(wanted) = argument.and_then(find_wanted).filter(|wanted| wanted.kind != Kind::KeyBytes) {
                     let receiver = argument.and_then(|argument| argument.receiver);
                     let found =
@@ -293,7 +294,7 @@ impl CompletionState {
         (before, typed): (&str, &str),
         argument: Option<ArgumentContext<'_>>,
     ) -> Option<Completion> {
-        if let Some(row) = self.find_form(before, |finder| finder.find_rows()) {
+        if let Some(row) = self.find_shape(before, |finder| finder.find_rows()) {
             return Some(Completion::fitting(typed.trim_start_matches('-'), to_items(row.list_fields())));
         }
         let begun = serde_json::from_str::<String>(&format!("\"{typed}\"")).ok().filter(|_| before.ends_with('"'));
@@ -312,10 +313,10 @@ impl CompletionState {
             let names = values.into_iter().map(|(name, about)| (name.into_bytes(), about));
             Some(FoundNames { names: names.collect(), is_partial: false })
         };
-        let question = match (wanted.listed_by, wanted.kind) {
-            (Some(operation), _) => LookupQuestion::Listed(operation),
-            (_, Kind::Member) => LookupQuestion::Members,
-            (_, Kind::KeyBytes) => LookupQuestion::Keys(begun.to_vec()),
+        let query = match (wanted.listed_by, wanted.kind) {
+            (Some(operation), _) => LookupQuery::Listed(operation),
+            (_, Kind::Member) => LookupQuery::Members,
+            (_, Kind::KeyBytes) => LookupQuery::Keys(begun.to_vec()),
             (_, Kind::Choice(words)) => {
                 return from_list(words.iter().map(|word| ((*word).to_owned(), String::new())).collect());
             }
@@ -331,7 +332,7 @@ impl CompletionState {
         };
         let Some((variable, cluster)) = receiver.zip(self.find_cluster(receiver)) else { return from_list(Vec::new()) };
         let lookup = Arc::clone(&self.lock_snapshot().lookup);
-        lookup.find_answer(LookupTarget { variable, cluster, options }, question)
+        lookup.find_response(LookupTarget { variable, cluster, options }, query)
     }
 
     /// Returns the values of a kind that need no cluster.
@@ -339,7 +340,7 @@ impl CompletionState {
         list_values(&self.interpreter.session, kind, &Record::new())
     }
 
-    /// Returns the files in the folder of a partly typed path. Hidden files are listed only after a typed dot.
+    /// Returns the files in the directory of a partly typed path. Hidden files are listed only after a typed dot.
     pub(super) fn list_files(&self, begun: &str) -> Vec<String> {
         let (directory, name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
         let listed = std::fs::read_dir(self.interpreter.session.setup.dirs.absolute_path(directory));
@@ -371,11 +372,11 @@ impl CompletionState {
         }
     }
 
-    pub(super) fn find_form(&self, text: &str, find: fn(&FormFinder<'_>) -> Option<ValueForm>) -> Option<ValueForm> {
+    pub(super) fn find_shape(&self, text: &str, find: fn(&ShapeFinder<'_>) -> Option<ValueShape>) -> Option<ValueShape> {
         let snapshot = self.lock_snapshot();
         let find_variable =
-            |name: &str| Some(snapshot.variables.iter().find(|variable| variable.name == name)?.form.clone());
-        find(&FormFinder { text, find_variable: &find_variable })
+            |name: &str| Some(snapshot.variables.iter().find(|variable| variable.name == name)?.shape.clone());
+        find(&ShapeFinder { text, find_variable: &find_variable })
     }
 
     /// Returns what can follow the dot at the end of a text: operations of a cluster, or else fields and methods.
@@ -385,13 +386,13 @@ impl CompletionState {
             let fits = |entry: &&CatalogueEntry| !is_file || entry.spec.target == OperationTarget::ClusterOrFile;
             return CATALOGUE.iter().filter(fits).map(operation_item).collect();
         }
-        let Some(form) = self.find_form(text, |finder| finder.find_receiver()) else { return Vec::new() };
-        let mut members = form.list_fields();
+        let Some(shape) = self.find_shape(text, |finder| finder.find_receiver()) else { return Vec::new() };
+        let mut members = shape.list_fields();
         // The methods of maps would bury the fields of a row.
         if members.is_empty() || receiver.is_some_and(|name| self.variable_names().contains(name)) {
             let methods = self.methods.get_or_init(|| collect_methods(&self.interpreter));
             members.extend(
-                methods.iter().filter(|(kind, _)| *kind == form.method_type()).map(|(_, method)| method.clone()),
+                methods.iter().filter(|(kind, _)| *kind == shape.method_type()).map(|(_, method)| method.clone()),
             );
         }
         to_items(members).collect()
@@ -415,10 +416,10 @@ fn named_parameters(function: &str) -> impl Iterator<Item = &'static Param> + us
 fn find_wanted(argument: ArgumentContext<'_>) -> Option<WantedValue> {
     let (_, takes) = find_parameters(argument.function)?;
     let param = match argument.which {
-        ArgumentKey::Place(0) if argument.function == "connect" => {
+        ArgumentKey::Position(0) if argument.function == "connect" => {
             return Some(WantedValue { kind: Kind::Profile, listed_by: None });
         }
-        ArgumentKey::Place(place) => takes.positional_params().nth(place),
+        ArgumentKey::Position(index) => takes.positional_params().nth(index),
         ArgumentKey::Named(name) => takes.all_params().find(|param| param.name == name),
     };
     WantedValue::for_param(docs::find_operation(argument.function).map(|entry| &entry.spec), param?)

@@ -1,4 +1,4 @@
-//! Completes plain commands with the grammar of the command line, and the commands of the shell.
+//! Completes CLI commands with the grammar of the command line, and the commands of the shell.
 
 use std::ffi::OsString;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::render::result_output::OutputFormat;
 use crate::render::rhai_syntax::translate_text;
 
 impl CompletionState {
-    /// Completes a plain command such as `member replace in`.
+    /// Completes a CLI command such as `member replace in`.
     pub(super) fn complete_command(&self, command: &str) -> Option<Completion> {
         let (mut words, end) = scan_words(command, None);
         let begun = match end {
@@ -34,11 +34,11 @@ impl CompletionState {
         }
         let texts = words.iter().chain([&begun]).map(|word| String::from_utf8_lossy(&word.bytes).into_owned());
         let words: Vec<OsString> = std::iter::once(PROGRAM.to_owned()).chain(texts).map(OsString::from).collect();
-        // The grammar only tells which parameter is asked for, because its suggestions cannot hold any bytes.
+        // The grammar only tells which parameter is asked for, because its suggestions cannot hold arbitrary bytes.
         let asked = Arc::new(Mutex::new(None));
-        let note = Arc::clone(&asked);
+        let recorded = Arc::clone(&asked);
         let values: ValueSource = Arc::new(move |wanted, item| {
-            note.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((wanted, item.len()));
+            recorded.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((wanted, item.len()));
             Vec::new()
         });
         let mut grammar = build_grammar(&GrammarOptions { documented: true, values: Some(values) });
@@ -63,7 +63,7 @@ impl CompletionState {
                 (!option.is_empty() || !value.starts_with(b"-")).then(|| quote_word(&[option, value].concat()))
             };
             let values = CompletionItem::from_found(found, item, typed, write);
-            // Options come up behind a dash.
+            // Options are suggested only after a dash.
             if !values.is_empty() || wanted.kind == Kind::KeyBytes {
                 items = values;
             }
@@ -84,7 +84,7 @@ impl CompletionState {
             ));
         }
         let (receiver, field) = path.split_at(path.rfind('.')? + 1);
-        let fields = self.find_form(receiver, |finder| finder.find_receiver())?.list_fields();
+        let fields = self.find_shape(receiver, |finder| finder.find_receiver())?.list_fields();
         Some(Completion::fitting(field, fields.into_iter().map(|(name, about)| CompletionItem::new(name, about))))
     }
 
@@ -129,7 +129,7 @@ impl CompletionState {
     }
 }
 
-/// Returns the first words of plain commands.
+/// Returns the first words of CLI commands.
 pub(super) fn operation_words() -> Vec<CompletionItem> {
     let mut words: Vec<CompletionItem> = Vec::new();
     for spec in CATALOGUE.iter().map(|entry| &entry.spec) {

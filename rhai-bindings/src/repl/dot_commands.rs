@@ -21,7 +21,7 @@ use crate::render::result_output::OutputFormat;
 use crate::script::cluster::Cluster;
 use crate::script::engine::strip_shebang;
 
-/// Limit for files that run one inside the other.
+/// Maximum nesting depth of `.run`.
 const MAX_FILE_DEPTH: usize = 8;
 
 /// A command of the shell: its name and arguments, and its help.
@@ -29,25 +29,25 @@ pub(super) type DotCommand = (&'static str, &'static str, &'static str);
 
 pub(super) const DOT_COMMANDS: &[DotCommand] = &[
     (".use", "[NAME]", "Switch to the cluster of a profile. Without a name, list the profiles."),
-    (".every", "2s LINE", "Run a line again and again, and mark what has changed. q or Ctrl-C ends it."),
+    (".every", "2s LINE", "Run a line repeatedly and highlight the changes. Press q or Ctrl-C to stop."),
     (
         ".run",
         "FILE [ARGS]",
-        "Run a file of commands or Rhai as if it were typed. With arguments, run it as a script of its own.",
+        "Run a file of commands or Rhai as if it were typed. With arguments, run it as a separate script.",
     ),
     (
         ".edit",
         "[FILE]",
-        "Open the last input in VISUAL or EDITOR, and run it if it was changed. A file is only edited.",
+        "Open the last input in VISUAL or EDITOR, and run it if it was changed. With FILE, edit the file without running it.",
     ),
-    (".time", "[on|off|LINE]", "Print the duration of each line, or of one."),
+    (".time", "[on|off|LINE]", "Print how long each line takes, or time a single line."),
     (".format", "[FORMAT]", "Set the format of all results, as -o does for one command."),
-    (".keys", "[vi|emacs]", "Choose the keys that edit a line."),
-    (".bind", "KEY LINE", "Make a key run a line. Keys are f1 to f12, or a letter as in ctrl-g and alt-h."),
+    (".keys", "[vi|emacs]", "Select vi or emacs key bindings for line editing."),
+    (".bind", "KEY LINE", "Bind a key to a line. KEY is f1 to f12, or a combination such as ctrl-g or alt-h."),
     (
         ".colour",
         "[PART STYLE|on|off]",
-        "Set a colour: `.colour prompt bold red`, `208`, `#005f87 on white`, or `plain`. Alone, list the parts.",
+        "Set a colour: `.colour prompt bold red`, `208`, `#005f87 on white`, or `plain`. Without arguments, list the parts.",
     ),
     (".vars", "", "List the variables."),
     (".clear", "", "Clear the screen."),
@@ -76,10 +76,10 @@ impl InteractiveShell<'_> {
             let near = find_similar_name(name, &names).map(|near| format!("did you mean {near}?"));
             return self.fail(&format!(
                 "there is no command {name}; {}",
-                near.as_deref().unwrap_or(".help shows all commands")
+                near.as_deref().unwrap_or("run .help to list the commands")
             ));
         };
-        let usage = format!("use {name} {arguments}");
+        let usage = format!("usage: {name} {arguments}");
         let (first, more) =
             rest.split_once(char::is_whitespace).map_or((rest, ""), |(first, more)| (first, more.trim_start()));
         match (*name, rest) {
@@ -105,7 +105,7 @@ impl InteractiveShell<'_> {
             (".time", "on" | "off") => self.shows_time = rest == "on",
             (".time", "") => {
                 self.shows_time = !self.shows_time;
-                self.print_text(if self.shows_time { "time is on" } else { "time is off" });
+                self.print_text(if self.shows_time { "timing is on" } else { "timing is off" });
             }
             (".time", line) => self.run_timed(line, true)?,
             (".format", "") => self.print_choices::<OutputFormat>(
@@ -124,7 +124,7 @@ impl InteractiveShell<'_> {
                 }
                 None => {
                     return self
-                        .fail(&format!("{first} cannot be bound; use f1 to f12, or a letter as in ctrl-g and alt-h"));
+                        .fail(&format!("cannot bind the key {first}; use f1 to f12, or a combination such as ctrl-g or alt-h"));
                 }
             },
             (".colour", "") => self.list_colours(),
@@ -143,7 +143,7 @@ impl InteractiveShell<'_> {
             profile_names(None, &self.interpreter.session.setup.dirs).or_else(|error| self.fail_with(&error))?;
         let lines: Vec<_> = names.iter().map(|name| mark_line(name, *name == self.prompted)).collect();
         self.print_text(&if names.is_empty() {
-            "there are no profiles; see docs/configuration.md".into()
+            "no profiles are configured; see docs/configuration.md".into()
         } else {
             lines.join("\n")
         });
@@ -173,12 +173,12 @@ impl InteractiveShell<'_> {
         lines.join("\n")
     }
 
-    /// Runs a file. One that has only Rhai runs as a whole, so that a syntax error at its end stops it before it begins.
+    /// Runs a file. A file with only Rhai is compiled as a whole, so that nothing runs if it has a syntax error.
     pub(super) fn run_file(&mut self, path: &Path) -> InputResult {
         let name = path.strip_prefix(&self.interpreter.session.setup.dirs.cwd).unwrap_or(path).display().to_string();
         if self.file_depth == MAX_FILE_DEPTH {
             return self.fail(&format!(
-                "{name} is the file number {} inside of others; does it run itself?",
+                "cannot run {name} at nesting depth {}; check whether the file runs itself recursively",
                 MAX_FILE_DEPTH + 1
             ));
         }
@@ -215,7 +215,7 @@ impl InteractiveShell<'_> {
     fn edit_previous(&mut self) -> InputResult {
         let text = self.edit_text(self.previous.trim_end())?;
         if text == self.previous.trim_end() {
-            self.print_text("it was not changed, so it is not run");
+            self.print_text("the input was not changed, so it was not run");
             return Ok(());
         }
         if !text.is_empty() && !text.starts_with(' ') {
@@ -255,9 +255,10 @@ impl InteractiveShell<'_> {
 
     fn set_colour(&mut self, part: &str, style: &str) -> InputResult {
         let role: ColourRole = self.parse_choice(part, "part")?;
-        let known = "use a name such as red, a number up to 255, or #005f87; `on` before the background; bold, dim, italic, underline, reverse or plain";
+        let known = "use a name such as red, a number up to 255, or #005f87; put `on` before a background colour; \
+            the attributes are bold, dim, italic, underline, reverse and plain";
         role.set_style(
-            parse_style(style).or_else(|word| self.fail(&format!("{word} is no colour\n  = help: {known}")))?,
+            parse_style(style).or_else(|word| self.fail(&format!("{word} is not a valid colour\n  = help: {known}")))?,
         );
         self.update_editor();
         Ok(())

@@ -57,7 +57,7 @@ pub(super) fn new_editor(completion: &Arc<CompletionState>, output: &OutputStrea
     }
 }
 
-/// Gives the editor the present keys and colours.
+/// Applies the current key bindings and colours to the editor.
 pub(super) fn apply_settings(
     editor: Reedline,
     keys: &KeySettings,
@@ -115,7 +115,8 @@ fn add_bindings(mut bindings: Keybindings, keys: &KeySettings) -> Keybindings {
     bindings
 }
 
-/// Parses `f5`, `ctrl-g` or `alt-h`. Ctrl-C, and the keys that a terminal sends as Backspace, Tab or Enter, stay as they are.
+/// Parses `f5`, `ctrl-g` or `alt-h`. Ctrl-C, and the keys that a terminal sends as Backspace, Tab or Enter, stay as
+/// they are.
 pub(super) fn parse_key(text: &str) -> Option<BoundKey> {
     let text = text.to_lowercase();
     let letter = |text: &str| text.parse().ok().filter(char::is_ascii_lowercase);
@@ -131,15 +132,15 @@ pub(super) fn parse_key(text: &str) -> Option<BoundKey> {
     }
 }
 
-/// Line feeds among the keys that arrived together. The editor drops such keys behind the end of a line, unless that end is a
-/// carriage return. So only the last line feed may end the text, and the others break its lines.
+/// Line feeds among the keys that arrived together. The editor drops such keys after the end of a line, unless that end
+/// is a carriage return. So only the last line feed may end the text, and the others break its lines.
 #[derive(Default)]
 struct LineFeeds {
     is_last_key: bool,
     breaks: usize,
 }
 
-/// An edit mode with what depends on the key before: CR LF, and Ctrl-X Ctrl-E.
+/// An edit mode that also handles two-key sequences: CR LF, and Ctrl-X Ctrl-E.
 struct ShellKeys {
     mode: Box<dyn EditMode>,
     previous: Option<BoundKey>,
@@ -191,7 +192,8 @@ impl EditMode for ShellKeys {
     }
 
     fn edit_mode(&self) -> PromptEditMode {
-        // The editor asks while it applies these keys. If they end with Esc, it would move the first character to the end.
+        // The editor asks while it applies these keys. If they end with Esc, it would move the first character to the
+        // end.
         if self.has_inserted.load(Ordering::Relaxed) { VI_INSERT } else { self.mode.edit_mode() }
     }
 }
@@ -259,7 +261,7 @@ impl Prompt for ClusterPrompt {
 
 /// Colours the input by the type of its tokens.
 struct SyntaxHighlighter {
-    /// That of [`ShellKeys`]. The editor has no other hook between applying keys and drawing the prompt.
+    /// Shared with [`ShellKeys`]. The editor has no other hook between applying keys and drawing the prompt.
     has_inserted: Arc<AtomicBool>,
 }
 

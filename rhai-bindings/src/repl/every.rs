@@ -1,4 +1,4 @@
-//! `.every 2s health`: runs a line again and again, redraws its output in place, and marks what has changed.
+//! `.every 2s health`: runs a line repeatedly, redraws its output in place, and highlights the changes.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use super::{InputResult, InputStop, InteractiveShell};
 use crate::render::display::{ColourRole, cut_text};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
-/// Reverse video, which is no colour and suits any background.
+/// Reverse video, which needs no colours and works on any background.
 const MARK: (&str, &str) = ("\x1b[7m", "\x1b[27m");
-/// A line that wraps would spoil the count of lines.
+/// A line that wraps would make the line count wrong.
 const NO_WRAP: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
 const CELL_GAP: &str = "  ";
 
@@ -27,11 +27,11 @@ impl InteractiveShell<'_> {
         let (Some(interval), ShellInput::Command(..) | ShellInput::Rhai(..) | ShellInput::Program(_)) =
             (interval, input)
         else {
-            return self.fail("use a duration of at least 100ms and a command, as in `.every 2s health`");
+            return self.fail(".every requires an interval of at least 100ms and a command, as in `.every 2s health`");
         };
         if input.names_change() {
             return self.fail(
-                "this line makes changes, so it is not repeated\n  = help: to repeat a change, write a loop in Rhai",
+                ".every cannot repeat a line that makes changes\n  = help: to repeat a change, write a loop in Rhai",
             );
         }
         let (signals, mut before, mut drawn) = (self.received.count(), None::<String>, (0, None));
@@ -42,16 +42,16 @@ impl InteractiveShell<'_> {
             let done = self.run_input(input);
             let text = self.output.end_capture();
             if self.received.count() != signals || matches!(done, Err(InputStop::Exit(_))) {
-                self.output.note_echoed_keys();
+                self.output.mark_echoed_keys();
                 return done.and(Err(InputStop::Failed));
             }
-            // Other failures are shown and tried again, because a cluster that is away may come back.
+            // Other failures are shown and tried again, because an unreachable cluster may recover.
             if done == Err(InputStop::Misused) {
                 self.print_text(text.trim_end());
                 return done;
             }
             let marked = before.as_deref().map_or_else(|| text.clone(), |before| mark_changes(before, &text));
-            drawn = self.draw_picture(&describe_round(interval, line), &marked, drawn);
+            drawn = self.draw_frame(&describe_round(interval, line), &marked, drawn);
             before = Some(text);
             if !self.wait_for_round(start, interval, signals).unwrap_or(false) {
                 return Err(InputStop::Failed);
@@ -60,7 +60,7 @@ impl InteractiveShell<'_> {
     }
 
     /// Draws a text over the last one. `drawn` is the number of its lines, and the size of the terminal at that time.
-    fn draw_picture(&self, title: &str, text: &str, drawn: (usize, Option<(u16, u16)>)) -> (usize, Option<(u16, u16)>) {
+    fn draw_frame(&self, title: &str, text: &str, drawn: (usize, Option<(u16, u16)>)) -> (usize, Option<(u16, u16)>) {
         let size = crossterm::terminal::size().ok();
         let width = self.output.text_layout(0).width.map_or(usize::MAX, usize::from);
         let mut lines = vec![self.output.paint(ColourRole::Comment, &cut_text(title, width))];
@@ -76,8 +76,8 @@ impl InteractiveShell<'_> {
             // The terminal has wrapped the old lines in its own way.
             _ => "\x1b[H".to_owned(),
         };
-        let picture: String = lines.iter().map(|line| format!("\x1b[2K{line}\n")).collect();
-        let _ = write!(io::stdout(), "\r{start}{}{picture}{}\x1b[J", NO_WRAP.0, NO_WRAP.1)
+        let frame: String = lines.iter().map(|line| format!("\x1b[2K{line}\n")).collect();
+        let _ = write!(io::stdout(), "\r{start}{}{frame}{}\x1b[J", NO_WRAP.0, NO_WRAP.1)
             .and_then(|()| io::stdout().flush());
         (lines.len(), size)
     }
@@ -104,9 +104,9 @@ impl InteractiveShell<'_> {
                 _ => {}
             }
         };
-        let goes_on = wait();
+        let continues = wait();
         crossterm::terminal::disable_raw_mode()?;
-        goes_on
+        continues
     }
 }
 
@@ -114,10 +114,11 @@ fn describe_round(interval: Duration, line: &str) -> String {
     let now = UtcTimestamp::now().0;
     let time = format_rfc3339(now - now % 1_000_000_000);
     let time = time.split_once('T').map_or(time.as_str(), |(_, time)| time.trim_end_matches('Z'));
-    format!("{time} UTC, every {} until q: {}", ElapsedTime::from(interval).to_words(), escape_word(line))
+    format!("{time} UTC, every {} (q to stop): {}", ElapsedTime::from(interval).to_words(), escape_word(line))
 }
 
-/// Marks the cells that are new. Rows may change their order, so a line is compared with the one that begins with the same cell.
+/// Marks the cells that are new. Rows may change their order, so a line is compared with the one that begins with the
+/// same cell.
 fn mark_changes(before: &str, now: &str) -> String {
     let old: Vec<Vec<&str>> = before.lines().map(list_cells).collect();
     let mut lines: Vec<String> = Vec::new();

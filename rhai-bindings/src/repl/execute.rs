@@ -1,4 +1,4 @@
-//! Runs Rhai and plain commands, and hands their results on.
+//! Runs Rhai code and CLI commands, and sends their results to their destination.
 
 use std::ffi::OsString;
 
@@ -36,7 +36,7 @@ const MAX_STREAM_ROWS: usize = 1_000;
 const MAX_LINE_NUMBER: usize = 60_000;
 /// The variables for results, the last one first.
 const RESULT_NAMES: [&str; 3] = ["ans", "ans1", "ans2"];
-const ENDLESS_RESULT: &str = "this command writes rows until Ctrl-C, so it cannot be repeated";
+const ENDLESS_RESULT: &str = "this command streams rows until Ctrl-C, so it cannot be repeated";
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the variable `etcd` is not a cluster")]
@@ -81,7 +81,7 @@ impl InteractiveShell<'_> {
             return if destination == Destination::Screen {
                 Ok(())
             } else {
-                self.fail("there is no result to hand on")
+                self.fail("there is no result to send to the pipe or file")
             };
         }
         let kept = self.write_value(value, destination, &mut target)?;
@@ -98,7 +98,7 @@ impl InteractiveShell<'_> {
         let done = self.output.show_late_members(&self.interpreter.session, evaluate);
         self.functions.clear_statements();
         // Input typed during the evaluation is shown again at the next prompt.
-        self.output.note_echoed_keys();
+        self.output.mark_echoed_keys();
         self.output.erase_progress();
         done
     }
@@ -153,7 +153,7 @@ impl InteractiveShell<'_> {
                 } else {
                     if first.len() == MAX_STREAM_ROWS {
                         target.set_footer(format!(
-                            "only the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all"
+                            "showing the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all rows"
                         ));
                     }
                     (ResultData::Value(Value::List(values)), Some(Dynamic::from_array(first)))
@@ -177,7 +177,7 @@ impl InteractiveShell<'_> {
         let stop = if matches!(failure, ScriptFailure::Syntax { .. }) { InputStop::Misused } else { InputStop::Failed };
         match failure {
             ScriptFailure::Stopped(StopReason::Exit(code)) => return Err(InputStop::Exit(code.into())),
-            ScriptFailure::Stopped(StopReason::Interrupted(_)) => self.output.note_echoed_keys(),
+            ScriptFailure::Stopped(StopReason::Interrupted(_)) => self.output.mark_echoed_keys(),
             _ => {}
         }
         if let Some(report) = self.interpreter.describe_failure(failure) {
@@ -187,7 +187,7 @@ impl InteractiveShell<'_> {
         Err(stop)
     }
 
-    /// Makes a result `ans`, and moves the earlier ones on. The user's own `ans1` or `ans2` stays.
+    /// Makes a result `ans`, and shifts the earlier results. An `ans1` or `ans2` that the user defined is kept.
     fn keep_result(&mut self, mut value: Option<Dynamic>) {
         for name in RESULT_NAMES {
             let Some(newer) = value.take().filter(|_| !self.output.is_capturing()) else { return };
@@ -203,7 +203,7 @@ impl InteractiveShell<'_> {
     }
 }
 
-/// Reports whether `value > path` is rather a comparison with a misspelled variable.
+/// Reports whether `value > path` is more likely a comparison with a misspelled variable.
 fn is_comparison(value: &Dynamic, path: &str) -> bool {
     let is_document = value.is_array() || value.is_map() || value.is::<Rows>() || value.is::<Blob>();
     let is_path = path.starts_with(['/', '.', '~', '$']) || (value.is_string() && path.contains(['.', '/']));
@@ -220,14 +220,14 @@ fn is_import(line: &str) -> bool {
         && tokens.iter().position(is_end).is_none_or(|at| at + 1 == tokens.len())
 }
 
-/// Plain commands.
+/// CLI commands.
 impl InteractiveShell<'_> {
-    /// Runs a plain command on the cluster in `etcd`, or on the one that its own options select.
+    /// Runs a CLI command on the cluster in `etcd`, or on the one that its own options select.
     pub(super) fn run_command(&mut self, command: &str, destination: Destination<'_>) -> InputResult {
         let words = expand_words(command, &self.scope).or_else(|problem| self.fail(&problem))?;
         if words.first().is_some_and(|word| SCRIPT_COMMANDS.iter().any(|name| word == name)) {
             if destination != Destination::Screen || self.output.is_capturing() {
-                return self.fail("a script writes to the screen here; for a pipe or a file, use !etcdsh run FILE");
+                return self.fail("the output of a script cannot be redirected in the interactive shell; use !etcdsh run FILE");
             }
             return self.run_script_command(words);
         }
@@ -244,17 +244,17 @@ impl InteractiveShell<'_> {
         let running = session.interrupt.begin_evaluation();
         output.take_summary();
         let source = || self.find_cluster()?.resolve_with_options(call.connection.clone());
-        let answer = output.show_late_members(&session, || runner.run(&call, source));
+        let result = output.show_late_members(&session, || runner.run(&call, source));
         // Input typed meanwhile is shown again at the next prompt.
-        output.note_echoed_keys();
+        output.mark_echoed_keys();
         output.erase_progress();
-        let done = answer.map_err(CliFailure::Operation).and_then(|answer| match destination {
-            Destination::Variable { name, is_constant } => self.bind_answer(&call, answer, name, is_constant),
-            _ => self.write_answer(&runner, &mut call, answer, destination, &mut target),
+        let done = result.map_err(CliFailure::Operation).and_then(|result| match destination {
+            Destination::Variable { name, is_constant } => self.bind_result(&call, result, name, is_constant),
+            _ => self.write_command_result(&runner, &mut call, result, destination, &mut target),
         });
         drop(running);
         if session.interrupt.is_cancelled() {
-            output.note_echoed_keys();
+            output.mark_echoed_keys();
         }
         match done {
             Ok(()) => {}
@@ -264,7 +264,7 @@ impl InteractiveShell<'_> {
             Err(CliFailure::Operation(error)) => {
                 if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
                     let _ =
-                        self.write_answer(&runner, &mut call, OperationOutput::Value(known), destination, &mut target);
+                        self.write_command_result(&runner, &mut call, OperationOutput::Value(known), destination, &mut target);
                     let _ = self.close_target(target);
                 }
                 runner.report_error(&call, &error);
@@ -274,7 +274,7 @@ impl InteractiveShell<'_> {
         self.close_target(target)
     }
 
-    /// Runs `run`, `check` or `test` as the program does, on the cluster in the prompt.
+    /// Runs `run`, `check` or `test` as the binary does, on the cluster in the prompt.
     pub(super) fn run_script_command(&self, words: Vec<OsString>) -> InputResult {
         let Some(matches) = self.parse_command(words)?.1 else { return Ok(()) };
         let args = CliArgs::from_arg_matches(&matches).or_else(|error| self.fail(&error.to_string()))?;
@@ -313,19 +313,19 @@ impl InteractiveShell<'_> {
     }
 
     /// Puts a whole result into a variable.
-    fn bind_answer(
+    fn bind_result(
         &mut self,
         call: &CliCall,
-        answer: OperationOutput,
+        result: OperationOutput,
         name: &str,
         is_constant: bool,
     ) -> Result<(), CliFailure> {
-        let value = match call.sort_answer(answer)? {
+        let value = match call.sort_result(result)? {
             ResultData::Value(value) => value,
             ResultData::Rows(rows) => Value::List(rows.collect::<Result<_, _>>().map_err(CliFailure::Operation)?),
             ResultData::LiveRows(_) => {
                 return Err(CliFailure::Unsuitable(
-                    "these rows have no end; loop over them in Rhai, or write them to a file",
+                    "cannot store an endless stream in a variable; loop over the rows in Rhai, or write them to a file",
                 ));
             }
         };
@@ -339,27 +339,27 @@ impl InteractiveShell<'_> {
     }
 
     /// Writes a result, and keeps it as `ans`. Without `-o`, the screen gets only the first rows of a stream.
-    fn write_answer(
+    fn write_command_result(
         &mut self,
         runner: &CliRunner<'_>,
         call: &mut CliCall,
-        answer: OperationOutput,
+        result: OperationOutput,
         destination: Destination<'_>,
         target: &mut ResultTarget,
     ) -> Result<(), CliFailure> {
         if !call.has_output {
-            call.output = self.choose_format(destination, answer.is_live());
+            call.output = self.choose_format(destination, result.is_live());
         }
-        if answer.is_live() && self.output.is_capturing() {
+        if result.is_live() && self.output.is_capturing() {
             return Err(CliFailure::Unsuitable(ENDLESS_RESULT));
         }
-        let data = match call.sort_answer(answer)? {
+        let data = match call.sort_result(result)? {
             ResultData::Rows(mut rows) => {
                 let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
                 if first.len() > MAX_STREAM_ROWS && destination == Destination::Screen && !call.has_output {
                     first.truncate(MAX_STREAM_ROWS);
                     target.set_footer(format!(
-                        "only the first {MAX_STREAM_ROWS} rows; -o jsonl, a pipe or a file gets all"
+                        "showing the first {MAX_STREAM_ROWS} rows; use -o jsonl, a pipe or a file to get all rows"
                     ));
                 }
                 if first.len() <= MAX_STREAM_ROWS && first.iter().all(Result::is_ok) {

@@ -1,5 +1,5 @@
-//! Finds the fields of the value before the cursor, as in `ans[0].` or `health.filter(|m| m.`. Nothing is evaluated: the form
-//! comes from the values of variables, and from the columns of operations.
+//! Finds the fields of the value before the cursor, as in `ans[0].` or `health.filter(|m| m.`. Nothing is evaluated:
+//! the shape comes from the values of variables, and from the columns of operations.
 
 use std::any::TypeId;
 
@@ -20,29 +20,29 @@ const MAX_FIELDS: usize = 200;
 const LIST_METHODS: &[&str] = &["filter", "sort_by", "take", "to_array", "extract", "drain", "split"];
 const ITEM_METHODS: &[&str] = &["first", "find", "get", "pop", "shift"];
 
-/// The form of a value.
+/// The shape of a value.
 #[derive(Debug, Clone)]
-pub(super) enum ValueForm {
-    /// Names, descriptions and forms of the fields.
-    Record(Vec<(String, String, ValueForm)>),
-    /// An array or stream, and the form of its items.
-    List(TypeId, Box<ValueForm>),
+pub(super) enum ValueShape {
+    /// Names, descriptions and shapes of the fields.
+    Record(Vec<(String, String, ValueShape)>),
+    /// An array or stream, and the shape of its items.
+    List(TypeId, Box<ValueShape>),
     Other(TypeId),
 }
 
-impl ValueForm {
+impl ValueShape {
     pub(super) fn of_value(value: &Dynamic) -> Self {
         Self::of_nested_value(value, MAX_DEPTH)
     }
 
     fn of_nested_value(value: &Dynamic, depth: usize) -> Self {
-        let Some(depth) = depth.checked_sub(1) else { return ValueForm::Other(value.type_id()) };
+        let Some(depth) = depth.checked_sub(1) else { return ValueShape::Other(value.type_id()) };
         if let Some(map) = value.read_lock::<Map>() {
             let fields = map.iter().filter(|(name, _)| rhai::is_valid_identifier(name)).take(MAX_FIELDS);
             let describe = |(name, value): (_, _)| {
                 (ToString::to_string(name), "field".to_owned(), Self::of_nested_value(value, depth))
             };
-            return ValueForm::Record(fields.map(describe).collect());
+            return ValueShape::Record(fields.map(describe).collect());
         }
         if let Some(entry) =
             value.read_lock::<Rows>().and_then(|rows| etcdsh_core::catalogue::find_entry(rows.operation()))
@@ -50,98 +50,98 @@ impl ValueForm {
             return Self::of_result(entry.shape);
         }
         let item = value.read_lock::<Array>().and_then(|items| Some(Self::of_nested_value(items.first()?, depth)));
-        item.map_or(ValueForm::Other(value.type_id()), |item| ValueForm::List(TypeId::of::<Array>(), item.into()))
+        item.map_or(ValueShape::Other(value.type_id()), |item| ValueShape::List(TypeId::of::<Array>(), item.into()))
     }
 
     fn of_result(shape: ReportShape) -> Self {
         let record = Self::of_columns(shape.columns());
         match shape {
             ReportShape::Record(_) | ReportShape::Maybe(_) => record,
-            ReportShape::Table(_) => ValueForm::List(TypeId::of::<Array>(), record.into()),
-            ReportShape::Stream(_) => ValueForm::List(TypeId::of::<Rows>(), record.into()),
+            ReportShape::Table(_) => ValueShape::List(TypeId::of::<Array>(), record.into()),
+            ReportShape::Stream(_) => ValueShape::List(TypeId::of::<Rows>(), record.into()),
         }
     }
 
     fn of_columns(columns: &[Column]) -> Self {
         let describe =
             |column: &Column| (column.name.to_owned(), translate_text(column.doc.trim()), Self::of_kind(column.kind));
-        ValueForm::Record(columns.iter().map(describe).collect())
+        ValueShape::Record(columns.iter().map(describe).collect())
     }
 
     fn of_kind(kind: Kind) -> Self {
         match kind {
             Kind::Record(columns) => Self::of_columns(columns),
-            Kind::List(item) => ValueForm::List(TypeId::of::<Array>(), Self::of_kind(*item).into()),
-            Kind::Text | Kind::Message => ValueForm::Other(TypeId::of::<ImmutableString>()),
-            _ => ValueForm::Other(TypeId::of::<()>()),
+            Kind::List(item) => ValueShape::List(TypeId::of::<Array>(), Self::of_kind(*item).into()),
+            Kind::Text | Kind::Message => ValueShape::Other(TypeId::of::<ImmutableString>()),
+            _ => ValueShape::Other(TypeId::of::<()>()),
         }
     }
 
     /// Returns the type whose methods the value has.
     pub(super) fn method_type(&self) -> TypeId {
         match self {
-            ValueForm::Record(_) => TypeId::of::<Map>(),
-            ValueForm::List(kind, _) | ValueForm::Other(kind) => *kind,
+            ValueShape::Record(_) => TypeId::of::<Map>(),
+            ValueShape::List(kind, _) | ValueShape::Other(kind) => *kind,
         }
     }
 
     /// Returns the names of the fields, with their descriptions.
     pub(super) fn list_fields(&self) -> Vec<(String, String)> {
-        let ValueForm::Record(fields) = self else { return Vec::new() };
+        let ValueShape::Record(fields) = self else { return Vec::new() };
         fields.iter().map(|(name, about, _)| (name.clone(), about.clone())).collect()
     }
 
     fn into_item(self) -> Option<Self> {
-        if let ValueForm::List(_, item) = self { Some(*item) } else { None }
+        if let ValueShape::List(_, item) = self { Some(*item) } else { None }
     }
 }
 
-/// Finds forms in a text that ends at the cursor.
-pub(super) struct FormFinder<'f> {
+/// Finds shapes in a text that ends at the cursor.
+pub(super) struct ShapeFinder<'f> {
     pub(super) text: &'f str,
-    pub(super) find_variable: &'f dyn Fn(&str) -> Option<ValueForm>,
+    pub(super) find_variable: &'f dyn Fn(&str) -> Option<ValueShape>,
 }
 
-impl FormFinder<'_> {
-    /// Returns the form of the value before the dot at the end of the text.
-    pub(super) fn find_receiver(&self) -> Option<ValueForm> {
-        self.find_form(strip_dot(&tokenize(self.text))?)
+impl ShapeFinder<'_> {
+    /// Returns the shape of the value before the dot at the end of the text.
+    pub(super) fn find_receiver(&self) -> Option<ValueShape> {
+        self.find_shape(strip_dot(&tokenize(self.text))?)
     }
 
-    /// Returns the form of the rows whose method has the argument at the end of the text, as in `ans.sort_by("`.
-    pub(super) fn find_rows(&self) -> Option<ValueForm> {
+    /// Returns the shape of the rows whose method has the argument at the end of the text, as in `ans.sort_by("`.
+    pub(super) fn find_rows(&self) -> Option<ValueShape> {
         self.find_called_item(&tokenize(self.text))
     }
 
-    /// Returns the form of the expression with which some tokens end.
-    fn find_form(&self, tokens: &[ScannedToken]) -> Option<ValueForm> {
+    /// Returns the shape of the expression with which some tokens end.
+    fn find_shape(&self, tokens: &[ScannedToken]) -> Option<ValueShape> {
         let (last, before) = tokens.split_last()?;
         match last.kind {
-            TokenKind::Mark(']') => self.find_form(before_brackets(tokens)?)?.into_item(),
+            TokenKind::Mark(']') => self.find_shape(before_brackets(tokens)?)?.into_item(),
             TokenKind::Mark(')') => {
                 let (name, before) = before_brackets(tokens)?.split_last()?;
                 let name = self.read_word(name)?;
-                match self.find_form(strip_dot(before)?) {
-                    Some(list @ ValueForm::List(..)) if LIST_METHODS.contains(&name) => Some(list),
-                    Some(list @ ValueForm::List(..)) => list.into_item().filter(|_| ITEM_METHODS.contains(&name)),
-                    Some(ValueForm::Record(_)) => None,
-                    _ => find_operation(name).map(|entry| ValueForm::of_result(entry.shape)),
+                match self.find_shape(strip_dot(before)?) {
+                    Some(list @ ValueShape::List(..)) if LIST_METHODS.contains(&name) => Some(list),
+                    Some(list @ ValueShape::List(..)) => list.into_item().filter(|_| ITEM_METHODS.contains(&name)),
+                    Some(ValueShape::Record(_)) => None,
+                    _ => find_operation(name).map(|entry| ValueShape::of_result(entry.shape)),
                 }
             }
             _ => {
                 let name = self.read_word(last)?;
                 let Some(receiver) = strip_dot(before) else {
-                    let command = || find_readable(name).map(|entry| ValueForm::of_result(entry.shape));
+                    let command = || find_readable(name).map(|entry| ValueShape::of_result(entry.shape));
                     return self.find_loop_item(name, before).or_else(|| (self.find_variable)(name)).or_else(command);
                 };
-                let ValueForm::Record(fields) = self.find_form(receiver)? else { return None };
-                fields.into_iter().find(|(known, ..)| known == name).map(|(.., form)| form)
+                let ValueShape::Record(fields) = self.find_shape(receiver)? else { return None };
+                fields.into_iter().find(|(known, ..)| known == name).map(|(.., shape)| shape)
             }
         }
     }
 
-    /// Returns the form of a variable that `rows.map(|name|` or `for name in rows {` has introduced.
-    fn find_loop_item(&self, name: &str, tokens: &[ScannedToken]) -> Option<ValueForm> {
+    /// Returns the shape of a variable that `rows.map(|name|` or `for name in rows {` has introduced.
+    fn find_loop_item(&self, name: &str, tokens: &[ScannedToken]) -> Option<ValueShape> {
         (1..tokens.len()).rev().find_map(|at| {
             let (before, [variable, after @ ..]) = tokens.split_at_checked(at)? else { return None };
             self.read_word(variable).filter(|word| *word == name)?;
@@ -150,19 +150,19 @@ impl FormFinder<'_> {
                 ScannedToken { kind: TokenKind::Mark('|'), .. } if after.first()?.kind == TokenKind::Mark(',') => self.find_called_item(before),
                 word if self.read_word(word) == Some("for") => {
                     let is_body = |pair: &[ScannedToken]| matches!(pair, [a, b] if a.kind != TokenKind::Mark('#') && b.kind == TokenKind::Mark('{'));
-                    self.find_form(after.get(..=after.windows(2).position(is_body)?)?)?.into_item()
+                    self.find_shape(after.get(..=after.windows(2).position(is_body)?)?)?.into_item()
                 }
                 _ => None,
             }
         })
     }
 
-    /// Returns the form of the items of the list whose method has the last open parenthesis.
-    fn find_called_item(&self, mut tokens: &[ScannedToken]) -> Option<ValueForm> {
+    /// Returns the shape of the items of the list whose method has the last open parenthesis.
+    fn find_called_item(&self, mut tokens: &[ScannedToken]) -> Option<ValueShape> {
         loop {
             tokens = match tokens.split_last()? {
                 (ScannedToken { kind: TokenKind::Mark('('), .. }, before) => {
-                    return self.find_form(strip_dot(before.split_last()?.1)?)?.into_item();
+                    return self.find_shape(strip_dot(before.split_last()?.1)?)?.into_item();
                 }
                 (ScannedToken { kind: TokenKind::Mark(')'), .. }, _) => before_brackets(tokens)?,
                 (_, before) => before,
@@ -206,8 +206,8 @@ mod tests {
     #[case(").", None)]
     fn fields_are_found_without_evaluation(#[case] text: &str, #[case] expected: Option<&str>) {
         let rows = rhai::Engine::new().eval::<Dynamic>("[#{ inner: #{ deep: 1 }, \"odd\\x1b\": 1 }]").unwrap();
-        let find_variable = |name: &str| (name == "ans").then(|| ValueForm::of_value(&rows));
-        let fields = FormFinder { text, find_variable: &find_variable }.find_receiver().map(|form| form.list_fields());
+        let find_variable = |name: &str| (name == "ans").then(|| ValueShape::of_value(&rows));
+        let fields = ShapeFinder { text, find_variable: &find_variable }.find_receiver().map(|shape| shape.list_fields());
         assert_eq!(fields.is_some(), expected.is_some(), "{fields:?}");
         let names: Vec<_> = fields.iter().flatten().map(|(name, _)| name.as_str()).collect();
         assert!(expected.is_none_or(|name| names.contains(&name)) && !names.concat().contains("odd"), "{names:?}");

@@ -18,58 +18,58 @@ keys --columns key      choose columns; `--sort-by -version` sorts the rows
 etcd.health()           the same in Rhai; also `health.len()`, `let x = health`
 ans, ans1, ans2         the last results; `$m` puts a variable into a command
 health | jq .           a pipe; `keys > file`, `>> file`; `!ls` runs a program
-.every 2s health        repeat a line, and mark what has changed
-.use NAME               switch to another cluster; alone, list the profiles
+.every 2s health        repeat a line and highlight the changes
+.use NAME               switch to a profile; without NAME, list the profiles
 .run FILE  .edit        run a file; edit the last input (Ctrl-O: this line)
 .time  .format json     show durations; set the format of all results
-.keys vi  .bind .colour settings, which ~/.config/etcdsh/init.rhai can keep
+.keys vi  .bind .colour settings; save them in ~/.config/etcdsh/init.rhai
 .vars  .clear  .quit    list the variables; clear the screen; exit (or Ctrl-D)
 ?name, ?topic, ?.every  show the help of a command, a function or a topic
 
-Tab completes, → takes the suggestion, Ctrl-R searches, Alt-Enter adds a line.
-Lines that begin with a space or may hold a password are not saved.";
+Tab completes, → accepts a suggestion, Ctrl-R searches, Alt-Enter adds a line.
+Lines that begin with a space or may contain a password are not saved.";
 
 /// Indentation of the descriptions above.
 const OVERVIEW_INDENT: usize = 24;
 
 /// Returns the help for a topic, or an overview without one.
-pub(super) fn help_text(engine: &Engine, topic: &str, canvas: TextLayout) -> String {
+pub(super) fn help_text(engine: &Engine, topic: &str, layout: TextLayout) -> String {
     let topic = topic.trim().trim_start_matches("etcd.").trim_end_matches("()");
     if topic.is_empty() {
-        let line = |line: &str| wrap_text(line, canvas.width, if line.contains("  ") { OVERVIEW_INDENT } else { 0 });
+        let line = |line: &str| wrap_text(line, layout.width, if line.contains("  ") { OVERVIEW_INDENT } else { 0 });
         let about: Vec<_> = OVERVIEW.lines().map(line).collect();
-        return format!("{}\n\n{}", about.join("\n"), list_names(canvas));
+        return format!("{}\n\n{}", about.join("\n"), list_names(layout));
     }
     if let Some((name, arguments, about)) = find_dot_command(topic) {
         return format!(
             "{}\n\n{}",
-            bold_text(&format!("{name} {arguments}"), canvas),
-            wrap_text(about, canvas.width, 0)
+            bold_text(&format!("{name} {arguments}"), layout),
+            wrap_text(about, layout.width, 0)
         );
     }
     if let Some(entry) = docs::find_operation(topic).or_else(|| find_entry(topic)) {
         return format!(
             "{}\n\n{}",
-            bold_text(&docs::call_usage(entry), canvas),
-            format_markdown(&docs::operation_page(entry), canvas)
+            bold_text(&docs::call_usage(entry), layout),
+            format_markdown(&docs::operation_page(entry), layout)
         );
     }
     if let Some((name, about)) = PREDEFINED_VARIABLES.iter().find(|(name, _)| *name == topic) {
-        return format!("{}: {about}", bold_text(name, canvas));
+        return format!("{}: {about}", bold_text(name, layout));
     }
     let functions = docs::function_docs(engine, topic, true);
     if !functions.is_empty() {
         let shown = functions
             .iter()
-            .map(|(signature, page)| format!("{}\n\n{}", bold_text(signature, canvas), format_markdown(page, canvas)));
+            .map(|(signature, page)| format!("{}\n\n{}", bold_text(signature, layout), format_markdown(page, layout)));
         return shown.collect::<Vec<_>>().join("\n\n");
     }
-    let about = list_operations(canvas, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
+    let about = list_operations(layout, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
     if !about.is_empty() {
         return about;
     }
     let near = docs::find_similar_operation(topic).map(|near| format!("; did you mean {near}?"));
-    format!("there is no help for {topic}{}", near.unwrap_or_else(|| "; .help lists all functions".to_owned()))
+    format!("there is no help for {topic}{}", near.unwrap_or_else(|| "; run .help to list the commands".to_owned()))
 }
 
 /// Reports whether a word of an operation's name, summary or search terms matches a topic. The details are not
@@ -80,7 +80,7 @@ fn matches_topic(spec: &OperationSpec, topic: &str) -> bool {
 }
 
 /// Lists the first words of all commands. `?word` lists the commands of a group.
-fn list_names(canvas: TextLayout) -> String {
+fn list_names(layout: TextLayout) -> String {
     let mut names: Vec<String> = Vec::new();
     for name in CATALOGUE.iter().map(|entry| entry.spec.name) {
         let name = name.split_once(' ').map_or_else(|| name.to_owned(), |(group, _)| format!("{group}…"));
@@ -88,25 +88,25 @@ fn list_names(canvas: TextLayout) -> String {
             names.push(name);
         }
     }
-    wrap_text(&names.join(" "), canvas.width, 0)
+    wrap_text(&names.join(" "), layout.width, 0)
 }
 
-fn list_operations(canvas: TextLayout, wanted: impl Fn(&CatalogueEntry) -> bool) -> String {
+fn list_operations(layout: TextLayout, wanted: impl Fn(&CatalogueEntry) -> bool) -> String {
     let found: Vec<_> = CATALOGUE.iter().filter(|entry| wanted(entry)).collect();
     let width = found.iter().map(|entry| entry.spec.name.len()).max().unwrap_or_default();
     let line = |entry: &&CatalogueEntry| {
         let line = format!("{:width$}  {}", entry.spec.name, translate_text(entry.spec.summary));
-        wrap_text(&line, canvas.width, width + 2)
+        wrap_text(&line, layout.width, width + 2)
     };
     found.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn bold_text(text: &str, canvas: TextLayout) -> String {
-    if canvas.colour { Style::new().bold().paint(text).to_string() } else { text.to_owned() }
+fn bold_text(text: &str, layout: TextLayout) -> String {
+    if layout.colour { Style::new().bold().paint(text).to_string() } else { text.to_owned() }
 }
 
 /// Formats Markdown for the terminal: bold headings, coloured code, no fences, wrapped lines.
-fn format_markdown(page: &str, canvas: TextLayout) -> String {
+fn format_markdown(page: &str, layout: TextLayout) -> String {
     let mut in_code = false;
     let mut lines = Vec::new();
     for line in page.lines() {
@@ -114,12 +114,12 @@ fn format_markdown(page: &str, canvas: TextLayout) -> String {
             in_code = !in_code;
         } else if in_code {
             let line = format!("  {line}");
-            lines.push(if canvas.colour { ColourRole::Command.style().paint(line).to_string() } else { line });
+            lines.push(if layout.colour { ColourRole::Command.style().paint(line).to_string() } else { line });
         } else if let Some(title) = line.strip_prefix("# ") {
-            lines.push(bold_text(title, canvas));
+            lines.push(bold_text(title, layout));
         } else {
             let indent = if line.starts_with("- ") { 2 } else { 0 };
-            lines.push(wrap_text(line, canvas.width, indent).replace('`', ""));
+            lines.push(wrap_text(line, layout.width, indent).replace('`', ""));
         }
     }
     lines.join("\n")

@@ -1,5 +1,5 @@
-//! Cuts text into inputs, and decides what each is: Rhai, a plain command, a program, or a command of the shell. What is valid
-//! Rhai is Rhai.
+//! Splits text into inputs, and classifies each as Rhai, a CLI command, a program, or a shell command. Valid Rhai is
+//! always treated as Rhai.
 
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
@@ -23,17 +23,17 @@ pub(super) enum ShellInput<'t> {
     Dot(&'t str, &'t str),
     /// `!ls`: a command line for `sh`.
     Program(&'t str),
-    /// A plain command.
+    /// A CLI command.
     Command(&'t str, Destination<'t>),
     /// Rhai code.
     Rhai(&'t str, Destination<'t>),
 }
 
-/// The place where a result goes.
+/// The destination of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Destination<'t> {
     Screen,
-    /// `let name = …`, before a plain command.
+    /// `let name = …`, before a CLI command.
     Variable {
         name: &'t str,
         is_constant: bool,
@@ -72,7 +72,7 @@ impl InputParser<'_> {
         (text, "")
     }
 
-    /// Returns all inputs of a text, as they are read with the present variables.
+    /// Returns all inputs of a text, as they are read with the current variables.
     pub(super) fn split_all(self, mut text: &str) -> Vec<&str> {
         let mut inputs = Vec::new();
         while !text.is_empty() {
@@ -83,7 +83,7 @@ impl InputParser<'_> {
         inputs
     }
 
-    /// Reports whether the text of a file is a Rhai script, perhaps with a syntax error, and no list of inputs.
+    /// Reports whether the text of a file is a Rhai script, perhaps with a syntax error, rather than a list of inputs.
     pub(super) fn is_script(self, text: &str) -> bool {
         let mut scope = self.scope.clone_visible();
         let compiled = self.engine.compile(text);
@@ -158,7 +158,7 @@ impl InputParser<'_> {
         {
             return ShellInput::Command(command, variable);
         }
-        // Users of SQL end a command with a semicolon. Behind an argument, it is a part of that.
+        // Users of SQL end a command with a semicolon. After an argument, it is part of the argument.
         let text = line
             .strip_suffix(';')
             .filter(|name| find_entry(name).is_some() && !self.scope.contains(name))
@@ -189,7 +189,7 @@ impl InputParser<'_> {
             .then_some((value, Destination::Variable { name, is_constant: first == "const" }))
     }
 
-    /// Reports whether the text behind a `!` is Rhai.
+    /// Reports whether the text after a `!` is Rhai.
     fn is_negation(self, operand: &str) -> bool {
         let code = format!("!{operand}");
         self.begins_rhai(operand.trim_start_matches(['!', ' ']))
@@ -213,7 +213,7 @@ impl InputParser<'_> {
         }
     }
 
-    /// Splits a pipe or a file from a single expression, if what follows `|` or `>` can be no operand.
+    /// Splits a pipe or a file from a single expression, if what follows `|` or `>` cannot be an operand.
     fn split_rhai(self, text: &str) -> ShellInput<'_> {
         let tokens = tokenize(text);
         let word = |token: &ScannedToken| text.get(token.range.clone()).filter(|_| token.kind == TokenKind::Word);
@@ -257,8 +257,8 @@ impl InputParser<'_> {
         let (mut unknown, mut declared) = (Vec::new(), Vec::new());
         script.walk(&mut |path: &[ASTNode<'_>]| {
             match path.last() {
-                Some(ASTNode::Expr(Expr::Variable(variable, _, place))) if variable.2.is_empty() => match variable.0 {
-                    None => unknown.push((place.line(), place.position(), variable.1.clone())),
+                Some(ASTNode::Expr(Expr::Variable(variable, _, pos))) if variable.2.is_empty() => match variable.0 {
+                    None => unknown.push((pos.line(), pos.position(), variable.1.clone())),
                     Some(_) => declared.push(variable.1.clone()),
                 },
                 Some(ASTNode::Stmt(Stmt::Var(parts, ..))) => declared.push(parts.0.name.clone()),
@@ -395,8 +395,8 @@ fn is_error_at_end(text: &str, error: &ParseError) -> bool {
         }
         _ => {}
     }
-    let place = error.position();
-    let (Some(line), column) = (place.line(), place.position().unwrap_or(1)) else { return true };
+    let pos = error.position();
+    let (Some(line), column) = (pos.line(), pos.position().unwrap_or(1)) else { return true };
     let mut lines = text.lines().skip(line.saturating_sub(1));
     let rest_of_line: String = lines.next().unwrap_or_default().chars().skip(column.saturating_sub(1)).collect();
     tokenize(&rest_of_line).iter().all(|token| token.kind == TokenKind::Comment)

@@ -13,19 +13,19 @@ use etcdsh_core::value::{Record, Value};
 
 use crate::script::cluster::Cluster;
 
-/// Lifetime of an answer.
-const ANSWER_TTL: Duration = Duration::from_secs(3);
-/// Time for which the editor waits for an answer, and takes no keys.
+/// Lifetime of a cached response.
+const RESPONSE_TTL: Duration = Duration::from_secs(3);
+/// How long the editor blocks while it waits for a response.
 const BLOCKING_TIME: Duration = Duration::from_millis(80);
-/// Time for reading the keys of a level. Those after it are left out.
+/// Time for reading the keys of a level. Keys not read by then are omitted.
 const KEY_LISTING_TIME: Duration = Duration::from_millis(60);
-/// Time after which an answer is no longer shown unasked. The first one includes connecting and logging in.
-const LATE_ANSWER_TIME: Duration = Duration::from_secs(2);
+/// Time after which a response is no longer shown automatically. The first request includes connecting and logging in.
+const LATE_RESPONSE_TIME: Duration = Duration::from_secs(2);
 const MAX_NAMES: usize = 500;
 
-/// A question to a cluster.
+/// A query to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum LookupQuestion {
+pub(super) enum LookupQuery {
     Members,
     /// The first column of this operation.
     Listed(&'static str),
@@ -41,53 +41,53 @@ pub(super) struct FoundNames {
     pub(super) is_partial: bool,
 }
 
-/// A cluster for a question: the variable that holds it, and the options of the command.
+/// A cluster for a query: the variable that holds it, and the options of the command.
 pub(super) struct LookupTarget<'t> {
     pub(super) variable: &'t str,
     pub(super) cluster: Cluster,
     pub(super) options: Record,
 }
 
-/// The answers since the last input.
+/// The responses since the last input.
 #[derive(Default)]
 pub(super) struct ClusterLookup {
     state: Mutex<LookupState>,
-    answered: Condvar,
+    responded: Condvar,
 }
 
 #[derive(Default)]
 struct LookupState {
-    answers: HashMap<(String, LookupQuestion), (Instant, FoundNames)>,
+    responses: HashMap<(String, LookupQuery), (Instant, FoundNames)>,
     /// Start of the open request. There is only one, so that a slow cluster gets no request for each key.
     requested_at: Option<Instant>,
 }
 
 impl ClusterLookup {
-    /// Returns the answer to a question, or `None` while it may still come.
-    pub(super) fn find_answer(
+    /// Returns the response to a query, or `None` while it is pending.
+    pub(super) fn find_response(
         self: &Arc<Self>,
         target: LookupTarget<'_>,
-        question: LookupQuestion,
+        query: LookupQuery,
     ) -> Option<FoundNames> {
-        let key = (format!("{} {:?}", target.variable, target.options), question);
+        let key = (format!("{} {:?}", target.variable, target.options), query);
         let mut state = self.lock_state();
-        state.answers.retain(|_, (time, _)| time.elapsed() < ANSWER_TTL);
-        if !state.answers.contains_key(&key) && state.requested_at.is_none() {
+        state.responses.retain(|_, (time, _)| time.elapsed() < RESPONSE_TTL);
+        if !state.responses.contains_key(&key) && state.requested_at.is_none() {
             let (lookup, key, LookupTarget { cluster, options, .. }) = (Arc::clone(self), key.clone(), target);
             let ask = move || {
                 // If the cluster does not respond, nothing is suggested. The user sees the error when the line runs.
-                let found = ask_cluster(&cluster, options, &key.1).unwrap_or_default();
+                let found = query_cluster(&cluster, options, &key.1).unwrap_or_default();
                 let mut state = lookup.lock_state();
                 state.requested_at = None;
-                state.answers.insert(key, (Instant::now(), found));
-                lookup.answered.notify_all();
+                state.responses.insert(key, (Instant::now(), found));
+                lookup.responded.notify_all();
             };
             state.requested_at =
                 std::thread::Builder::new().name("completion".to_owned()).spawn(ask).ok().map(|_| Instant::now());
-            let waited = self.answered.wait_timeout_while(state, BLOCKING_TIME, |state| state.requested_at.is_some());
+            let waited = self.responded.wait_timeout_while(state, BLOCKING_TIME, |state| state.requested_at.is_some());
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let found = state.answers.get(&key).map(|(_, found)| found.clone());
+        let found = state.responses.get(&key).map(|(_, found)| found.clone());
         found.or_else(|| (!state.is_waiting()).then(FoundNames::default))
     }
 
@@ -103,20 +103,20 @@ impl ClusterLookup {
 
 impl LookupState {
     fn is_waiting(&self) -> bool {
-        self.requested_at.is_some_and(|time| time.elapsed() < LATE_ANSWER_TIME)
+        self.requested_at.is_some_and(|time| time.elapsed() < LATE_RESPONSE_TIME)
     }
 }
 
-fn ask_cluster(cluster: &Cluster, options: Record, question: &LookupQuestion) -> Option<FoundNames> {
+fn query_cluster(cluster: &Cluster, options: Record, query: &LookupQuery) -> Option<FoundNames> {
     let source = cluster.resolve_with_options(options).ok()?;
-    let mut found = match question {
-        LookupQuestion::Keys(begun) => list_keys(cluster, source, begun)?,
-        LookupQuestion::Members => list_rows(cluster, source, "member list", describe_member)?,
-        LookupQuestion::Listed(operation) => list_rows(cluster, source, operation, |row| {
+    let mut found = match query {
+        LookupQuery::Keys(begun) => list_keys(cluster, source, begun)?,
+        LookupQuery::Members => list_rows(cluster, source, "member list", describe_member)?,
+        LookupQuery::Listed(operation) => list_rows(cluster, source, operation, |row| {
             Some((row.iter().next()?.1.as_text()?.to_owned(), String::new()))
         })?,
     };
-    if matches!(question, LookupQuestion::Keys(_)) && found.names.len() > MAX_NAMES {
+    if matches!(query, LookupQuery::Keys(_)) && found.names.len() > MAX_NAMES {
         found.names.truncate(MAX_NAMES);
         found.is_partial = true;
     }
@@ -129,7 +129,7 @@ fn list_keys(handle: &Cluster, source: DataSource, begun: &[u8]) -> Option<Found
     let cluster = driver.get_or_connect(profile).ok()?;
     let start = Instant::now();
     let (keys, is_partial) =
-        driver.block_on(list_next_level(&cluster, begun, start + KEY_LISTING_TIME, start + LATE_ANSWER_TIME));
+        driver.block_on(list_next_level(&cluster, begun, start + KEY_LISTING_TIME, start + LATE_RESPONSE_TIME));
     Some(FoundNames { names: keys.into_iter().map(|key| (key, String::new())).collect(), is_partial })
 }
 
@@ -140,11 +140,11 @@ fn list_rows(
     describe: fn(&Record) -> Option<(String, String)>,
 ) -> Option<FoundNames> {
     let session = cluster.session();
-    let answer = session.driver().ok()?.run_call(OperationCall {
+    let result = session.driver().ok()?.run_call(OperationCall {
         source: Some(source),
         ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.dirs)
     });
-    let Ok(OperationOutput::Value(Value::List(rows))) = answer else { return None };
+    let Ok(OperationOutput::Value(Value::List(rows))) = result else { return None };
     let names = rows.iter().filter_map(Value::as_record).filter_map(describe);
     Some(FoundNames { names: names.map(|(name, about)| (name.into_bytes(), about)).collect(), is_partial: false })
 }
@@ -165,7 +165,7 @@ mod tests {
     use crate::repl::input::find_readable;
 
     #[test]
-    fn cards_name_their_own_parameters_and_operations_that_only_read() {
+    fn specs_name_their_own_parameters_and_operations_that_only_read() {
         let pairs: Vec<_> =
             CATALOGUE.iter().flat_map(|entry| entry.spec.listed_by.iter().map(move |pair| (entry, pair))).collect();
         assert!(pairs.iter().any(|(entry, _)| entry.spec.name == "role delete"));

@@ -1,4 +1,5 @@
-//! The interactive shell. [`editor`] reads text, [`input`] cuts it into inputs, and [`execute`] and [`dot_commands`] run them.
+//! The interactive shell. [`editor`] reads text, [`input`] cuts it into inputs, and [`execute`] and [`dot_commands`]
+//! run them.
 
 pub(crate) mod cli_line;
 mod complete;
@@ -37,16 +38,16 @@ use crate::terminal::typeahead::{TypeaheadGuard, has_waiting_input};
 use editor::{ClusterPrompt, KeySettings};
 use input::{Destination, InputParser, ShellInput};
 
-/// The file in the folder of `config.toml` that runs at the start.
+/// The file in the directory of `config.toml` that runs at startup.
 const START_FILE: &str = "init.rhai";
 /// The duration of slower inputs is printed.
 const SLOW_INPUT: Duration = Duration::from_secs(2);
-/// A line that is entered sooner after its prompt was typed before it.
+/// A line that is entered within this time after its prompt counts as typed ahead.
 const TYPEAHEAD_TIME: Duration = Duration::from_secs(1);
 /// Prompt if the settings select no valid cluster.
 const UNKNOWN_CLUSTER: &str = "etcd?";
 
-/// Runs a command of the program, such as `run FILE`, with these connection settings. Returns its exit code.
+/// Runs a command of the binary, such as `run FILE`, with these connection settings. Returns its exit code.
 pub type ProgramFn<'a> = &'a dyn Fn(CliArgs, Record) -> Result<i32, String>;
 
 /// The reason why the inputs after this one are not run.
@@ -54,7 +55,7 @@ pub type ProgramFn<'a> = &'a dyn Fn(CliArgs, Record) -> Result<i32, String>;
 enum InputStop {
     /// It failed or was interrupted, which has been reported.
     Failed,
-    /// The same, for a mistake that stays one however often the input runs.
+    /// Like `Failed`, for a usage error that a retry cannot fix.
     Misused,
     /// The shell exits with this code.
     Exit(i32),
@@ -87,11 +88,11 @@ struct InteractiveShell<'a> {
     format: OutputFormat,
     /// True after `.time on`.
     shows_time: bool,
-    /// The time that the user spent in the pager, which is no part of a duration.
+    /// The time that the user spent in the pager, which is excluded from timings.
     paged_time: Cell<Duration>,
     /// True while more inputs of a block follow. A pager would hold them up.
     has_more: bool,
-    /// Number of files that are running, one inside the other.
+    /// Nesting depth of the running files.
     file_depth: usize,
 }
 
@@ -178,13 +179,14 @@ impl InteractiveShell<'_> {
         done
     }
 
-    /// Runs a text that was typed before the user could see a failure, such as that of `.use`. So it must change nothing.
+    /// Runs a text that was typed before the user could see a failure, such as that of `.use`. So it must change
+    /// nothing.
     fn run_after_failure(&mut self, text: &str) -> InputResult {
         let parser = self.parser();
         if parser.split_all(text).into_iter().any(|input| self.may_change(parser.parse(input))) {
-            return self.fail("this was not run: it was typed ahead, and a line before it failed\n  = help: to run it, enter it again");
+            return self.fail("the line was not run, because it was typed ahead and an earlier line failed\n  = help: enter the line again to run it");
         }
-        // The lines behind it were typed ahead too.
+        // The lines after it were typed ahead too.
         self.run_entered(text).and(Err(InputStop::Failed))
     }
 
@@ -278,7 +280,8 @@ impl InteractiveShell<'_> {
         done
     }
 
-    /// A member that hangs is noticed within `connect_timeout` on a new connection, and only after `timeout` on an open one.
+    /// A member that hangs is noticed within `connect_timeout` on a new connection, and only after `timeout` on an open
+    /// one.
     fn renew_connections(&self) {
         if let Ok(driver) = self.interpreter.session.driver() {
             driver.close_connections();
@@ -291,8 +294,8 @@ impl InteractiveShell<'_> {
         if self.prompted == UNKNOWN_CLUSTER || self.prompted == now {
             return Ok(());
         }
-        let help = "the line was not run; to run it, enter it again";
-        self.fail(&format!("the settings have changed: `etcd` is {now} now, not {}\n  = help: {help}", self.prompted))
+        let help = "the line was not run; enter it again to run it on the new cluster";
+        self.fail(&format!("the settings have changed: `etcd` is now {now} instead of {}\n  = help: {help}", self.prompted))
     }
 
     /// Returns the name of the cluster for the next input.
@@ -324,7 +327,7 @@ impl InteractiveShell<'_> {
         Err(InputStop::Failed)
     }
 
-    /// Shows a text, in a pager if it is longer than the screen and nothing waits behind it.
+    /// Shows a text, in a pager if it is longer than the screen and no more input is waiting.
     fn show_text(&self, text: &str) {
         let is_long = text.lines().count() + 1 > self.output.terminal_height();
         let is_paged = is_long && !self.has_more && !self.output.is_capturing() && !has_waiting_input();

@@ -1,4 +1,5 @@
-//! The programs and files that get results or the terminal: pipes, files, `!` commands, the pager and the user's editor.
+//! The programs and files that get results or the terminal: pipes, files, `!` commands, the pager and the user's
+//! editor.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -21,7 +22,8 @@ use crate::render::display::TextLayout;
 use crate::render::result_output::OutputFormat;
 use crate::terminal::typeahead::OriginalTerminal;
 
-/// Pager if `PAGER` is not set. `F` leaves at once if the text fits, `R` keeps colours, and `X` leaves the text on the screen.
+/// Pager if `PAGER` is not set. `F` exits at once if the text fits, `R` keeps colours, and `X` leaves the text on the
+/// screen.
 const DEFAULT_PAGER: &str = "less -FRX";
 /// Programs that read JSON.
 const JSON_READERS: &[&str] = &["jq", "gojq", "jaq", "yq", "jless", "fx", "gron"];
@@ -31,7 +33,7 @@ pub(super) struct ResultTarget {
     pub(super) layout: TextLayout,
     pub(super) format: OutputFormat,
     footer: Option<String>,
-    /// True if all output must become a part of the picture of `.every`.
+    /// True if all output is captured for the frame of `.every`.
     is_captured: bool,
     writer: TargetWriter,
 }
@@ -165,7 +167,7 @@ impl InteractiveShell<'_> {
                 TargetWriter::Pipe { command: Box::new(self.build_command(line)?), running: None }
             }
             Destination::File { path, appends } => {
-                let path = self.read_path(path, "> takes one file, at the end of the line")?;
+                let path = self.read_path(path, "> must be followed by exactly one file name, at the end of the line")?;
                 open_file(&path, appends)
                     .or_else(|error| self.fail(&format!("cannot write {}: {error}", path.display())))?
             }
@@ -227,11 +229,11 @@ impl InteractiveShell<'_> {
         self.wait_for(started.or_else(|error| self.fail(&format!("cannot start sh: {error}")))?)
     }
 
-    /// Builds the command for a line of `sh`. The variables that it names become environment variables, so that their values
-    /// are never read as commands.
+    /// Builds the command for a line of `sh`. The variables that it names become environment variables, so that their
+    /// values are never read as commands.
     fn build_command(&self, line: &str) -> InputResult<Command> {
         if line.is_empty() || line.starts_with('|') {
-            return self.fail("the program is missing, as in `!ls` or `health | jq .`");
+            return self.fail("expected the name of a program, as in `!ls` or `health | jq .`");
         }
         let mut command = Command::new("/bin/sh");
         command.args(["-c", line]);
@@ -245,7 +247,7 @@ impl InteractiveShell<'_> {
                 Err(_) if before.matches('\'').count() % 2 == 1 => {}
                 Err(_) => {
                     return self.fail(&format!(
-                        "a program gets only text and numbers, and ${name} is neither; put its field into a variable"
+                        "cannot pass ${name} to a program, because it is not a string or a number; assign one of its fields to a variable"
                     ));
                 }
             }
@@ -303,7 +305,7 @@ impl InteractiveShell<'_> {
             return Ok(());
         }
         self.fail(&format!(
-            "the editor `{editor}` failed, so nothing is run\n  = help: VISUAL or EDITOR names the editor"
+            "the editor `{editor}` failed, so nothing was run\n  = help: set VISUAL or EDITOR to choose another editor"
         ))
     }
 

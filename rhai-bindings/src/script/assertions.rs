@@ -20,11 +20,11 @@ use crate::script::value::from_dynamic;
 enum TestError {
     #[error("assertion failed{}", if _0.is_empty() { String::new() } else { format!(": {_0}") })]
     #[info(code = "assertion_failed")]
-    #[help("correct the script, or what the test expects")]
+    #[help("correct the script or the expected value in the test")]
     Assertion(String),
-    #[error("run_script works only in a test")]
+    #[error("run_script can be used only in a test")]
     #[info(code = "no_recording")]
-    #[help("call it in a function test_…, and run that with etcdsh test; other scripts use import")]
+    #[help("call run_script from a test_… function and run the file with etcdsh test; elsewhere, use import")]
     NoTest,
 }
 
@@ -66,7 +66,7 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             long(&ctx, find_difference(&ctx, actual, expected)?.map(|difference| format!("{message}: {difference}")))
         },
     );
-    let about = "Calls a closure, and returns what it throws. Fails unless that is an error with this code, or a text that contains it.";
+    let about = "Calls a closure, and returns what it throws. Fails unless it throws an error with this code, or a string that contains the code.";
     describe("assert_throws", &["code: string", "body: closure", "any"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, code: &str, body: FnPtr| -> EngineResult<Dynamic> {
@@ -75,13 +75,13 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             };
             match error.unwrap_inner() {
                 EvalAltResult::ErrorRuntime(thrown, _) if has_code(thrown, code) => Ok(thrown.clone()),
-                // The other error tells best what went wrong.
+                // The unexpected error is the best description of what went wrong.
                 _ => Err(error),
             }
         },
     );
-    let about = "In a test, runs a whole script on the test's cluster. The path starts at the folder of the test. Returns a map of \
-                 `exit_code`, `output` with what it printed, and `error` with the report of a failure, or `()`.";
+    let about = "In a test, runs a whole script on the test's cluster. The path is relative to the test file. Returns a map with \
+                 `exit_code`, `output` (what the script printed) and `error` (the error report, or `()`).";
     let (short, long) = (Arc::clone(session), Arc::clone(session));
     describe("run_script", &["path: string", "map"], about)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str| {
@@ -125,15 +125,15 @@ fn run_script(
     args: &[Dynamic],
 ) -> EngineResult<Map> {
     let fail = |error: Error| to_engine_error(error, test, Some(ctx));
-    // The script gets the rehearsal without its test, so that it cannot run itself without end.
+    // The script shares the simulation but is not marked as a test, so that it cannot run itself recursively.
     let simulation = test.simulation().filter(|_| test.is_test()).ok_or_else(|| fail(TestError::NoTest.into()))?;
     let directory = test.setup.script_path.as_deref().map(Path::new).and_then(Path::parent).unwrap_or(Path::new(""));
     let source = directory.join(path).to_string_lossy().into_owned();
     let text = read_text(&test.setup.dirs.cwd.join(&source)).map_err(|error| {
-        let help = "pass the path of a script, starting at the folder of the test";
+        let help = "pass the path of a script, relative to the directory of the test file";
         fail(BadArgument::invalid("path", format!("cannot be read as {source}: {error}"), help).into())
     })?;
-    let (output, printed, noted) = (Arc::<Mutex<String>>::default(), Arc::clone(test), Arc::clone(test));
+    let (output, printed, debugged) = (Arc::<Mutex<String>>::default(), Arc::clone(test), Arc::clone(test));
     let collect = collect_lines(&output);
     let setup = SessionSetup {
         dirs: test.setup.dirs.clone(),
@@ -145,14 +145,14 @@ fn run_script(
         script_path: Some(source.clone()),
         memory: None,
         print: Box::new(move |line| collect(line).and((printed.setup.print)(line))),
-        debug: Box::new(move |line| (noted.setup.debug)(line)),
+        debug: Box::new(move |line| (debugged.setup.debug)(line)),
         events: Box::new(|_| {}),
     };
     let session = ScriptSession::new(setup, Arc::clone(&test.interrupt));
     session.begin_simulation(Arc::clone(simulation), false);
     let interpreter = Interpreter::new(session);
     let ended = interpreter.run(&source, &text).err();
-    // The test goes on, and Ctrl-C must still stop it in order.
+    // The test continues, and Ctrl-C must still stop it cleanly.
     std::mem::forget(test.interrupt.resume_evaluation());
     let exit_code = match &ended {
         None => 0,

@@ -54,7 +54,7 @@ impl Cluster {
         let mut source = self.0.source.lock().unwrap_or_else(PoisonError::into_inner);
         match &*source {
             Some(source) => Ok(source.clone()),
-            None => Ok(source.insert(self.0.session.resolve_default_subject()?).clone()),
+            None => Ok(source.insert(self.0.session.resolve_default_source()?).clone()),
         }
     }
 
@@ -63,7 +63,7 @@ impl Cluster {
         self.0.settings.clone().unwrap_or_else(|| self.0.session.setup.flags.clone())
     }
 
-    /// Reports whether a call with these options works on many clusters.
+    /// Reports whether a call with these options works on multiple clusters.
     pub fn is_multi_cluster(&self, options: &Record) -> bool {
         if selects_source(options) {
             selects_multiple_clusters(options)
@@ -72,8 +72,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster or file for a call with options of its own. They apply to this cluster, such as a timeout, unless they select
-    /// another one.
+    /// Returns the cluster or file for a call with options of its own. They apply to this cluster, such as a timeout,
+    /// unless they select another one.
     ///
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
@@ -138,9 +138,9 @@ impl fmt::Display for Cluster {
     }
 }
 
-/// Merges flags before and behind a command. Those behind it have priority.
-pub fn merge_settings(mut before: Record, behind: Record) -> Record {
-    for (name, value) in behind {
+/// Merges flags before and after a command. Those after it have priority.
+pub fn merge_settings(mut before: Record, after: Record) -> Record {
+    for (name, value) in after {
         before.insert(name, value);
     }
     before

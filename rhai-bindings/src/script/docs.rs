@@ -13,7 +13,7 @@ use etcdsh_core::text_commands::TextCommand;
 use rhai::Engine;
 
 use crate::render::rhai_syntax::{format_call, translate_text};
-use crate::script::script_io::OuterFunction;
+use crate::script::script_io::IoFunction;
 
 /// Returns the parameters of the function with this number of arguments, followed by its return type, in the form of
 /// Rhai's metadata.
@@ -150,7 +150,7 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
     if entry.spec.many.is_some() {
-        page.push_str("\n\nOn many clusters, from `connect` with `profiles` or `label`, it returns one array with these further columns:\n");
+        page.push_str("\n\nWith multiple clusters (`connect` with `profiles` or `label`), the result is one array with these additional columns:\n");
         ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
     }
     let _ = write!(page, "\n\n# Example\n```rhai");
@@ -170,11 +170,11 @@ pub fn operation_comment(entry: &CatalogueEntry) -> String {
     to_comment(&operation_page(entry))
 }
 
-/// Returns the parameters and the return type of a function that reaches beyond the script, like [`function_signature`].
-pub fn outer_signature(function: &OuterFunction, arguments: usize) -> Vec<String> {
+/// Returns the parameters and the return type of an I/O function, like [`function_signature`].
+pub fn io_signature(function: &IoFunction, arguments: usize) -> Vec<String> {
     let describe = |param: &Param| match param.kind {
         Kind::Map => format!("{}: any", param.name),
-        // Rhai removes the blanks of a type.
+        // Rhai removes the spaces in a type.
         Kind::List(_) => format!("{}: array", param.name),
         kind => format!("{}: {}", param.name, parameter_type(kind).replace(" or ", "|")),
     };
@@ -184,8 +184,8 @@ pub fn outer_signature(function: &OuterFunction, arguments: usize) -> Vec<String
     params
 }
 
-/// Returns the documentation of a function that reaches beyond the script, as a doc comment.
-pub fn outer_comment(function: &OuterFunction) -> String {
+/// Returns the documentation of an I/O function, as a doc comment.
+pub fn io_comment(function: &IoFunction) -> String {
     let mut page = function.about.to_owned();
     write_section(&mut page, "Arguments", function.params.positional_params().map(param_line));
     write_section(&mut page, "Options", function.params.all_params().filter(|param| !param.positional).map(param_line));

@@ -35,7 +35,7 @@ pub struct Interpreter {
     pub session: Arc<ScriptSession>,
     /// Source texts of compiled scripts.
     pub sources: Arc<SourceTexts>,
-    ambient: Arc<PredefinedVariables>,
+    predefined: Arc<PredefinedVariables>,
 }
 
 /// Reason why a script did not finish.
@@ -91,7 +91,7 @@ impl Interpreter {
         let mut engine = Engine::new();
         let finished = Arc::new(OnceLock::new());
         let sources = Arc::new(SourceTexts::default());
-        let ambient = Arc::new(PredefinedVariables::new(&session));
+        let predefined = Arc::new(PredefinedVariables::new(&session));
         set_limits(&mut engine);
         refuse_long_numbers(&mut engine);
         engine.register_type_with_name::<Cluster>("Cluster");
@@ -99,7 +99,7 @@ impl Interpreter {
         stream::register_rows(&mut engine, &finished);
         tables::register_tables(&mut engine, &session);
         quantities::register_quantities(&mut engine, &session);
-        script_io::register_outer_functions(&mut engine, &session);
+        script_io::register_io_functions(&mut engine, &session);
         crate::script::simulation::register_simulation_functions(&mut engine, &session);
         crate::script::assertions::register_assertions(&mut engine, &session);
         functions::register_functions(&mut engine, &session);
@@ -109,11 +109,11 @@ impl Interpreter {
         engine.set_module_resolver(ScriptModuleResolver::new(&session.setup, Arc::clone(&sources)));
         connect_output(&mut engine, &session);
         watch_interrupt(&mut engine, &session);
-        resolve_variables(&mut engine, &ambient);
+        resolve_variables(&mut engine, &predefined);
         set_up(&mut engine);
         let engine = Arc::new(engine);
         finished.get_or_init(|| Arc::downgrade(&engine));
-        Interpreter { engine, session, sources, ambient }
+        Interpreter { engine, session, sources, predefined }
     }
 
     /// Compiles a script and stores its text for error messages. A first line that starts with `#!` is ignored.
@@ -143,7 +143,7 @@ impl Interpreter {
     /// # Errors
     /// The script threw an error or was stopped.
     pub fn evaluate(&self, scope: &mut Scope<'_>, ast: &AST) -> Result<Dynamic, ScriptFailure> {
-        self.ambient.begin_evaluation(scope, ast);
+        self.predefined.begin_evaluation(scope, ast);
         let _running = self.session.interrupt.begin_evaluation();
         let _watched = memory::watch_memory(&self.session);
         let value = self.engine.eval_ast_with_scope::<Dynamic>(scope, ast).map_err(|error| {
@@ -161,12 +161,12 @@ impl Interpreter {
 
     /// Sets and returns `etcd` for the next line of the shell.
     pub fn refresh_etcd(&self, scope: &Scope<'_>) -> Dynamic {
-        self.ambient.refresh_etcd(scope)
+        self.predefined.refresh_etcd(scope)
     }
 
     /// Returns the cluster in `etcd`, for completion.
     pub fn current_cluster(&self) -> Option<Cluster> {
-        self.ambient.current_etcd().try_cast::<Cluster>()
+        self.predefined.current_etcd().try_cast::<Cluster>()
     }
 }
 

@@ -21,19 +21,19 @@ pub type EngineResult<T> = Result<T, Box<EvalAltResult>>;
 pub fn to_engine_error(
     error: Error,
     session: &ScriptSession,
-    place: Option<&NativeCallContext<'_>>,
+    ctx: Option<&NativeCallContext<'_>>,
 ) -> Box<EvalAltResult> {
     let (native, error) = error.split_native::<Box<EvalAltResult>>();
     match native {
         Some(own) if error.partial_report().is_none() || StopReason::find_in_error(&own).is_some() => return own,
-        Some(own) => return with_change_report(&own, to_error_map(&error, place)),
+        Some(own) => return with_change_report(&own, to_error_map(&error, ctx)),
         None => {}
     }
     if error.code() == codes::INTERRUPTED && session.interrupt.is_cancelled() {
         let has_report = error.partial_report().is_some() || error.outcome_text().is_some();
-        return StopReason::Interrupted(has_report.then(|| to_error_map(&error, place))).into_error();
+        return StopReason::Interrupted(has_report.then(|| to_error_map(&error, ctx))).into_error();
     }
-    Box::new(EvalAltResult::ErrorRuntime(Dynamic::from_map(to_error_map(&error, place)), Position::NONE))
+    Box::new(EvalAltResult::ErrorRuntime(Dynamic::from_map(to_error_map(&error, ctx)), Position::NONE))
 }
 
 /// Adds the state of the interrupted change to an error thrown by a closure.
@@ -61,22 +61,22 @@ fn with_change_report(own: &EvalAltResult, mut report: Map) -> Box<EvalAltResult
 pub fn fault_to_engine_error(
     problem: impl ErrorInfo,
     session: &ScriptSession,
-    place: &NativeCallContext<'_>,
+    ctx: &NativeCallContext<'_>,
 ) -> Box<EvalAltResult> {
-    to_engine_error(problem.into(), session, Some(place))
+    to_engine_error(problem.into(), session, Some(ctx))
 }
 
 /// Converts an error into a map. The map contains the position, because `throw;` in a script replaces that of the
 /// engine.
-fn to_error_map(error: &Error, place: Option<&NativeCallContext<'_>>) -> Map {
+fn to_error_map(error: &Error, ctx: Option<&NativeCallContext<'_>>) -> Map {
     let mut map = describe_error(error, &|text| CommandLanguage::Rhai.translate(text));
-    if let Some((line, column)) = place.and_then(|place| {
-        let position = place.call_position();
+    if let Some((line, column)) = ctx.and_then(|ctx| {
+        let position = ctx.call_position();
         Some((position.line()?, position.position()?))
     }) {
         map.insert("line".into(), to_int(line));
         map.insert("position".into(), to_int(column));
-        if let Some(source) = place.and_then(|place| place.call_source()) {
+        if let Some(source) = ctx.and_then(|ctx| ctx.call_source()) {
             map.insert("source".into(), source.into());
         }
     }

@@ -14,7 +14,7 @@ use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, ImmutableString, Map, 
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::script_io::find_outer_function;
+use crate::script::script_io::find_io_function;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
 use crate::script::value::ArgumentClosures;
@@ -30,12 +30,12 @@ etcdsh_core::args! {
 etcdsh_core::args! {
     /// Arguments of `open_db`.
     pub struct OpenDbArgs(
-        /// Snapshot file, or data dir of a stopped member.
+        /// Snapshot file, or data directory of a stopped member.
         db: std::path::PathBuf,
     ) {
         /// Read the file even if its SHA-256 checksum does not match.
         skip_hash_check: bool,
-        /// Read this time from the folder of `backup follow`.
+        /// Read the data as of this time. `db` must be the location of a continuous backup.
         at: Option<etcdsh_core::units::UtcTimestamp>,
     }
 }
@@ -46,8 +46,8 @@ pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
         "connect" => Some(("connect", ParamList::for_groups::<ConnectionSettings, SelectionArgs>())),
         "open_db" => Some(("open_db", ParamList::for_args::<OpenDbArgs>())),
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
-        _ => find_outer_function(function)
-            .map(|outer| (outer.name, outer.params))
+        _ => find_io_function(function)
+            .map(|io_function| (io_function.name, io_function.params))
             .or_else(|| docs::find_operation(function).map(|entry| (entry.spec.name, entry.param_list))),
     }
 }
@@ -70,7 +70,7 @@ fn register_connect(engine: &mut Engine, session: &Arc<ScriptSession>) {
         .with_comments(["/// Returns a handle for another cluster. Pass the name of a profile, or a map of connection settings\n\
                          /// (`endpoints`, `cacert`, `user`, `password`, …). Flags and environment variables are ignored, except\n\
                          /// `ETCDCTL_PASSWORD` for a profile without a password. The first operation opens the connection.\n///\n\
-                         /// With `profiles` or `label`, the handle stands for many clusters, and results have a column `cluster`:\n\
+                         /// With `profiles` or `label`, the handle refers to multiple clusters, and results have a `cluster` column:\n\
                          /// `connect(#{ profiles: \"prod-*\" }).health()`.\n///\n\
                          /// # Example\n/// ```rhai\n/// let backup = connect(#{ endpoints: [\"https://10.0.0.7:2379\"], cacert: \"ca.pem\" });\n/// ```"])
         .with_volatility(true)
@@ -83,10 +83,10 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let describe = |params: &[&str]| {
         FuncRegistration::new("open_db")
             .with_params_info(params)
-            .with_comments(["/// Returns a handle for a snapshot, or for the data dir of a stopped member. It has the same methods as a\n\
+            .with_comments(["/// Returns a handle for a snapshot, or for the data directory of a stopped member. It has the same methods as a\n\
                              /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
                              /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
-                             /// Option: `at` opens a past second in the folder of `backup follow`.\n///\n\
+                             /// Option: `at` reads the data as of a point in time; `db` must be the location of a continuous backup.\n///\n\
                              /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
             .with_volatility(true)
     };
@@ -176,7 +176,7 @@ fn register_now(engine: &mut Engine, session: &Arc<ScriptSession>) {
     FuncRegistration::new("now")
         .with_params_info(["string"])
         .with_comments([
-            "/// Returns the current time in UTC as RFC 3339 text. Times can be compared and subtracted, and a\n\
+            "/// Returns the current time in UTC as an RFC 3339 string. Times can be compared and subtracted, and a\n\
                          /// duration can be added.\n///\n\
                          /// # Example\n/// ```rhai\n/// let day = now().sub_string(0, 10);\n\
                          /// let is_late = now() - \"2026-01-01\" > \"30d\";\n/// ```",
@@ -191,5 +191,5 @@ fn register_now(engine: &mut Engine, session: &Arc<ScriptSession>) {
 /// It is not an exit code.
 pub fn parse_exit_code(code: &Dynamic) -> std::result::Result<u8, String> {
     let number = code.as_int().ok().and_then(|code| u8::try_from(code).ok());
-    number.ok_or_else(|| format!("exit codes go from 0 to 255, not {code:?}"))
+    number.ok_or_else(|| format!("the exit code must be between 0 and 255, not {code:?}"))
 }

@@ -21,7 +21,7 @@ pub fn register_parse_json(engine: &mut Engine, session: &Arc<ScriptSession>) {
         ])
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, json: &str| -> EngineResult<Dynamic> {
             serde_json::from_str(json).map(json_to_dynamic).map_err(|error| {
-                let bad = BadArgument::invalid("json", format!("is not JSON: {error}"), "pass one complete JSON document");
+                let bad = BadArgument::invalid("json", format!("is not valid JSON: {error}"), "pass one complete JSON document");
                 to_engine_error(bad.into(), &session, Some(&ctx))
             })
         });

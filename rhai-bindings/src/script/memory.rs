@@ -8,14 +8,14 @@ use std::time::Duration;
 use crate::script::session::ScriptSession;
 
 /// Interval for checking the memory of the process. How much a script can allocate in between depends on the speed of
-/// the machine.
+/// the host.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Divisor of the free memory: a script may use a quarter. A script that doubles a value briefly needs three times its
-/// size, and members of the cluster may run on the same machine.
+/// size, and members of the cluster may run on the same host.
 const MEMORY_DIVISOR: u64 = 4;
 
-/// Upper limit. On a machine with much memory, a runaway script would otherwise run for minutes.
+/// Upper limit. On a host with much memory, a runaway script would otherwise run for minutes.
 const MAX_MEMORY: u64 = 4 << 30;
 
 /// Watches the memory until the returned sender is dropped. Without `/proc`, memory is not limited.

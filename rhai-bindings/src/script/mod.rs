@@ -1,5 +1,5 @@
-//! The Rhai runtime. Read [`engine`] first, then [`session`] for the state that functions share, and [`functions`] for those that are
-//! not operations. [`check`] finds mistakes without running a script.
+//! The Rhai runtime. Read [`engine`] first, then [`session`] for the state that functions share, and [`functions`] for
+//! those that are not operations. [`check`] finds mistakes without running a script.
 
 pub mod assertions;
 pub mod check;

@@ -1,5 +1,5 @@
 //! Registers the operations of the catalogue as methods of the cluster handle. Names, parameters and documentation come
-//! from the operation cards.
+//! from the operation specs.
 
 use std::any::TypeId;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ fn run_operation(
 fn refuse_selection(entry: &CatalogueEntry) -> BadArgument {
     let help =
         format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.spec.to_identifier());
-    BadArgument::invalid("profiles", "belongs to connect, as does label", help)
+    BadArgument::invalid("profiles", "(like label) can be passed only to connect", help)
 }
 
 /// Reads the arguments of a call: positional arguments, and one map of named arguments. The map may come before or
@@ -114,17 +114,17 @@ pub(crate) fn read_arguments(
     mut values: Vec<Dynamic>,
     closures: &mut ArgumentClosures,
 ) -> Result<Record> {
-    let dirs: Vec<_> = params.positional_params().collect();
-    let takes_map = |at: usize| dirs.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+    let declared: Vec<_> = params.positional_params().collect();
+    let takes_map = |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
     let named = values.iter().enumerate().rposition(|(at, value)| value.is_map() && !takes_map(at));
     let named = named.map(|at| values.remove(at));
     let named = closures.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
     let positional = values.into_iter().enumerate().map(|(at, value)| {
-        closures.read_argument(dirs.get(at).map_or("after the last place", |param| param.name), value)
+        closures.read_argument(declared.get(at).map_or("after the last parameter", |param| param.name), value)
     });
     let positional = positional.collect::<Result<Vec<Value>>>()?;
     let mut args = params.merge_args(function, positional, named)?;
-    // To a parameter that is no duration, a duration is the number that the script sees.
+    // A parameter that is not a duration gets a duration as the integer that the script sees.
     for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {
         if let Some(&Value::Elapsed(number)) = args.get(param.name) {
             args.insert(param.name, Value::Int(number));
@@ -184,5 +184,5 @@ struct CapabilityMissing {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the closure for {0} should take one parameter")]
 #[info(code = "invalid_argument")]
-#[help("write it as |it| …")]
+#[help("write the closure as |it| …")]
 struct ClosureArityError(String);

@@ -35,10 +35,10 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
                  /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
                  /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
                  /// The argument `--` ends the options of the script.\n///\n\
-                 /// `--help` shows the comments at the head of the script, and its options with the comments behind them.\n///\n\
+                 /// `--help` shows the comments at the top of the script, and each option with its trailing comment.\n///\n\
                  /// # Example\n/// ```rhai\n\
-                 /// let params = options([\"folder\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
-                 /// if params.dry_run { print(`would write to ${params.folder}`); }\n/// ```",
+                 /// let params = options([\"dir\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
+                 /// if params.dry_run { print(`would write to ${params.dir}`); }\n/// ```",
             ])
             .with_volatility(true)
     };
@@ -95,7 +95,7 @@ enum OptionType {
 enum ScriptOptionError {
     #[error("there is no option {option}")]
     #[info(argument = option.as_str())]
-    #[help(if *is_of_run, "this is an option of `etcdsh run`; put it before the script: etcdsh run {option} … FILE")]
+    #[help(if *is_of_run, "{option} is an option of `etcdsh run`; put it before the script: etcdsh run {option} … FILE")]
     #[help(if let Some(near) = near, "did you mean {near}?")]
     #[help("usage: {usage}")]
     Unknown { option: String, is_of_run: bool, near: Option<String>, usage: String },
@@ -108,7 +108,7 @@ enum ScriptOptionError {
     NoValue { option: String },
     #[error("the option {option} is given twice")]
     #[info(argument = option.as_str())]
-    #[help("pass it once, either after the script or with --set")]
+    #[help("pass the option only once, either after the script or with --set")]
     Twice { option: String },
     #[error("the argument {word} is missing")]
     #[info(argument = word.as_str())]
@@ -141,7 +141,8 @@ fn read_declaration(arguments: &[Dynamic]) -> Option<(Array, Map)> {
     }
 }
 
-/// Finds the words and defaults that a script passes to `options`, if they are written in the call or in a variable before it.
+/// Finds the words and defaults that a script passes to `options`, if they are written in the call or in a variable
+/// before it.
 fn find_declaration(script: &AST) -> Option<(Array, Map)> {
     let resolve = |argument: &Expr| {
         let declared = script.statements().iter().find_map(|statement| match (statement, argument) {
@@ -163,7 +164,8 @@ fn find_declaration(script: &AST) -> Option<(Array, Map)> {
     found
 }
 
-/// Returns the help of a script, if its arguments ask for it and the script has no use of its own for that word. Nothing is run.
+/// Returns the help of a script, if its arguments ask for it and the script has no use of its own for that word.
+/// Nothing is run.
 pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Option<String> {
     let word =
         setup.args.iter().take_while(|word| *word != "--").find(|word| matches!(word.as_str(), "--help" | "-h"))?;
@@ -193,16 +195,16 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
     for (name, value) in &setup.opts {
         declared.find_option(name)?.set_value(value)?;
     }
-    let mut plain: Vec<&str> = Vec::new();
+    let mut positional: Vec<&str> = Vec::new();
     let (mut words, mut ended) = (setup.args.iter().map(String::as_str), false);
     while let Some(word) = words.next() {
-        let in_rest = declared.rest.is_some() && plain.len() > declared.words.len();
+        let in_rest = declared.rest.is_some() && positional.len() > declared.words.len();
         let name = match word.strip_prefix("--") {
             _ if ended => None,
             Some("") => {
                 ended = true;
                 // After the first word of a command, `--` belongs to the command.
-                plain.extend(in_rest.then_some(word));
+                positional.extend(in_rest.then_some(word));
                 continue;
             }
             name if is_dry_run_flag(word) => declared.resolve_dry_run(word, name, in_rest)?,
@@ -214,7 +216,7 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
             name => name,
         };
         let Some(name) = name else {
-            plain.push(word);
+            positional.push(word);
             continue;
         };
         let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value)));
@@ -230,7 +232,7 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
         };
         option.set_value(value)?;
     }
-    declared.assign_arguments(&plain)
+    declared.assign_arguments(&positional)
 }
 
 impl DeclaredOptions {
@@ -242,8 +244,8 @@ impl DeclaredOptions {
             let kind = word.type_name();
             let name = word.into_string().map_err(|_| BadArgument::Type {
                 name: Some("words".to_owned()),
-                expected: "an array of texts".to_owned(),
-                found: format!("one with a value of the type {kind}"),
+                expected: "an array of strings".to_owned(),
+                found: format!("an array with a value of type {kind}"),
             })?;
             if names.iter().any(|known: &String| known.ends_with(REST_SUFFIX)) {
                 let help = format!("only the last name may end in {REST_SUFFIX}");
@@ -311,7 +313,7 @@ impl DeclaredOptions {
         if parts.is_empty() { "no arguments or options".to_owned() } else { parts.join(" ") }
     }
 
-    /// Returns the usage line, and each option with its default and the comment behind it in the text of the script.
+    /// Returns the usage line, and each option with its default and its trailing comment from the script.
     fn describe(&self, script: &str, text: &str) -> String {
         let words = self.words.iter().map(|word| format!(" {}", placeholder_name(word)));
         let words = words.chain((!self.options.is_empty()).then(|| " [OPTIONS]".to_owned()));
@@ -331,11 +333,11 @@ impl DeclaredOptions {
     }
 
     /// Assigns the positional arguments to their names.
-    fn assign_arguments(self, plain: &[&str]) -> Result<Map> {
-        if let Some(word) = self.words.get(plain.len()) {
+    fn assign_arguments(self, positional: &[&str]) -> Result<Map> {
+        if let Some(word) = self.words.get(positional.len()) {
             return Err(ScriptOptionError::Missing { word: placeholder_name(word), usage: self.usage_line() }.into());
         }
-        let (named, rest) = plain.split_at(self.words.len());
+        let (named, rest) = positional.split_at(self.words.len());
         if let (None, Some(word)) = (&self.rest, rest.first()) {
             return Err(ScriptOptionError::TooMany { word: (*word).to_owned(), usage: self.usage_line() }.into());
         }
@@ -361,8 +363,8 @@ impl ScriptOption {
         } else if value.is_string() || value.is_unit() {
             OptionType::Text
         } else {
-            let (expected, found) = ("true, false, an integer, a text or ()", value.type_name());
-            let (expected, found) = (expected.to_owned(), format!("a value of the type {found}"));
+            let (expected, found) = ("true, false, an integer, a string or ()", value.type_name());
+            let (expected, found) = (expected.to_owned(), format!("a value of type {found}"));
             return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
         };
         Ok(ScriptOption { name: name.to_owned(), takes, value, is_set: false })

@@ -107,8 +107,8 @@ fn assigns_etcd(script: &AST) -> bool {
 
 /// Resolves the predefined variables, and copies captured handles.
 #[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
-pub(crate) fn resolve_variables(engine: &mut Engine, ambient: &Arc<PredefinedVariables>) {
-    let values = Arc::clone(ambient);
+pub(crate) fn resolve_variables(engine: &mut Engine, predefined: &Arc<PredefinedVariables>) {
+    let values = Arc::clone(predefined);
     engine.on_var(move |name, index, context| {
         if let Some(handle) = captured_handle(name, index, &context) {
             return Ok(Some(handle));
@@ -121,7 +121,7 @@ pub(crate) fn resolve_variables(engine: &mut Engine, ambient: &Arc<PredefinedVar
         }
         Ok(values.find_value(name))
     });
-    let values = Arc::clone(ambient);
+    let values = Arc::clone(predefined);
     engine.on_def_var(move |runs, variable, context| {
         if runs && variable.name() == ETCD && variable.nesting_level() == 0 && context.call_level() == 0 {
             lock_value(&values.redefined_in).push(context.source().unwrap_or_default().to_owned());

@@ -28,7 +28,7 @@ args! {
         cwd: Option<std::path::PathBuf>,
         /// Time limit.
         timeout: Option<ElapsedTime>,
-        /// Only say what would be run, and return success. It needs no grant.
+        /// Print the command instead of running it, and return success. No capability is required.
         dry_run: bool,
     }
 }

@@ -1,5 +1,6 @@
-//! Sizes, durations and times in operators. In a script, a size is a number of bytes, a duration a number of nanoseconds, and a
-//! time a text. A number from a result keeps its unit in its Rhai tag, so that it is never taken for another quantity.
+//! Sizes, durations and times in operators. In a script, a size is a number of bytes, a duration a number of
+//! nanoseconds, and a time a string. A number from a result keeps its unit in its Rhai tag, so that it is never
+//! mistaken for another quantity.
 
 use std::any::TypeId;
 use std::cmp::Ordering;
@@ -60,24 +61,24 @@ impl NumberUnit {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "type_mismatch")]
 enum QuantityError {
-    #[error("a number meets the text {0:?}, which is no size, duration or time")]
-    #[help(if _0.trim().parse::<f64>().is_ok(), "add a unit, or convert the text with .to_int() or .to_float()")]
+    #[error("cannot compare or combine a number with the string {0:?}, which is not a size, duration or time")]
+    #[help(if _0.trim().parse::<f64>().is_ok(), "add a unit, or convert the string with .to_int() or .to_float()")]
     #[help("write a size as \"2GB\", a duration as \"90s\", \"5min\", \"24h\" or \"7d\", and a time as \"2026-12-20\"")]
     NoQuantity(String),
-    #[error("a {expected} meets {text:?}, which is a {found}")]
+    #[error("cannot compare or combine a {expected} with {text:?}, which is a {found}")]
     #[help(if *expected == "time", "subtract two times to get a duration: now() - time > \"24h\"")]
     #[help("write a size as \"2GB\", and a duration as \"90s\"")]
     OtherQuantity { expected: &'static str, text: String, found: &'static str },
-    #[error("{0:?} may mean minutes or megabytes")]
-    #[help("write min or MB")]
+    #[error("{0:?} is ambiguous: the unit can mean minutes or megabytes")]
+    #[help("use min for minutes, or MB for megabytes")]
     Ambiguous(String),
-    #[error("a {0} meets the number {1}, which has no unit")]
-    #[help("write a text with the unit, such as \"{_1}s\"; as numbers, durations and times are nanoseconds")]
+    #[error("cannot compare or combine a {0} with the number {1}, which has no unit")]
+    #[help("use a string with a unit, such as \"{_1}s\"; numeric durations and times are in nanoseconds")]
     NoUnit(&'static str, String),
-    #[error("a size meets a duration")]
+    #[error("cannot compare or combine a size with a duration")]
     #[help("compare a size with \"2GB\", and a duration with \"90s\"")]
     SizeAndDuration,
-    #[error("the text {0:?} is no {1}")]
+    #[error("the string {0:?} is not a valid {1}")]
     #[info(code = "invalid_argument")]
     #[help(
         "write a number as \"42\" or \"1.5\", a size as \"2GB\", and a duration as \"90s\", \"5min\", \"24h\" or \"7d\""
@@ -88,14 +89,14 @@ enum QuantityError {
     TimeOutOfRange,
 }
 
-/// Shortens a text for a message.
+/// Shortens a string for a message.
 fn quote(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
 /// Parses a time, in nanoseconds since 1970.
 pub(crate) fn read_time(text: &str) -> Option<INT> {
-    // Every operator on texts asks this, so most texts must be refused at once.
+    // Every string operator calls this, so most strings must be rejected quickly.
     let may_be_time = text.len() < 40 && matches!(text.as_bytes(), [b'0'..=b'9', _, _, _, b'-', ..]);
     may_be_time.then(|| parse_time(&Value::from(text))).flatten()
 }
@@ -115,7 +116,7 @@ fn read_duration(text: &str) -> Option<INT> {
     read_with_unit(Kind::Elapsed, text)
 }
 
-/// Returns the number that a text means next to a number with this unit, and the unit of that number.
+/// Returns the number that a string means next to a number with this unit, and the unit of that number.
 fn read_quantity(text: &str, unit: Option<NumberUnit>) -> Result<(INT, NumberUnit), QuantityError> {
     let other =
         |unit: NumberUnit, found| QuantityError::OtherQuantity { expected: unit.noun(), text: quote(text), found };
@@ -154,9 +155,9 @@ fn merge_units(left: &Dynamic, right: &Dynamic) -> Result<Option<NumberUnit>, Qu
     }
     let (low, high) = if NumberUnit::of(left) < NumberUnit::of(right) { (left, right) } else { (right, left) };
     match (NumberUnit::of(low), NumberUnit::of(high)) {
-        // Nobody means 30 years in seconds, so a larger number is in nanoseconds.
+        // As seconds, a larger number would be over 30 years, so it is assumed to be in nanoseconds.
         (None, Some(NumberUnit::TimeDifference)) if to_float(low) != 0.0 && to_float(low).abs() < 1e9 => {
-            Err(QuantityError::NoUnit("difference of times", low.to_string()))
+            Err(QuantityError::NoUnit("time difference", low.to_string()))
         }
         (Some(NumberUnit::Bytes), Some(NumberUnit::TimeDifference)) => Err(QuantityError::SizeAndDuration),
         (_, unit) => Ok(unit),
@@ -188,7 +189,7 @@ fn order_texts(left: &str, right: &str) -> Result<Ordering, QuantityError> {
     }
 }
 
-/// Orders two values, each of which is a number or a text.
+/// Orders two values, each of which is a number or a string.
 fn order_values(left: &Dynamic, right: &Dynamic) -> Result<Option<Ordering>, QuantityError> {
     match (left.read_lock::<ImmutableString>(), right.read_lock::<ImmutableString>()) {
         (Some(left), Some(right)) => order_texts(&left, &right).map(Some),
@@ -248,18 +249,18 @@ fn move_time(time: INT, operator: &str, other: &Dynamic, is_date: bool) -> Resul
     Ok(Some(format_rfc3339(moved.ok_or(QuantityError::TimeOutOfRange)?).into()))
 }
 
-/// Reports whether a text looks like a duration with a unit that does not exist, such as `2 weeks`.
+/// Reports whether a string looks like a duration with a unit that does not exist, such as `2 weeks`.
 fn has_number_and_word(text: &str) -> bool {
     let word = text.trim_start_matches(|c: char| c.is_ascii_digit());
     word.len() < text.len() && !word.trim().is_empty() && word.trim_start().chars().all(char::is_alphabetic)
 }
 
-/// Adds or subtracts two values of which at least one is a text. Returns nothing if they are meant as plain texts.
+/// Adds or subtracts two values of which at least one is a string. Returns `None` for ordinary strings.
 fn combine_quantities(operator: &str, left: &Dynamic, right: &Dynamic) -> Result<Option<Dynamic>, OperatorError> {
     let (left_text, right_text) = (left.read_lock::<ImmutableString>(), right.read_lock::<ImmutableString>());
     let time = |text: Option<&ImmutableString>| text.and_then(|text| Some((read_time(text)?, !text.contains(':'))));
     let quantity = |text: &str, number: &Dynamic| match (read_quantity(text, NumberUnit::of(number)), operator) {
-        // A plain number plus a text is a text.
+        // A number without a unit plus a string is a concatenation.
         (_, "+") if NumberUnit::of(number).is_none() => Ok(None),
         (Err(_), "+") => Ok(None),
         (read, _) => read.map(|(number, unit)| Some(unit.to_number(number))),
@@ -277,7 +278,7 @@ fn combine_quantities(operator: &str, left: &Dynamic, right: &Dynamic) -> Result
     })
 }
 
-/// Changes the left value by `+`, `-`, `*` or `/`. A text grows in place.
+/// Changes the left value by `+`, `-`, `*` or `/`. A string grows in place.
 fn apply_operator(operator: &str, left: &mut Dynamic, right: &Dynamic) -> Result<(), OperatorError> {
     if left.is_int() && right.is_int() {
         *left = calculate(operator, left, right)?;
@@ -294,12 +295,12 @@ fn apply_operator(operator: &str, left: &mut Dynamic, right: &Dynamic) -> Result
     Ok(())
 }
 
-/// Converts a text or an integer into a text, without a copy of the former.
+/// Converts a string or an integer into a string, without copying a string.
 fn into_text(value: Dynamic) -> ImmutableString {
     if value.is_string() { value.into_immutable_string().unwrap_or_default() } else { value.to_string().into() }
 }
 
-/// Registers the operators, and the functions that convert between texts and numbers.
+/// Registers the operators, and the functions that convert between strings and numbers.
 pub fn register_quantities(engine: &mut Engine, session: &Arc<ScriptSession>) {
     // With fast operators, Rhai does not ask for a replacement of its own operators.
     engine.set_fast_operators(false);
@@ -364,7 +365,7 @@ impl OperatorModule<'_> {
         let mut function = FuncRegistration::new(name).in_global_namespace();
         if name.starts_with(char::is_alphabetic) {
             function = function.with_params_info(["a: int", "b: int", "int"]).with_comments([
-                "/// `max` returns the larger number, and `min` the smaller one. A size or duration stays one.",
+                "/// `max` returns the larger number, and `min` the smaller one. A size or duration keeps its unit.",
             ]);
         }
         function.set_into_module_raw(&mut self.module, types, call);
@@ -391,7 +392,7 @@ fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
         FuncRegistration::new(name)
             .with_params_info(["text: string", result])
             .with_comments([format!(
-                "/// Reads a text as a number: {example}. Blanks and line ends around it are ignored."
+                "/// Parses a string as a number: {example}. Leading and trailing whitespace is ignored."
             )])
             .register_into_engine(engine, move |ctx: NativeCallContext<'_>, text: &str| -> EngineResult<Dynamic> {
                 let unreadable = || QuantityError::Unreadable(quote(text), what).into();
@@ -400,11 +401,11 @@ fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     }
     FuncRegistration::new("format_size")
         .with_params_info(["bytes: int", "string"])
-        .with_comments(["/// Returns a size as people write it: `450.6 kB`."])
+        .with_comments(["/// Formats a size in human-readable units: `450.6 kB`."])
         .register_into_engine(engine, |bytes: INT| ByteSize(bytes).to_string());
     FuncRegistration::new("format_duration")
         .with_params_info(["nanoseconds: int", "string"])
-        .with_comments(["/// Returns a duration as people write it: `4.8 ms`, `3 h 10 min`."])
+        .with_comments(["/// Formats a duration in human-readable units: `4.8 ms`, `3 h 10 min`."])
         .register_into_engine(engine, |span: INT| {
             format!("{}{}", if span < 0 { "-" } else { "" }, ElapsedTime(span.saturating_abs()).to_words())
         });

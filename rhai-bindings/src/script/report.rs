@@ -151,7 +151,7 @@ impl Interpreter {
     pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
         let mut notes = vec![("code", finding.code.to_owned())];
         notes.extend(finding.help.map(|help| ("help", help)));
-        let place = SourcePosition::new(&finding.source, finding.place);
+        let place = SourcePosition::new(&finding.source, finding.pos);
         FailureReport { headline: finding.problem, place, notes, ..FailureReport::default() }
     }
 
@@ -195,7 +195,7 @@ pub fn wrong_character_help(error: &ParseErrorType) -> Option<String> {
             "use straight double quotes (\")"
         }
         ParseErrorType::BadInput(LexError::UnexpectedInput(text)) if text.contains(char::is_whitespace) => {
-            "this is a special space, such as web pages have; type an ordinary one"
+            "the script contains a special space character, perhaps copied from a web page; replace it with an ordinary space"
         }
         _ => return None,
     };
@@ -253,9 +253,9 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
         EvalAltResult::ErrorFunctionNotFound(signature, _) => describe_missing_function(report, engine, signature),
         EvalAltResult::ErrorVariableNotFound(name, _) => {
             report.headline = format!("there is no variable named {name}");
-            let ambient: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
+            let predefined: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
             let operation = suggest_operation(name).and_then(|spec| find_entry(spec.name));
-            let help = match (find_similar_name(name, &ambient), operation) {
+            let help = match (find_similar_name(name, &predefined), operation) {
                 (Some(near), _) => format!("did you mean {near}?"),
                 (None, Some(entry)) => format!("did you mean the operation {}?", docs::call_usage(entry)),
                 (None, None) if in_function => {
@@ -269,7 +269,7 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
             report.headline = format!("there is no field named {name}");
         }
         EvalAltResult::ErrorAssignmentToConstant(name, _)
-            if PREDEFINED_VARIABLES.iter().any(|(ambient, _)| ambient == name) =>
+            if PREDEFINED_VARIABLES.iter().any(|(predefined, _)| predefined == name) =>
         {
             report.headline = format!("{name} is predefined and cannot be assigned to");
             report.notes.push(("help", format!("define your own variable: let {name} = …")));
@@ -282,7 +282,7 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
             report.headline = format!("function calls are more than {MAX_CALL_LEVELS} levels deep");
         }
         EvalAltResult::ErrorDataRace(..) => {
-            report.headline = "a closure uses the value whose method it was passed to".to_owned();
+            report.headline = "a closure uses a value that is locked by the method that calls the closure".to_owned();
             let help =
                 "call the method as a function, and use the parameter of the closure instead of the captured value";
             report.notes.push(("help", help.to_owned()));
@@ -300,9 +300,9 @@ fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
     } else if let Some(text) = value.read_lock::<ImmutableString>() {
         report.headline = text.to_string();
     } else if value.is_unit() {
-        report.headline = "thrown without a value".to_owned();
+        report.headline = "the script threw an error without a value".to_owned();
     } else {
-        report.headline = format!("thrown: {value:?}");
+        report.headline = format!("the script threw {value:?}");
     }
 }
 
@@ -310,7 +310,7 @@ fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
 fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
     let text = |name: &str| map.get(name).and_then(|value| value.clone().into_string().ok());
     let count = |name: &str| map.get(name).and_then(|value| usize::try_from(value.as_int().ok()?).ok());
-    report.headline = text("message").unwrap_or_else(|| format!("thrown: {:?}", Dynamic::from_map(map.clone())));
+    report.headline = text("message").unwrap_or_else(|| format!("the script threw {:?}", Dynamic::from_map(map.clone())));
     if let (Some(source), Some(line)) = (text("source"), count("line")) {
         report.place = Some(SourcePosition { source, line, column: count("position") });
     }
@@ -342,13 +342,13 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
     let arguments =
         arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").collect::<Vec<_>>().join(", ");
     if let Some(entry) = docs::find_operation(name) {
-        report.headline = format!("{name} does not take ({arguments})");
+        report.headline = format!("{name} does not accept the argument types ({arguments})");
         report.notes.push(("help", docs::call_usage(entry)));
         return;
     }
     let known = function_names(engine);
     if known.iter().any(|known| known == name) {
-        report.headline = format!("{name} does not take ({arguments})");
+        report.headline = format!("{name} does not accept the argument types ({arguments})");
         let forms: Vec<_> = docs::function_docs(engine, name, false).into_iter().map(|(form, _)| form).collect();
         let help = if arguments.starts_with("Rows") {
             // Rows are streamed, but array functions need all of them.
@@ -386,7 +386,7 @@ fn describe_missing_field(report: &mut FailureReport, problem: &str) {
     report.headline = format!("{kind} has no field named {name}");
     let operation = docs::find_operation(name).filter(|_| kind == "Cluster");
     report.notes.extend(match (operation, kind) {
-        (Some(entry), _) => Some(("help", format!("this is a function: {}", docs::call_usage(entry)))),
+        (Some(entry), _) => Some(("help", format!("{name} is a function: {}", docs::call_usage(entry)))),
         (None, "array" | "Rows") => Some(("help", format!("use a loop, and read .{name} of each item"))),
         _ => None,
     });

@@ -1,4 +1,4 @@
-//! Module imports. A path is relative to the importing file and must stay inside the folder of the script.
+//! Module imports. A path is relative to the importing file and must stay inside the directory of the script.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -19,9 +19,9 @@ pub fn missing_module_message(path: &str) -> String {
 
 /// Finds and loads the modules of one script.
 pub struct ScriptModuleResolver {
-    /// Current folder of the caller. Source names are relative to it.
+    /// Current directory of the caller. Source names are relative to it.
     cwd: PathBuf,
-    /// Folder of the script, as given on the command line.
+    /// Directory of the script, as given on the command line.
     directory: PathBuf,
     sources: Arc<SourceTexts>,
     state: Mutex<ModuleState>,
@@ -35,7 +35,7 @@ struct ModuleState {
 }
 
 impl ScriptModuleResolver {
-    /// Creates the resolver for the script of a session. Without a script, modules are in the current folder.
+    /// Creates the resolver for the script of a session. Without a script, modules are in the current directory.
     pub fn new(setup: &SessionSetup, sources: Arc<SourceTexts>) -> Self {
         Self::for_script(setup, setup.script_path.as_deref(), sources)
     }
@@ -53,10 +53,10 @@ impl ScriptModuleResolver {
     /// Returns the canonical path of a module, and its name for messages.
     ///
     /// # Errors
-    /// The file does not exist or is outside the script's folder.
-    pub fn find_module(&self, source: Option<&str>, path: &str, place: Position) -> EngineResult<(PathBuf, String)> {
+    /// The file does not exist or is outside the script's directory.
+    pub fn find_module(&self, source: Option<&str>, path: &str, pos: Position) -> EngineResult<(PathBuf, String)> {
         let fail = |problem: &str| {
-            Box::new(EvalAltResult::ErrorRuntime(format!("cannot import {path:?}: {problem}").into(), place))
+            Box::new(EvalAltResult::ErrorRuntime(format!("cannot import {path:?}: {problem}").into(), pos))
         };
         let root = self.cwd.join(&self.directory).canonicalize().map_err(|error| fail(&error.to_string()))?;
         // For input typed in the shell, the source is not a file.
@@ -67,7 +67,7 @@ impl ScriptModuleResolver {
             file.set_extension("rhai");
         }
         let file = file.canonicalize().map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Box::new(EvalAltResult::ErrorModuleNotFound(path.to_owned(), place)),
+            std::io::ErrorKind::NotFound => Box::new(EvalAltResult::ErrorModuleNotFound(path.to_owned(), pos)),
             _ => fail(&error.to_string()),
         })?;
         match file.strip_prefix(&root) {
@@ -75,13 +75,13 @@ impl ScriptModuleResolver {
                 let name = self.directory.join(inside).display().to_string();
                 Ok((file, name))
             }
-            Err(_) => Err(fail("it is outside of the script's folder")),
+            Err(_) => Err(fail("the file is outside the script's directory")),
         }
     }
 
-    fn load_module(&self, engine: &Engine, file: &Path, name: &str, place: Position) -> EngineResult<Shared<Module>> {
-        let inside = |error| Box::new(EvalAltResult::ErrorInModule(name.to_owned(), error, place));
-        let text = read_text(file).map_err(|error| inside(format!("cannot read it: {error}").into()))?;
+    fn load_module(&self, engine: &Engine, file: &Path, name: &str, pos: Position) -> EngineResult<Shared<Module>> {
+        let inside = |error| Box::new(EvalAltResult::ErrorInModule(name.to_owned(), error, pos));
+        let text = read_text(file).map_err(|error| inside(format!("cannot read the file: {error}").into()))?;
         let text = strip_shebang(&text);
         self.sources.store_text(name, text);
         let mut ast = engine.compile(text).map_err(|error| inside(Box::new(error.into())))?;
@@ -96,21 +96,21 @@ impl ModuleResolver for ScriptModuleResolver {
         engine: &Engine,
         source: Option<&str>,
         path: &str,
-        place: Position,
+        pos: Position,
     ) -> EngineResult<Shared<Module>> {
-        let (file, name) = self.find_module(source, path, place)?;
+        let (file, name) = self.find_module(source, path, pos)?;
         {
             let mut state = self.lock_state();
             if let Some(module) = state.loaded.get(&file) {
                 return Ok(Arc::clone(module));
             }
             if state.loading.contains(&file) {
-                let problem = format!("cannot import {path:?}: it would import itself");
-                return Err(Box::new(EvalAltResult::ErrorRuntime(problem.into(), place)));
+                let problem = format!("cannot import {path:?}: the import is circular");
+                return Err(Box::new(EvalAltResult::ErrorRuntime(problem.into(), pos)));
             }
             state.loading.push(file.clone());
         }
-        let module = self.load_module(engine, &file, &name, place);
+        let module = self.load_module(engine, &file, &name, pos);
         let mut state = self.lock_state();
         state.loading.pop();
         let module = module?;

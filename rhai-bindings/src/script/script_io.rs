@@ -1,5 +1,5 @@
-//! Functions that reach beyond a script and its clusters: the clock, files, programs, webhooks and the person at the terminal.
-//! Each is declared once, for the engine, the reference, completion and `check`. All go through [`ScriptIo`].
+//! I/O functions of scripts: the clock, files, programs, webhooks and prompts. Each is declared once, for the engine,
+//! the reference, completion and `check`. All go through [`ScriptIo`].
 
 use std::any::TypeId;
 use std::fs::{File, OpenOptions, Permissions};
@@ -33,7 +33,7 @@ use crate::terminal::secret_input::ask_line;
 /// Limit for a file that a script reads.
 const MAX_FILE_SIZE: u64 = 64 << 20;
 
-/// Takes the place of the real clock, files, programs, network and person, as in a replay.
+/// Replaces the real clock, files, programs, network and user input, as in a replay.
 pub trait ScriptIo: Send + Sync {
     /// Returns the current time.
     fn now(&self) -> UtcTimestamp;
@@ -41,13 +41,13 @@ pub trait ScriptIo: Send + Sync {
     /// Moves the clock without waiting. Returns false if the time has to pass for real.
     fn skip_time(&self, span: Duration) -> bool;
 
-    /// Answers a call of `run`, `read_file`, `file_exists`, `write_file`, `webhook`, `ask` or `confirm`, whose arguments are
-    /// complete and which is allowed. Without an answer, the call is carried out.
-    fn answer_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>>;
+    /// Returns the result for a validated and allowed call of `run`, `read_file`, `file_exists`, `write_file`,
+    /// `webhook`, `ask` or `confirm`. With `None`, the real call is made.
+    fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>>;
 }
 
-/// A function that reaches beyond the script.
-pub struct OuterFunction {
+/// An I/O function of scripts.
+pub struct IoFunction {
     /// Name in scripts.
     pub name: &'static str,
     /// Help text.
@@ -58,86 +58,86 @@ pub struct OuterFunction {
     pub params: ParamList,
     /// Kind of the result, if there is one.
     pub result: Option<Kind>,
-    /// Capability that it needs. `webhook` needs the grant of its address instead.
+    /// Capability that it needs. `webhook` needs an allowed URL instead.
     pub capability: Capability,
-    body: fn(&OuterCall<'_>, Record) -> Result<Value>,
+    body: fn(&IoCall<'_>, Record) -> Result<Value>,
 }
 
-/// Name of the function whose grant is an address.
+/// Name of the function that is allowed per URL.
 pub const WEBHOOK: &str = "webhook";
 
 /// All such functions.
-pub const OUTER_FUNCTIONS: &[OuterFunction] = &[
-    OuterFunction {
+pub const IO_FUNCTIONS: &[IoFunction] = &[
+    IoFunction {
         name: "run",
-        about: "Runs a program. Pass the program and its arguments as an array; no shell is involved. The program also runs in a \
-                dry run of the script, because it may only read: pass `dry_run` for one that changes something.",
+        about: "Runs a program. Pass the program and its arguments as an array; no shell is involved. The program runs even in a \
+                dry run of the script, because it may be read-only; pass `dry_run` if it makes changes.",
         example: "let version = run([\"etcd\", \"--version\"]).stdout;",
         params: ParamList::for_args::<ProgramArgs>(),
         result: Some(ProgramResult::KIND),
         capability: Capability::Exec,
         body: run,
     },
-    OuterFunction {
+    IoFunction {
         name: "read_file",
-        about: "Reads a text file of up to 64 MiB, in UTF-8 or UTF-16. All line ends become `\\n`.",
+        about: "Reads a text file of up to 64 MiB, in UTF-8 or UTF-16. All line endings become `\\n`.",
         example: "let settings = parse_json(read_file(\"settings.json\"));",
         params: ParamList::for_args::<FilePathArgs>(),
         result: Some(Kind::Text),
         capability: Capability::Read,
         body: read_file,
     },
-    OuterFunction {
+    IoFunction {
         name: "file_exists",
-        about: "Returns whether a file or folder exists.",
+        about: "Returns whether a file or directory exists.",
         example: "if file_exists(\"/etc/maintenance\") { exit(0); }",
         params: ParamList::for_args::<FilePathArgs>(),
         result: Some(Kind::Bool),
         capability: Capability::Read,
         body: file_exists,
     },
-    OuterFunction {
+    IoFunction {
         name: "write_file",
-        about: "Writes a file. Readers see the old or the new content, never a part. A dry run of the script writes nothing.",
+        about: "Writes a file. Readers see either the old or the new content, never a partial file. A dry run of the script writes nothing.",
         example: "write_file(\"report.txt\", `${now()} all is well` + \"\\n\", #{ append: true });",
         params: ParamList::for_args::<WriteFileArgs>(),
         result: None,
         capability: Capability::Files,
         body: write_file,
     },
-    OuterFunction {
+    IoFunction {
         name: WEBHOOK,
-        about: "Sends a POST request, and fails unless the answer has a status from 200 to 299. A redirect is not followed. \
+        about: "Sends a POST request, and fails unless the response has a status from 200 to 299. Redirects are not followed. \
                 Messages show the host of the URL, but not its path, which is often a secret. A dry run of the script sends \
-                nothing.\n\nA script needs `--allow webhook=HOST`, or `--allow webhook=URL` for the addresses below a URL.",
+                nothing.\n\nA script needs `--allow webhook=HOST`, or `--allow webhook=URL` for all URLs with that path prefix.",
         example: "webhook(\"https://hooks.example.com/etcd\", #{ text: \"the backup is old\" });",
         params: ParamList::for_args::<WebhookArgs>(),
         result: Some(WebhookResult::KIND),
         capability: Capability::Read,
         body: webhook,
     },
-    OuterFunction {
+    IoFunction {
         name: "wait_until",
-        about: "Calls a closure until it returns true, and fails with `wait_timeout` when the time is over. An error of the \
-                closure that is `retryable` counts as false. A dry run of the script calls it once, and returns its answer.",
+        about: "Calls a closure until it returns true, and fails with `wait_timeout` when the timeout expires. A `retryable` \
+                error in the closure counts as false. A dry run of the script calls the closure once, and returns its result.",
         example: "wait_until(|| etcd.quorum().verdict == \"healthy\", \"2min\");",
         params: ParamList::for_args::<WaitUntilArgs>(),
         result: Some(Kind::Bool),
         capability: Capability::Read,
         body: wait_until,
     },
-    OuterFunction {
+    IoFunction {
         name: "ask",
-        about: "Asks the person at the terminal for a line of text. Without a terminal, it fails with `no_terminal`.",
+        about: "Prompts the user for a line of text. Without a terminal, it fails with `no_terminal`.",
         example: "let member = ask(\"Which member?\");",
         params: ParamList::for_args::<QuestionArgs>(),
         result: Some(Kind::Text),
         capability: Capability::Read,
         body: ask,
     },
-    OuterFunction {
+    IoFunction {
         name: "confirm",
-        about: "Asks the person at the terminal, and returns true for `y` or `yes`. Without a terminal, it fails with `no_terminal`.",
+        about: "Prompts the user for confirmation, and returns true for `y` or `yes`. Without a terminal, it fails with `no_terminal`.",
         example: "if !confirm(\"Replace infra2?\") { exit(1); }",
         params: ParamList::for_args::<QuestionArgs>(),
         result: Some(Kind::Bool),
@@ -157,16 +157,16 @@ args! {
 args! {
     /// Arguments of `write_file`.
     pub struct WriteFileArgs(
-        /// Path of the file. Its folder must exist.
+        /// Path of the file. Its directory must exist.
         path: PathBuf,
-        /// Content.
+        /// Content to write.
         content: KeyBytes,
     ) {
-        /// Add the content to the end of the file.
+        /// Append the content to the file.
         append: bool,
-        /// Permissions in octal, such as 644. By default a file keeps its own, and only its owner can read a new one.
+        /// Permissions in octal, such as 644. By default, an existing file keeps its mode and a new file gets 600.
         mode: Option<String>,
-        /// Only say what would be written; by default true in a dry run of the script.
+        /// Print what would be written instead of writing it. Defaults to true in a dry run of the script.
         dry_run: bool,
     }
 }
@@ -193,31 +193,31 @@ args! {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-enum OuterCallError {
+enum IoCallError {
     #[error("cannot read {}", path.display())]
     #[info(code = "unreadable")]
-    #[help(if source.kind() == io::ErrorKind::NotFound, "check the path, or ask first with file_exists(path)")]
+    #[help(if source.kind() == io::ErrorKind::NotFound, "check the path, or test it first with file_exists(path)")]
     Unreadable { path: PathBuf, source: io::Error },
     #[error("cannot write {}", path.display())]
     #[info(code = "unwritable")]
-    #[help("check that the folder exists and is writable, and that its disk has room")]
+    #[help("check that the directory exists and is writable, and that the disk has free space")]
     Unwritable { path: PathBuf, source: io::Error },
     #[error("the condition is still false after {}", limit.to_words())]
     #[info(code = "wait_timeout")]
-    #[help(if let Some(error) = last_error, "its last call failed: {error}")]
-    #[help("pass a longer time: wait_until(|| …, \"15min\")")]
+    #[help(if let Some(error) = last_error, "the last attempt failed: {error}")]
+    #[help("pass a longer timeout: wait_until(|| …, \"15min\")")]
     WaitTimeout { limit: ElapsedTime, last_error: Option<String> },
 }
 
 /// Finds a function by its name.
-pub fn find_outer_function(name: &str) -> Option<&'static OuterFunction> {
-    OUTER_FUNCTIONS.iter().find(|function| function.name == name)
+pub fn find_io_function(name: &str) -> Option<&'static IoFunction> {
+    IO_FUNCTIONS.iter().find(|function| function.name == name)
 }
 
 /// Registers the functions, once for each number of arguments.
-pub fn register_outer_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let mut module = Module::new();
-    for function in OUTER_FUNCTIONS {
+    for function in IO_FUNCTIONS {
         let params = function.params;
         let least = params.positional_params().filter(|param| param.required).count().max(1);
         let most = params.positional_params().count() + usize::from(params.all_params().any(|param| !param.positional));
@@ -235,8 +235,8 @@ pub fn register_outer_functions(engine: &mut Engine, session: &Arc<ScriptSession
             let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
             FuncRegistration::new(function.name)
                 .in_global_namespace()
-                .with_params_info(docs::outer_signature(function, count))
-                .with_comments([docs::outer_comment(function)])
+                .with_params_info(docs::io_signature(function, count))
+                .with_comments([docs::io_comment(function)])
                 .set_into_module_raw(&mut module, types, call);
         }
     }
@@ -254,8 +254,8 @@ fn find_rhai_type(kind: Kind) -> TypeId {
 }
 
 /// One call of a function.
-struct OuterCall<'a> {
-    function: &'static OuterFunction,
+struct IoCall<'a> {
+    function: &'static IoFunction,
     session: &'a ScriptSession,
     ctx: &'a NativeCallContext<'a>,
     closures: Vec<FnPtr>,
@@ -264,7 +264,7 @@ struct OuterCall<'a> {
 }
 
 fn call_function(
-    function: &'static OuterFunction,
+    function: &'static IoFunction,
     session: &ScriptSession,
     ctx: &NativeCallContext<'_>,
     values: Vec<Dynamic>,
@@ -273,18 +273,18 @@ fn call_function(
     let args = read_arguments(function.name, function.params, values, &mut closures)?;
     let dry_run = args.get(DRY_RUN).filter(|given| **given != Value::Null).map(|given| *given == Value::Bool(true));
     let args = complete_args(&function.params.params, args, &|path| session.setup.dirs.absolute_path(path))?;
-    (function.body)(&OuterCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
+    (function.body)(&IoCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
 }
 
-impl OuterCall<'_> {
-    /// Checks the grant. Then the surroundings answer the call, or it is carried out.
-    fn carry_out(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
+impl IoCall<'_> {
+    /// Checks the capability. Then [`ScriptIo`] supplies the result, or the real call is made.
+    fn execute(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
         check_allowed(self.session, self.function.capability, self.function.name)?;
-        let answer = self.session.script_io().and_then(|other| other.answer_call(self.function.name, args));
+        let answer = self.session.script_io().and_then(|other| other.intercept_call(self.function.name, args));
         answer.unwrap_or_else(work)
     }
 
-    /// Reports whether an effect is left out, and says so. The argument `dry_run` has priority over that of the script.
+    /// Reports whether an effect is skipped, and logs it. The argument `dry_run` has priority over that of the script.
     fn skip_effect(&self, effect: &str) -> bool {
         let is_dry = self.dry_run.unwrap_or_else(|| self.session.is_dry_run());
         if is_dry {
@@ -294,19 +294,19 @@ impl OuterCall<'_> {
     }
 }
 
-fn run(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let program = ProgramArgs::read(args.clone())?;
     if program.dry_run && call.skip_effect(&format!("run {}", shell_words::join(&program.words))) {
         let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
         return to_value(&skipped).map_err(Error::internal);
     }
-    call.carry_out(&args, || {
+    call.execute(&args, || {
         let result = call.session.driver()?.block_on(run_program(call.session, program, Vec::new()))?;
         to_value(&result).map_err(Error::internal)
     })
 }
 
-fn webhook(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn webhook(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WebhookArgs { url, timeout, .. } = WebhookArgs::read(args.clone())?;
     let url = WebhookUrl::parse(&url)?;
     let request = build_request(&url, &args)?;
@@ -314,26 +314,26 @@ fn webhook(call: &OuterCall<'_>, args: Record) -> Result<Value> {
         return to_value(&WebhookResult { status: 0, body: String::new() }).map_err(Error::internal);
     }
     call.session.setup.capabilities.check_webhook(&url)?;
-    call.carry_out(&args, || {
+    call.execute(&args, || {
         let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
         to_value(&result).map_err(Error::internal)
     })
 }
 
-fn file_exists(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn file_exists(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let FilePathArgs { path } = FilePathArgs::read(args.clone())?;
-    call.carry_out(&args, || match path.try_exists() {
+    call.execute(&args, || match path.try_exists() {
         Err(source) if source.kind() != io::ErrorKind::NotADirectory => {
-            Err(OuterCallError::Unreadable { path, source }.into())
+            Err(IoCallError::Unreadable { path, source }.into())
         }
         exists => Ok(Value::Bool(exists.unwrap_or(false))),
     })
 }
 
-fn read_file(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn read_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let FilePathArgs { path } = FilePathArgs::read(args.clone())?;
-    call.carry_out(&args, || {
-        read_limited(&path).map(Value::Text).map_err(|source| OuterCallError::Unreadable { path, source }.into())
+    call.execute(&args, || {
+        read_limited(&path).map(Value::Text).map_err(|source| IoCallError::Unreadable { path, source }.into())
     })
 }
 
@@ -343,28 +343,28 @@ fn read_limited(path: &Path) -> io::Result<String> {
     check_regular_file(&path.metadata()?)?;
     File::open(path)?.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_SIZE {
-        return Err(io::Error::other("it is larger than 64 MiB"));
+        return Err(io::Error::other("the file is larger than 64 MiB"));
     }
     decode_text(&bytes)
 }
 
 fn check_regular_file(file: &std::fs::Metadata) -> io::Result<()> {
-    if file.is_file() { Ok(()) } else { Err(io::Error::other("it is a folder, a pipe or a device")) }
+    if file.is_file() { Ok(()) } else { Err(io::Error::other("the path is a directory, a pipe or a device")) }
 }
 
-fn write_file(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn write_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WriteFileArgs { path, content, append, mode, .. } = WriteFileArgs::read(args.clone())?;
     let parse_mode = |mode: String| {
         let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o777);
-        bits.ok_or_else(|| BadArgument::invalid("mode", "is not three octal digits", "write it as \"644\""))
+        bits.ok_or_else(|| BadArgument::invalid("mode", "is not three octal digits", "pass a string such as \"644\""))
     };
     let mode = mode.map(parse_mode).transpose()?;
     if call.skip_effect(&format!("write {} to {}", ByteSize::new(content.0.len() as u64), path.display())) {
         return Ok(Value::Null);
     }
-    call.carry_out(&args, || {
+    call.execute(&args, || {
         let written = write_content(&path, &content.0, append, mode);
-        written.map(|()| Value::Null).map_err(|source| OuterCallError::Unwritable { path, source }.into())
+        written.map(|()| Value::Null).map_err(|source| IoCallError::Unwritable { path, source }.into())
     })
 }
 
@@ -372,7 +372,7 @@ fn write_file(call: &OuterCall<'_>, args: Record) -> Result<Value> {
 fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -> io::Result<()> {
     // Such a link leads to an open file of this process, such as its output.
     if path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
-        return Err(io::Error::other("it is a stream; use print or debug"));
+        return Err(io::Error::other("the path is a stream such as standard output; use print or debug instead"));
     }
     let old = path.metadata().ok();
     old.as_ref().map_or(Ok(()), check_regular_file)?;
@@ -395,7 +395,7 @@ fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -
     written.inspect_err(|_| drop(std::fs::remove_file(&part)))
 }
 
-fn wait_until(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WaitUntilArgs { timeout, interval, .. } = WaitUntilArgs::read(args)?;
     let condition = call.closures.first().ok_or_else(|| Error::internal("the call has no closure"))?;
     let (session, start) = (call.session, call.session.read_stopwatch());
@@ -419,7 +419,7 @@ fn wait_until(call: &OuterCall<'_>, args: Record) -> Result<Value> {
         }
         let left = timeout.to_duration().saturating_sub(session.read_stopwatch().saturating_sub(start));
         if left.is_zero() {
-            return Err(OuterCallError::WaitTimeout { limit: timeout, last_error }.into());
+            return Err(IoCallError::WaitTimeout { limit: timeout, last_error }.into());
         }
         let pause = interval.to_duration().max(Duration::from_millis(1)).min(left);
         session.sleep_interruptibly(pause).map_err(|_| CallInterrupted)?;
@@ -433,14 +433,14 @@ fn find_retryable_message(thrown: &EvalAltResult) -> Option<String> {
     error.get("retryable")?.as_bool().ok()?.then(|| error.get("message").map(ToString::to_string).unwrap_or_default())
 }
 
-fn ask(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn ask(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let QuestionArgs { question } = QuestionArgs::read(args.clone())?;
-    call.carry_out(&args, || ask_line(&call.session.interrupt, &question, "").map(Value::Text))
+    call.execute(&args, || ask_line(&call.session.interrupt, &question, "").map(Value::Text))
 }
 
-fn confirm(call: &OuterCall<'_>, args: Record) -> Result<Value> {
+fn confirm(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let QuestionArgs { question } = QuestionArgs::read(args.clone())?;
-    call.carry_out(&args, || {
+    call.execute(&args, || {
         let answer = ask_line(&call.session.interrupt, &question, "[y/N] ")?;
         Ok(Value::Bool(matches!(answer.to_lowercase().as_str(), "y" | "yes")))
     })

@@ -35,18 +35,18 @@ pub type EventFn = Box<dyn Fn(&OperationEvent) + Send + Sync>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantedCapabilities {
     capabilities: Vec<Capability>,
-    /// Addresses for webhooks; without a list, all are allowed.
+    /// Allowed URLs for webhooks; without a list, all are allowed.
     webhooks: Option<Vec<WebhookUrl>>,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this script is not allowed to send a webhook to this address of {0}")]
+#[error("this script is not allowed to send a webhook to this URL on {0}")]
 #[info(code = "not_allowed")]
 #[help("run the script with --allow webhook={_0}")]
 struct WebhookNotAllowed(String);
 
 impl GrantedCapabilities {
-    /// All capabilities and addresses, for interactive use.
+    /// All capabilities and webhook URLs, for interactive use.
     pub fn all() -> Self {
         GrantedCapabilities { capabilities: Capability::ALL.to_vec(), webhooks: None }
     }
@@ -62,7 +62,7 @@ impl GrantedCapabilities {
         self
     }
 
-    /// Allows webhooks to these addresses only.
+    /// Allows webhooks to these URLs only.
     #[must_use]
     pub fn with_webhooks(self, addresses: Vec<WebhookUrl>) -> Self {
         GrantedCapabilities { webhooks: Some(addresses), ..self }
@@ -78,10 +78,10 @@ impl GrantedCapabilities {
         self.webhooks.as_ref().is_none_or(|addresses| !addresses.is_empty())
     }
 
-    /// Checks that a webhook may go to this address.
+    /// Checks that a webhook may go to this URL.
     ///
     /// # Errors
-    /// No grant covers it.
+    /// The URL is not allowed.
     pub fn check_webhook(&self, url: &WebhookUrl) -> Result<()> {
         let is_allowed =
             self.webhooks.as_ref().is_none_or(|addresses| addresses.iter().any(|address| address.covers(url)));
@@ -91,7 +91,7 @@ impl GrantedCapabilities {
 
 /// Settings and output functions of a session.
 pub struct SessionSetup {
-    /// Folders of the caller.
+    /// Directories of the caller.
     pub dirs: CallerDirs,
     /// Environment of the caller.
     pub env: EnvFn,
@@ -178,7 +178,7 @@ impl ScriptSession {
     ///
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
-    pub fn resolve_default_subject(&self) -> Result<DataSource> {
+    pub fn resolve_default_source(&self) -> Result<DataSource> {
         self.resolve_with_environment(self.setup.flags.clone())
     }
 
@@ -230,9 +230,9 @@ impl ScriptSession {
     }
 }
 
-/// The clock, and what else is beyond the script.
+/// The clock and other I/O.
 impl ScriptSession {
-    /// Replaces the real clock, files, programs, network and person. Only the first call counts.
+    /// Replaces the real clock, files, programs, network and user input. Only the first call counts.
     pub fn replace_io(&self, script_io: Arc<dyn ScriptIo>) {
         self.script_io.get_or_init(|| script_io);
     }
@@ -258,7 +258,7 @@ impl ScriptSession {
         }
     }
 
-    /// Returns the replacement of the real surroundings, if there is one.
+    /// Returns the replacement for real I/O, if there is one.
     pub fn script_io(&self) -> Option<&dyn ScriptIo> {
         self.script_io.get().map(Arc::as_ref)
     }
@@ -268,7 +268,7 @@ impl ScriptSession {
         self.script_io().map_or_else(UtcTimestamp::now, ScriptIo::now)
     }
 
-    /// Returns the time since some start. Setting the clock of the machine does not change it.
+    /// Returns the time since some start. Setting the system clock does not change it.
     pub fn read_stopwatch(&self) -> Duration {
         let replaced = self.script_io().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
         replaced.unwrap_or_else(|| self.started.elapsed())

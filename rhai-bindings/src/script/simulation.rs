@@ -1,5 +1,5 @@
-//! A session that leaves the world as it is: one with `--replay`, or that of a test. It reaches one recording or one sandbox, and no other
-//! cluster. Programs, webhooks and writes to files are held back, and listed.
+//! A session without side effects, for `--replay` and for tests. It can reach one recording or one sandbox, and no
+//! other cluster. Programs, webhooks and file writes are recorded instead of executed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,55 +21,55 @@ use crate::script::session::{PrintFn, ScriptSession};
 use crate::script::value::{from_dynamic, to_dynamic};
 use crate::script::webhook::WebhookUrl;
 
-/// The cluster of a rehearsal.
+/// The cluster of a simulation.
 #[derive(Clone)]
 pub enum SimulatedCluster {
     /// A recording, and its path as the user gave it.
     Recording(Replay, Value),
-    /// The sandbox with the default name, in the session's own state folder.
+    /// The sandbox with the default name, in the session's own state directory.
     Sandbox,
     /// Tests of functions that need no cluster.
     None,
 }
 
-/// The state of a rehearsal. A test shares it with the scripts that it runs.
+/// The state of a simulation. A test shares it with the scripts that it runs.
 pub struct Simulation {
     cluster: SimulatedCluster,
-    /// A test has nobody to ask.
+    /// A test cannot prompt the user.
     is_test: bool,
-    /// Tells the user about each effect that is held back.
+    /// Tells the user about each simulated effect.
     notify: PrintFn,
     effects: Mutex<Vec<Record>>,
-    /// The answers that the next calls of these functions get.
+    /// The results for the next calls of these functions.
     answers: Mutex<Vec<(String, Value)>>,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum SimulationError {
-    #[error("a replay or a test reaches no other cluster than its own")]
+    #[error("a replay or a test cannot connect to another cluster")]
     #[info(code = "not_recorded")]
     #[help("use `etcd`, or connect to the profile that was recorded")]
     OtherCluster,
-    #[error("{0} needs a recording")]
+    #[error("{0} requires a recording")]
     #[info(code = "no_recording")]
-    #[help("make one with etcdsh record FILE, and pass --replay FILE")]
+    #[help("create a recording with etcdsh record FILE, and pass --replay FILE")]
     NoRecording(&'static str),
     #[error("this test has no cluster")]
     #[info(code = "no_recording")]
     #[help("pass --replay FILE or --sandbox to etcdsh test")]
     NoCluster,
-    #[error("{0} works only in a test or a replay")]
+    #[error("{0} can be used only in a test or a replay")]
     #[info(code = "no_recording")]
     #[help("run the script with etcdsh test, or pass --replay FILE")]
     NoSimulation(&'static str),
-    #[error("a test has nobody to answer {0}")]
+    #[error("{0} cannot prompt for input in a test")]
     #[info(code = "no_terminal")]
-    #[help("give the answer first: assume_answer(\"{_0}\", …)")]
+    #[help("set the answer before the call: assume_answer(\"{_0}\", …)")]
     NoAnswer(&'static str),
 }
 
 /// The functions that can be given an answer.
-const ANSWERED: [&str; 6] = ["run", "webhook", "read_file", "file_exists", "ask", "confirm"];
+const ASSUMABLE_FUNCTIONS: [&str; 6] = ["run", "webhook", "read_file", "file_exists", "ask", "confirm"];
 
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
@@ -121,8 +121,8 @@ impl Simulation {
         })
     }
 
-    /// Lists a call in place of making it, and returns what it answers if all goes well.
-    fn hold_back(&self, function: &'static str, args: &Record) -> Value {
+    /// Records a call instead of making it, and returns the result of a successful call.
+    fn record_effect(&self, function: &'static str, args: &Record) -> Value {
         let read_text = |name: &str| args.get(name).and_then(Value::as_text).unwrap_or_default();
         let (effect, result): (_, Vec<(_, Value)>) = match function {
             "run" => {
@@ -138,8 +138,8 @@ impl Simulation {
             }
             _ => (format!("write {}", read_text("path")), Vec::new()),
         };
-        // The note is no output of the script, so its loss stops nothing.
-        let _ = (self.notify)(&escape_text(&format!("held back: would {effect}")));
+        // This message is not output of the script, so a write error does not stop the script.
+        let _ = (self.notify)(&escape_text(&format!("simulated: would {effect}")));
         let mut effect = args.clone();
         effect.insert("function", function);
         lock(&self.effects).push(effect);
@@ -156,7 +156,7 @@ impl ScriptIo for Simulation {
         self.replay().inspect(|replay| replay.let_time_pass(span)).is_some()
     }
 
-    fn answer_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {
+    fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {
         let assumed = {
             let mut answers = lock(&self.answers);
             answers.iter().position(|(name, _)| name == function).map(|at| answers.remove(at).1)
@@ -166,8 +166,8 @@ impl ScriptIo for Simulation {
             ("read_file", None) => self.find_written(args.get("path"))?.into(),
             ("file_exists", None) => self.find_written(args.get("path")).is_some().then_some(true)?.into(),
             ("ask" | "confirm", None) => return self.is_test.then(|| Err(SimulationError::NoAnswer(function).into())),
-            // All others are held back, also those that are added later.
-            (_, assumed) => match (self.hold_back(function, args), assumed) {
+            // All other functions are simulated, including any that are added later.
+            (_, assumed) => match (self.record_effect(function, args), assumed) {
                 (Value::Record(usual), Some(Value::Record(given))) => {
                     Value::Record(crate::script::cluster::merge_settings(usual, given))
                 }
@@ -197,7 +197,7 @@ etcdsh_core::args! {
     }
 }
 
-/// A function that works on the rehearsal: its name, parameters, help, and body.
+/// A function that works on the simulation: its name, parameters, help, and body.
 type SimulationFunction =
     (&'static str, &'static [&'static str], &'static str, fn(&SimulatedCall<'_>) -> Result<Value>);
 
@@ -205,22 +205,22 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_down",
         &["member: string"],
-        "Stops a member of the recording, or kills one of the test's sandbox.",
+        "Marks a member as down in the recording, or kills it in the test's sandbox.",
         |call| call.change_member("sandbox kill", Replay::stop_member),
     ),
-    ("assume_up", &["member: string"], "Starts a member of the recording or of the test's sandbox again.", |call| {
+    ("assume_up", &["member: string"], "Restarts a member in the recording or in the test's sandbox.", |call| {
         call.change_member("sandbox restart", Replay::start_member)
     }),
-    ("assume_no_quorum", &[], "Stops so many voters of the recording that it has no quorum.", |call| {
+    ("assume_no_quorum", &[], "Marks enough voters in the recording as down to lose quorum.", |call| {
         call.require_replay()?.break_quorum().map(|()| Value::Null)
     }),
-    ("assume_disk_full", &["member: string"], "Fills the disk of a member of the recording.", |call| {
+    ("assume_disk_full", &["member: string"], "Simulates a full disk on a member in the recording.", |call| {
         call.require_replay()?.fill_disk(call.read_text("member")?).map(|()| Value::Null)
     }),
     (
         "assume_alarm",
         &["member: string", "kind: string"],
-        "Raises `nospace` or `corrupt` for a member of the recording.",
+        "Raises a `nospace` or `corrupt` alarm for a member in the recording.",
         |call| {
             let kind = call.read_fault()?.kind.unwrap_or(AlarmKind::NoSpace);
             call.require_replay()?.raise_alarm(call.read_text("member")?, kind).map(|()| Value::Null)
@@ -229,7 +229,7 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_backup_age",
         &["age: string|int"],
-        "Moves the backups of the recording in time, so that the newest has this age.",
+        "Shifts the times of the backups in the recording, so that the newest has this age.",
         |call| {
             let age = call.read_fault()?.age.unwrap_or_default();
             call.require_replay()?.set_backup_age(age).map(|()| Value::Null)
@@ -238,16 +238,16 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_answer",
         &["function: string", "answer: any"],
-        "Sets the answer to the next call of `run`, `webhook`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
-         the first two it is a map with the fields that differ from a success.",
+        "Sets the result of the next call of `run`, `webhook`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
+         `run` and `webhook`, pass a map with the fields that differ from a successful result.",
         |call| {
             let (function, answer) =
                 (call.read_text("function")?, call.args.get("answer").cloned().unwrap_or(Value::Null));
-            if !ANSWERED.contains(&function) {
+            if !ASSUMABLE_FUNCTIONS.contains(&function) {
                 return Err(BadArgument::invalid(
                     "function",
-                    "cannot be answered",
-                    format!("use one of {}", ANSWERED.join(", ")),
+                    "is not supported by assume_answer",
+                    format!("use one of {}", ASSUMABLE_FUNCTIONS.join(", ")),
                 )
                 .into());
             }
@@ -266,7 +266,7 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "effects",
         &[],
-        "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has held back: maps of `function` and the arguments.",
+        "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has simulated, as maps with `function` and the arguments.",
         |call| Ok(Value::List(lock(&call.simulation.effects).iter().cloned().map(Value::Record).collect())),
     ),
 ];
@@ -285,7 +285,7 @@ impl SimulatedCall<'_> {
 
     fn read_text(&self, name: &str) -> Result<&str> {
         let value = self.args.get(name).unwrap_or(&Value::Null);
-        let (name, expected, found) = (Some(name.to_owned()), "a text".to_owned(), value.type_name().to_owned());
+        let (name, expected, found) = (Some(name.to_owned()), "a string".to_owned(), value.type_name().to_owned());
         Ok(value.as_text().ok_or(BadArgument::Type { name, expected, found })?)
     }
 

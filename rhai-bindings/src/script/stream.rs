@@ -1,5 +1,5 @@
-//! Streamed rows in scripts. They are read once, by a loop or a function. `map`, `filter` and `select` work on each row when it is
-//! read, so that a stream of any length needs little memory.
+//! Streamed rows in scripts. They are read once, by a loop or a function. `map`, `filter` and `select` work on each row
+//! when it is read, so that a stream of any length needs little memory.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -42,13 +42,13 @@ struct UnreadRows {
 enum RowsError {
     #[error("the rows of {0} were already read by a loop or by len")]
     #[info(code = "stream_taken")]
-    #[help("rows can be read once; keep them with .to_array(), or call the operation again")]
+    #[help("a stream can be read only once; keep them with .to_array(), or call the operation again")]
     Taken(&'static str),
     #[error("cannot take {0} rows")]
     #[info(code = "invalid_argument")]
     #[help("pass a number that is not negative")]
     Negative(INT),
-    #[error("the closure of filter returns {0}")]
+    #[error("the closure passed to filter returned {0} instead of a boolean")]
     #[info(code = "invalid_argument")]
     #[help("return true or false, as a comparison does")]
     NoBoolean(&'static str),
@@ -196,7 +196,7 @@ fn keep_closure(
 ) -> impl Fn(Dynamic) -> EngineResult<Dynamic> + Send + Sync + use<> {
     let (engine, context) = (engine.get().cloned().unwrap_or_default(), ctx.store_data());
     move |row| {
-        let engine = engine.upgrade().ok_or("the script of this closure has ended")?;
+        let engine = engine.upgrade().ok_or("the script that defined this closure has ended")?;
         closure.call_within_context(&context.create_context(&engine), (row,))
     }
 }
@@ -234,7 +234,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
     describe(
         "map",
         &["convert: closure", "Rows"],
-        "Returns a stream of the closure's results. It is called when a row is read.",
+        "Returns a stream of the closure's results. The closure is called as each row is read.",
     )
     .register_into_engine(engine, move |ctx: NativeCallContext<'_>, rows: &mut Rows, convert: FnPtr| {
         let convert = keep_closure(&shared, &ctx, convert);

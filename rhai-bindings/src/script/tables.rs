@@ -16,7 +16,8 @@ use crate::script::session::ScriptSession;
 use crate::script::stream::Rows;
 use crate::script::value::from_dynamic_with_units;
 
-/// The lists of columns that scripts have chosen. A Rhai map is sorted by name, so its tag names the list with its order.
+/// The lists of columns that scripts have chosen. A Rhai map is sorted by name, so its tag names the list with its
+/// order.
 static COLUMN_ORDERS: Mutex<Vec<Arc<[ImmutableString]>>> = Mutex::new(Vec::new());
 /// Tag of the first list.
 const FIRST_ORDER_TAG: i32 = 0x6575_0000;
@@ -29,14 +30,14 @@ pub struct ColumnChoice {
 }
 
 impl ColumnChoice {
-    /// Reads an array of names, or one text with commas.
+    /// Reads an array of names, or one comma-separated string.
     pub(crate) fn from_argument(columns: Dynamic) -> Result<Self, BadArgument> {
         let names = match columns.clone().into_immutable_string() {
             Ok(text) => Some(text.split(',').map(|name| name.trim().into()).collect()),
             Err(_) => columns.into_typed_array::<ImmutableString>().ok().filter(|names| !names.is_empty()),
         };
         let help = "pass an array: [\"name\", \"verdict\"]";
-        let names: Arc<[_]> = names.ok_or_else(|| BadArgument::invalid("columns", "has no names", help))?.into();
+        let names: Arc<[_]> = names.ok_or_else(|| BadArgument::invalid("columns", "contains no column names", help))?.into();
         let mut orders = COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner);
         let index = orders.iter().position(|known| *known == names).unwrap_or_else(|| {
             orders.push(Arc::clone(&names));
@@ -71,14 +72,14 @@ fn read_cell(row: &Dynamic, column: &str) -> Dynamic {
 /// Checks that the rows are maps, and that one of them has a column.
 fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
     if !rows.iter().all(Dynamic::is_map) {
-        return Err(BadArgument::invalid("rows", "has an item that is no map", "pass rows, such as etcd.health()"));
+        return Err(BadArgument::invalid("rows", "contains an item that is not a map", "pass rows, such as etcd.health()"));
     }
     let mut maps = rows.iter().filter_map(Dynamic::read_lock::<Map>);
     let Some(first) = maps.clone().next().filter(|_| !maps.any(|row| row.contains_key(column))) else { return Ok(()) };
     let known: Vec<_> = first.keys().map(|name| name.as_str()).collect();
     let help = find_similar_name(column, &known)
         .map_or_else(|| format!("available fields: {}", known.join(", ")), |near| format!("did you mean {near}?"));
-    Err(BadArgument::invalid("columns", format!("names {column}, which the rows do not have"), help))
+    Err(BadArgument::invalid("columns", format!("includes the column {column}, which the rows do not have"), help))
 }
 
 /// A cell in the order of sorting. Cells of different types are sorted by their type.
@@ -215,7 +216,7 @@ fn register_array_functions(engine: &mut Engine) {
         .register_into_engine(engine, |items: &mut Array| items.first().cloned().unwrap_or_default());
     FuncRegistration::new("join")
         .with_params_info(["items: array", "separator: string", "string"])
-        .with_comments(["/// Returns the items as one text, with a separator between them."])
+        .with_comments(["/// Joins the items into one string, with a separator between them."])
         .register_into_engine(engine, |items: &mut Array, separator: &str| {
             items.iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
         });

@@ -117,7 +117,7 @@ pub(crate) struct ArgumentContext<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ArgumentKey<'a> {
     /// Position, counted from zero.
-    Place(usize),
+    Position(usize),
     /// Name in the map of named arguments.
     Named(&'a str),
 }
@@ -258,7 +258,7 @@ fn find_argument<'a>(frames: &[OpenBracket<'a>]) -> Option<ArgumentContext<'a>> 
             OpenBracket { is_map: true, key: Some(key), .. },
         ] => Some(ArgumentContext { receiver: *receiver, function, which: ArgumentKey::Named(key) }),
         [.., OpenBracket { function: Some(function), receiver, commas, .. }] => {
-            Some(ArgumentContext { receiver: *receiver, function, which: ArgumentKey::Place(*commas) })
+            Some(ArgumentContext { receiver: *receiver, function, which: ArgumentKey::Position(*commas) })
         }
         _ => None,
     }
@@ -273,8 +273,8 @@ mod tests {
         Some(ArgumentContext { receiver: Some("etcd"), function, which: ArgumentKey::Named(name) })
     }
 
-    fn placed(function: &str, place: usize) -> Option<ArgumentContext<'_>> {
-        Some(ArgumentContext { receiver: Some("etcd"), function, which: ArgumentKey::Place(place) })
+    fn placed(function: &str, index: usize) -> Option<ArgumentContext<'_>> {
+        Some(ArgumentContext { receiver: Some("etcd"), function, which: ArgumentKey::Position(index) })
     }
 
     #[rstest]
@@ -294,7 +294,7 @@ mod tests {
     #[case("etcd.keys(#{ prefix: \"/a\", ", CursorContext::Option { start: 27, function: "keys" })]
     #[case("etcd.x(#{ member: \"", CursorContext::Text { start: 19, argument: named("x", "member") })]
     #[case("etcd.x(#{ members: [\"a\", \"", CursorContext::Text { start: 26, argument: named("x", "members") })]
-    #[case("connect(\"", CursorContext::Text { start: 9, argument: Some(ArgumentContext { receiver: None, function: "connect", which: ArgumentKey::Place(0) }) })]
+    #[case("connect(\"", CursorContext::Text { start: 9, argument: Some(ArgumentContext { receiver: None, function: "connect", which: ArgumentKey::Position(0) }) })]
     #[case("// etcd.", CursorContext::Nowhere)]
     #[case("\"etcd.", CursorContext::Text { start: 1, argument: None })]
     #[case("\"a\\\"b", CursorContext::Text { start: 1, argument: None })]

@@ -36,8 +36,8 @@ pub fn to_map(fields: Record) -> Map {
     fields.into_iter().map(|(name, value)| (name.as_ref().into(), to_dynamic(value))).collect()
 }
 
-/// Converts a value of a script for output. Fields get the column order of the catalogue. A value that is no data becomes its
-/// description.
+/// Converts a value of a script for output. Fields get the column order of the catalogue. A value that is not data
+/// becomes its description.
 pub fn from_dynamic(value: &Dynamic) -> Value {
     convert_dynamic(value, false)
 }
@@ -105,7 +105,7 @@ impl ArgumentClosures {
         } else if let Ok(flag) = value.as_bool() {
             Ok(Value::Bool(flag))
         } else if let Ok(number) = value.as_int() {
-            // A plain number would be read as seconds.
+            // A number without a unit would be read as seconds.
             let is_duration = NumberUnit::of(&value).is_some_and(|unit| unit != NumberUnit::Bytes);
             Ok(if is_duration { Value::Elapsed(number) } else { Value::Int(number) })
         } else if let Ok(number) = value.as_float() {
@@ -125,8 +125,8 @@ impl ArgumentClosures {
         } else if value.is_map() {
             self.read_named_arguments(value.cast::<Map>()).map(Value::Record)
         } else {
-            let (name, expected) = (Some(argument.to_owned()), "plain data or a closure".to_owned());
-            Err(BadArgument::Type { name, expected, found: format!("a value of the type {kind}") }.into())
+            let (name, expected) = (Some(argument.to_owned()), "a data value or a closure".to_owned());
+            Err(BadArgument::Type { name, expected, found: format!("a value of type {kind}") }.into())
         }
     }
 

@@ -1,5 +1,5 @@
-//! The function `webhook`: one POST request to an address that the caller of the script allows. The path and the query of a URL
-//! are often its secret, so no message shows them.
+//! The function `webhook`: one POST request to a URL that the caller of the script allows. The path and the query of a
+//! URL are often its secret, so no message shows them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
 use crate::script::session::ScriptSession;
 
-/// Limit for the body of a request. A longer answer is cut to this length.
+/// Limit for the body of a request. A longer response is truncated to this length.
 const MAX_BODY: usize = 1 << 20;
 
 /// An argument of any type. It is taken from the record of the call.
@@ -37,26 +37,26 @@ impl Typed for AnyValue {
 etcdsh_core::args! {
     /// Arguments of `webhook`.
     pub struct WebhookArgs(
-        /// Address, with https or http.
+        /// URL, beginning with https:// or http://.
         url: String,
-        /// A text is sent as it is, other values as JSON; at most 1 MiB.
+        /// Request body of at most 1 MiB. A string is sent unchanged, and other values are sent as JSON.
         body: AnyValue,
     ) {
-        /// Further headers, such as Authorization.
+        /// Additional headers, such as Authorization.
         headers: Option<AnyValue>,
         /// Time limit.
         timeout: ElapsedTime = "10s",
-        /// Only say what would be sent; by default true in a dry run of the script.
+        /// Print what would be sent instead of sending it. Defaults to true in a dry run of the script.
         dry_run: bool,
     }
 }
 
 etcdsh_core::record! {
-    /// Answer to a webhook.
+    /// Response to a webhook.
     pub struct WebhookResult {
         /// HTTP status; 0 if nothing was sent.
         status: i64,
-        /// The first MiB of the answer, as text.
+        /// The first MiB of the response body, as a string.
         body: String,
     }
 }
@@ -66,20 +66,20 @@ etcdsh_core::record! {
 enum WebhookError {
     #[error("cannot connect to {origin}: {reason}")]
     #[info(sent = SendState::Never, retryable)]
-    #[help("check the address; https needs a certificate that the CAs of this system or SSL_CERT_FILE have signed")]
+    #[help("check the URL; with https, the server certificate must be signed by a system CA or a CA in SSL_CERT_FILE")]
     Unreachable { origin: String, reason: String },
-    #[error("{origin} did not answer the webhook: {reason}")]
+    #[error("{origin} did not respond to the webhook: {reason}")]
     #[info(sent = SendState::Maybe)]
     #[help("the webhook may have arrived; pass `timeout` to wait longer")]
-    Unanswered { origin: String, reason: String },
-    #[error("{origin} answered the webhook with the status {status}")]
+    NoResponse { origin: String, reason: String },
+    #[error("{origin} responded to the webhook with status {status}")]
     #[info(sent = SendState::Answered, retryable = status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS)]
     #[help(if status.is_redirection(), "redirects are not followed; pass the final URL")]
     #[help("check the URL, the headers and the body")]
     Refused { origin: String, status: StatusCode },
 }
 
-/// The address of a webhook, or the beginning of those that are allowed. It is shown without its path.
+/// The URL of a webhook, or an allowed URL prefix. It is shown without its path.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WebhookUrl {
     is_https: bool,
@@ -90,21 +90,21 @@ pub struct WebhookUrl {
 }
 
 impl WebhookUrl {
-    /// Parses a URL. Blanks around it are ignored, because it often comes from a file.
+    /// Parses a URL. Surrounding whitespace is ignored, because it often comes from a file.
     ///
     /// # Errors
-    /// It is no URL with https or http.
+    /// The string is not an https or http URL.
     pub fn parse(text: &str) -> Result<Self, BadArgument> {
-        let invalid = |problem: &str| BadArgument::invalid("url", problem, "write it as https://HOST/PATH");
-        let uri: Uri = text.trim().parse().map_err(|_| invalid("is no URL"))?;
+        let invalid = |problem: &str| BadArgument::invalid("url", problem, "use the form https://HOST/PATH");
+        let uri: Uri = text.trim().parse().map_err(|_| invalid("is not a valid URL"))?;
         let (Some(scheme @ ("https" | "http")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(invalid("does not begin with https:// or http://"));
         };
         if authority.as_str().contains('@') {
             return Err(BadArgument::invalid(
                 "url",
-                "has a user or a password",
-                "pass them in the header Authorization",
+                "contains a user name or a password",
+                "pass credentials in the Authorization header",
             ));
         }
         let is_https = scheme == "https";
@@ -115,13 +115,13 @@ impl WebhookUrl {
             None => 80,
         };
         if authority.host().is_empty() || authority.host().contains('*') {
-            return Err(invalid("has no single host"));
+            return Err(invalid("has an empty host or a wildcard"));
         }
         let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
         Ok(WebhookUrl { is_https, host: authority.host().to_ascii_lowercase(), port, target })
     }
 
-    /// Parses the address of a grant. Without a scheme, it is https.
+    /// Parses the value of `--allow webhook=…`. Without a scheme, it is https.
     ///
     /// # Errors
     /// It is neither a host nor a URL.
@@ -161,13 +161,14 @@ impl fmt::Debug for WebhookUrl {
     }
 }
 
-/// Returns a line of a script for an error report. In a line with a webhook, URLs and the texts of the call become stars.
+/// Returns a line of a script for an error report. In a line with a webhook, URLs and the strings in the call are
+/// masked.
 pub(crate) fn hide_secrets(line: String) -> String {
     let Some(call) = line.find("webhook(") else { return line };
     let (mut shown, mut is_quoted, mut is_hidden) = (String::new(), false, false);
     for (at, character) in line.char_indices() {
         if matches!(character, '"' | '`') && !line.get(..at).is_some_and(|before| before.ends_with('\\')) {
-            // A text in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
+            // A string in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
             (is_quoted, is_hidden) = (!is_quoted, !is_quoted && at > call);
             shown.push(character);
             continue;
@@ -178,7 +179,7 @@ pub(crate) fn hide_secrets(line: String) -> String {
     shown
 }
 
-/// Sends a webhook, and waits for the answer.
+/// Sends a webhook, and waits for the response.
 ///
 /// # Errors
 /// The server cannot be reached or refuses it, or Ctrl-C was pressed.
@@ -189,7 +190,7 @@ pub(crate) async fn send_webhook(
     limit: ElapsedTime,
 ) -> Result<WebhookResult> {
     let deadline = Instant::now() + limit.to_duration();
-    let (origin, too_late) = (url.to_string(), format!("the time limit of {} has passed", limit.to_words()));
+    let (origin, too_late) = (url.to_string(), format!("the time limit of {} was exceeded", limit.to_words()));
     let work = async {
         let socket = timeout_at(deadline, connect(url)).await.unwrap_or_else(|_| Err(too_late.clone()));
         let socket = socket
@@ -199,9 +200,9 @@ pub(crate) async fn send_webhook(
             Ok((status, body)) if status.is_success() => {
                 Ok(WebhookResult { status: status.as_u16().into(), body: String::from_utf8_lossy(&body).into_owned() })
             }
-            // The body of the answer is left out, because many servers repeat the path in it.
+            // The response body is omitted, because many servers repeat the path in it.
             Ok((status, _)) => Err(WebhookError::Refused { origin, status }),
-            Err(reason) => Err(WebhookError::Unanswered { origin, reason }),
+            Err(reason) => Err(WebhookError::NoResponse { origin, reason }),
         }
     };
     let stop = session.interrupt.stop_token();
@@ -233,12 +234,12 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
         .header(CONTENT_LENGTH, body.len())
         .header(CONNECTION, "close")
         .body(Full::new(Bytes::from(body)));
-    let mut request = request.map_err(|_| BadArgument::invalid("url", "is no URL", "write it as https://HOST/PATH"))?;
-    let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of texts with one line each");
+    let mut request = request.map_err(|_| BadArgument::invalid("url", "is not a valid URL", "use the form https://HOST/PATH"))?;
+    let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of single-line strings");
     let headers = match args.get("headers") {
         None | Some(Value::Null) => return Ok(request),
         Some(Value::Record(headers)) => headers,
-        Some(_) => return Err(invalid("is no map".to_owned())),
+        Some(_) => return Err(invalid("is not a map".to_owned())),
     };
     for (name, value) in headers.iter() {
         let value = value.as_text().and_then(|text| HeaderValue::from_str(text.trim()).ok());
@@ -246,7 +247,7 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
         let header =
             HeaderName::try_from(name).ok().filter(|name| ![HOST, CONTENT_LENGTH, TRANSFER_ENCODING].contains(name));
         let (header, value) =
-            header.zip(value).ok_or_else(|| invalid(format!("has {name:?}, which cannot be sent")))?;
+            header.zip(value).ok_or_else(|| invalid(format!("contains the header {name:?}, which cannot be sent")))?;
         request.headers_mut().insert(header, value);
     }
     Ok(request)
@@ -279,13 +280,13 @@ async fn connect(url: &WebhookUrl) -> Result<Box<dyn WebhookSocket>, String> {
     Ok(Box::new(secured.map_err(|error| error.to_string())?))
 }
 
-/// Sends the request, and returns the status and the beginning of the answer.
+/// Sends the request, and returns the status and the beginning of the response.
 async fn exchange(socket: Box<dyn WebhookSocket>, request: WebhookRequest) -> hyper::Result<(StatusCode, Vec<u8>)> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
     let answer = async {
         let mut response = sender.send_request(request).await?;
         let mut body = Vec::new();
-        // The status says whether the webhook has arrived, so a body that breaks off is no error.
+        // The status says whether the webhook has arrived, so a body that is truncated is not an error.
         while body.len() < MAX_BODY
             && let Some(Ok(frame)) = response.frame().await
         {
@@ -295,7 +296,7 @@ async fn exchange(socket: Box<dyn WebhookSocket>, request: WebhookRequest) -> hy
         Ok((response.status(), body))
     };
     let connection = async {
-        // An error of the connection reaches the answer too.
+        // An error of the connection is reported by the response future too.
         let _ = connection.await;
         std::future::pending().await
     };

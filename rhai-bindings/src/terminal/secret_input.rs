@@ -1,5 +1,5 @@
-//! Asks the person at the terminal, and reads a secret that an operation asks for: from the terminal without an echo, or from the standard input. It is never an argument, which
-//! would stand in the history and in the process list.
+//! Prompts the user, and reads secrets for operations: from the terminal without echo, or from standard input. A secret
+//! is never an argument, because it would appear in the history and in the process list.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read, Write};
@@ -21,17 +21,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(sent = SendState::Never)]
 enum SecretInputError {
-    #[error("the two entries differ")]
+    #[error("the passwords do not match")]
     #[info(code = "invalid_password")]
     #[help("nothing was changed; try again")]
     Different,
-    #[error("cannot read a secret from the standard input")]
+    #[error("cannot read a secret from standard input")]
     #[info(code = "unreadable")]
     #[help("pass a file instead")]
     Unreadable(#[from] io::Error),
 }
 
-/// Reads a secret. `what` says which. On a terminal, it is entered twice, because nobody sees a typing error.
+/// Reads a secret; `what` is the prompt. On a terminal, it is entered twice, because typing errors are not visible.
 ///
 /// # Errors
 /// The input cannot be read, the two entries differ, or Ctrl-C was pressed.
@@ -45,16 +45,17 @@ pub fn read_secret(interrupt: &InterruptState, what: &str) -> Result<SecretText>
         Err(error) => Err(SecretInputError::Unreadable(error).into()),
     };
     let secret = ask(&format!("{what}: "))?;
-    if ask("The same again: ")? == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
+    if ask("Enter it again: ")? == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("there is no terminal to ask {0:?}")]
+#[error("cannot ask {0:?}, because there is no terminal")]
 #[info(code = "no_terminal")]
-#[help("run the script in a terminal, or let it take the answer as an option, such as --yes")]
+#[help("run the script in a terminal, or add an option such as --yes to the script")]
 struct NoTerminal(String);
 
-/// Asks a question on the terminal, and returns the answer without blanks around it. `choices` follows the question.
+/// Asks a question on the terminal, and returns the answer without surrounding whitespace. `choices` follows the
+/// question.
 ///
 /// # Errors
 /// There is no terminal, or Ctrl-C was pressed.
@@ -66,7 +67,7 @@ pub fn ask_line(interrupt: &InterruptState, question: &str, choices: &str) -> Re
     let prompt = format!("{} {choices}", escape_text(question.trim_end()).replace('\n', "\r\n"));
     let answer = enter_line(interrupt, &prompt, true).map_err(|_| no_terminal())?;
     if answer.is_none() && !interrupt.is_cancelled() {
-        // The key was no signal, but it must stop the script like one.
+        // In raw mode, Ctrl-C is not a signal, but it must stop the script like one.
         interrupt.record_interrupt();
     }
     Ok(answer.ok_or(CallInterrupted)?.trim().to_owned())
@@ -128,15 +129,15 @@ fn start_reading() -> mpsc::Receiver<io::Result<Vec<u8>>> {
 }
 
 /// Terminal without echo, until dropped.
-struct SilentTerminal(());
+struct NoEchoTerminal(());
 
-impl SilentTerminal {
+impl NoEchoTerminal {
     fn enter() -> io::Result<Self> {
-        enable_raw_mode().map(|()| SilentTerminal(()))
+        enable_raw_mode().map(|()| NoEchoTerminal(()))
     }
 }
 
-impl Drop for SilentTerminal {
+impl Drop for NoEchoTerminal {
     fn drop(&mut self) {
         // Errors are ignored, because the terminal may be closed.
         let _ = disable_raw_mode();
@@ -144,9 +145,9 @@ impl Drop for SilentTerminal {
     }
 }
 
-/// Reads a line, with or without an echo. Returns nothing after Ctrl-C, which is a key here and no signal.
+/// Reads a line, with or without an echo. Returns `None` after Ctrl-C, which is a key here, not a signal.
 fn enter_line(interrupt: &InterruptState, prompt: &str, is_shown: bool) -> io::Result<Option<String>> {
-    let _silent = SilentTerminal::enter()?;
+    let _no_echo = NoEchoTerminal::enter()?;
     // The line may have a progress message.
     write!(io::stderr(), "\r\x1b[K{prompt}")?;
     io::stderr().flush()?;

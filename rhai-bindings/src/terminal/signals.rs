@@ -46,7 +46,7 @@ impl ReceivedSignals {
 pub fn handle_signals(
     interrupt: Arc<InterruptState>,
     at_prompt: bool,
-    leave: ExitFn,
+    exit_process: ExitFn,
 ) -> io::Result<Arc<ReceivedSignals>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     if !ignores_hangup() {
@@ -66,7 +66,7 @@ pub fn handle_signals(
                     continue;
                 }
                 restore_terminal();
-                leave(128 + signal);
+                exit_process(128 + signal);
             }
             if at_prompt && signal == SIGINT {
                 discard_input();
@@ -78,7 +78,7 @@ pub fn handle_signals(
                 ),
                 _ => {
                     restore_terminal();
-                    leave(128 + signal);
+                    exit_process(128 + signal);
                 }
             }
         }

@@ -17,8 +17,8 @@ fn checking_interpreter() -> Interpreter {
 fn lint_text(script: &str) -> Vec<String> {
     let script = script.to_owned();
     let findings = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", &script)).unwrap();
-    let place = |place: rhai::Position| format!("{}:{}", place.line().unwrap(), place.position().unwrap());
-    findings.into_iter().map(|found| format!("{} {}: {}", place(found.place), found.code, found.problem)).collect()
+    let pos = |pos: rhai::Position| format!("{}:{}", pos.line().unwrap(), pos.position().unwrap());
+    findings.into_iter().map(|found| format!("{} {}: {}", pos(found.pos), found.code, found.problem)).collect()
 }
 
 #[rstest]
@@ -56,20 +56,20 @@ fn lint_text(script: &str) -> Vec<String> {
 #[case("connect(#{ timeout: args[0], endpoint: 1 })", "1:30 invalid_argument", "endpoint")]
 #[case("connect(5)", "1:9 invalid_argument", "profile")]
 #[case("run([\"a\"], #{ cwdd: 1 })", "1:15 invalid_argument", "cwdd")]
-#[case("run([\"a\", 1])", "1:5 invalid_argument", "words text 1")]
+#[case("run([\"a\", 1])", "1:5 invalid_argument", "words string 1")]
 #[case("sleep(-1)", "1:7 invalid_argument", "span duration")]
 #[case("sleep(\"soon\")", "1:7 invalid_argument", "span duration soon")]
 #[case("exit(300)", "1:6 invalid_argument", "0 255 300")]
-fn a_mistake_is_found(#[case] script: &str, #[case] place_and_code: &str, #[case] words: &str) {
+fn a_mistake_is_found(#[case] script: &str, #[case] pos_and_code: &str, #[case] words: &str) {
     let found = lint_text(script);
-    let problem = found.first().and_then(|found| found.strip_prefix(&format!("{place_and_code}: ")));
+    let problem = found.first().and_then(|found| found.strip_prefix(&format!("{pos_and_code}: ")));
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
     let said: Vec<_> = problem.into_iter().flat_map(|problem| problem.split(is_separator)).collect();
     assert!(found.len() == 1 && words.split(' ').all(|word| said.contains(&word)), "{found:#?}");
 }
 
 #[rstest]
-#[case("fn f(a) { a } f(1, 2)", "parameters in its definition: 1")]
+#[case("fn f(a) { a } f(1, 2)", "f(a); number of parameters: 1")]
 #[case("let x = 1; fn f() { x }", "sees only its parameters")]
 fn a_mistake_has_help(#[case] script: &'static str, #[case] help: &str) {
     let found = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", script)).unwrap();

@@ -34,8 +34,8 @@ fn leader(c) { for m in c.status() { if m.role == "leader" { return m; } } }
 for row in etcd.health() { show(row); }
 print(leader(connect("prod")).raft_trem); //~ unknown_field did you mean raft_term?
 
-let params = options(["folder", "rest..."], #{ keep: 3, dry_run: false });
-print(params.foldr); //~ unknown_field did you mean folder?
+let params = options(["target", "rest..."], #{ keep: 3, dry_run: false });
+print(params.targt); //~ unknown_field did you mean target?
 if params.dryrun { print(params.rest.len); } //~ unknown_field did you mean dry_run?
 
 try { etcd.health(); } catch (error) {
@@ -119,7 +119,7 @@ try { etcd.health(); } catch (e) {
 for row in etcd.health() {
     if row.verdict == "helthy" { } //~ unknown_word did you mean healthy?
     if row.role != "Leader" { } //~ unknown_word did you mean leader?
-    if row.verdict !in ["healthy", "ok"] { } //~ unknown_word it is one of healthy
+    if row.verdict !in ["healthy", "ok"] { } //~ unknown_word possible values: healthy
     print(`${switch row.verdict { "down" => 1, "degradet" => 2, _ => 3 }}`); //~ unknown_word did you mean degraded?
 }
 etcd.doctor().filter(|f| f.code == "backup_odl"); //~ unknown_word did you mean backup_old?
@@ -129,7 +129,7 @@ etcd.can("restart", "a").refusals.some(|r| r.code == "quorum_at_risc"); //~ unkn
 etcd.helth(); //~ unknown_function did you mean health?
 etcd.health().filtr(|r| true); //~ unknown_function did you mean filter?
 etcd.health()[0].name.to_uper(); //~ unknown_function did you mean to_upper?
-etcd.health()[0].verdict(); //~ unknown_function this is a field
+etcd.health()[0].verdict(); //~ unknown_function verdict is a field
 etcd.health().trim(); //~ unknown_function array has no function named trim
 etcd.keys().some(|k| true); //~ unknown_function .to_array().some
 writ_file("a", "b"); //~ unknown_function did you mean write_file?
@@ -170,10 +170,10 @@ etcd.keys(#{ limit: row.name }); //~ invalid_argument limit should be an integer
 etcd.defrag(#{ wait: row.db_size }); //~ invalid_argument not a size
 etcd.get(etcd.health()); //~ invalid_argument array
 sleep(row.name); //~ invalid_argument duration
-sleep(true); //~ type_mismatch sleep does not take (bool)
-row.name.split(1.5); //~ type_mismatch split does not take (float)
+sleep(true); //~ type_mismatch sleep does not accept the argument types (bool)
+row.name.split(1.5); //~ type_mismatch split does not accept the argument types (float)
 exit("failed: " + row.name); //~ type_mismatch exit
-parse_duration("1 week"); //~ invalid_argument no duration
+parse_duration("1 week"); //~ invalid_argument not a valid duration
 etcd.health()["a"]; //~ type_mismatch index of an array
 etcd.keys()[0]; //~ type_mismatch .first()
 for x in etcd.quorum() { } //~ type_mismatch cannot loop
@@ -199,15 +199,15 @@ age > 24 * 3600; //~ type_mismatch "86400s"
 age > options(#{ max_age: 3600 }).max_age; //~ type_mismatch "3600s"
 backup.time > "24h"; //~ type_mismatch now() - time
 backup.time < 86400; //~ type_mismatch time
-row.version > 3.5; //~ type_mismatch no size
-row.name > 3; //~ type_mismatch no size
+row.version > 3.5; //~ type_mismatch not a size
+row.name > 3; //~ type_mismatch not a size
 row.raft_term > "10"; //~ type_mismatch to_int
 row.db_size == "2GB"; //~ type_mismatch never equal
 backup.verified == "true"; //~ type_mismatch without quotes
 etcd.health() > 2; //~ type_mismatch .len()
 if row.error { } //~ type_mismatch condition
 now() + 3600; //~ type_mismatch "3600s"
-row.name * 2; //~ type_mismatch does not take (string, int)
+row.name * 2; //~ type_mismatch does not accept the types (string, int)
 switch row.raft_term { "1" => 1, _ => 2 } //~ type_mismatch this case
 
 // Results that do not exist.
@@ -227,7 +227,7 @@ let reported = report(1); //~ no_result report
 if count(rows) > 1 { } //~ no_result end the function
 fn clean(unknown) { let word = unknown.trim(); word } //~ no_result trim
 
-// Grants: these scripts have maintain, exec, and one address.
+// Capabilities: these scripts have maintain, exec, and one webhook host.
 etcd.member_remove("a"); //~ not_allowed --allow membership
 let other = connect("b");
 other.put("a", "b", #{ dry_run: args.len() > 0 }); //~ not_allowed --allow write
@@ -236,7 +236,7 @@ save();
 write_file("a", "b"); //~ not_allowed --allow files
 webhook("https://other.example.com/a", 1); //~ not_allowed --allow webhook=https://other.example.com
 
-// The rest is right.
+// The remaining scripts are correct.
 etcd.member_remove("a", #{ dry_run: true });
 let how = #{ dry_run: true };
 etcd.member_replace("a", how);
@@ -384,11 +384,11 @@ let text = "";
 for row in etcd.health() { text += row.name; text += 1; text += '\n'; }
 if confirm(text) && ask("Who?") == "me" && file_exists("a") { wait_until(|| etcd.quorum().verdict == "healthy", "1min"); }
 
-// Many clusters.
+// Multiple clusters.
 let fleet = connect(#{ profiles: "prod-*", label: ["env=prod"] });
 for one in fleet.quorum() {
     if one.cluster_state != "fine" { print(`${one.cluster}: ${one.error} ${one.tolerance}`); }
     print(one.clster); //~ unknown_field did you mean cluster?
 }
-fleet.member_list(); //~ invalid_argument works on one at a time
+fleet.member_list(); //~ invalid_argument works on one cluster at a time
 print(etcd.health()[0].cluster); //~ unknown_field available fields

@@ -24,7 +24,7 @@ fn lint_all(capabilities: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<
         let describe = |found: crate::script::check::ScriptFinding| {
             format!(
                 "{} {}: {}; {}",
-                found.place.line().unwrap(),
+                found.pos.line().unwrap(),
                 found.code,
                 found.problem,
                 found.help.unwrap_or_default()
@@ -35,7 +35,8 @@ fn lint_all(capabilities: GrantedCapabilities, scripts: Vec<String>) -> Vec<Vec<
     run_on_deep_stack(lint).unwrap()
 }
 
-/// Scripts are separated by blank lines. A line with a mistake ends with `//~ CODE TEXT`, where the text is part of the finding.
+/// Scripts are separated by blank lines. A line with a mistake ends with `//~ CODE TEXT`, where the text is part of the
+/// finding.
 #[test]
 fn planted_mistakes_are_found_and_nothing_else() {
     let scripts: Vec<_> = include_str!("check_cases.rhai").split("\n\n").map(str::to_owned).collect();
@@ -87,7 +88,8 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
     }
 }
 
-/// The test of docs/errors.md shows that the page has every declared code. This one shows that `check` reads all of its rows.
+/// The test of docs/errors.md shows that the page has every declared code. This one shows that `check` reads all of its
+/// rows.
 #[test]
 fn check_knows_every_code_of_the_page() {
     let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/errors.md")).unwrap();

@@ -191,7 +191,7 @@ fn a_panic_is_reported_as_an_error() {
 #[case("etcd.test_each([\"a\"], |x| args[0]).values", "[\"word\"]")]
 #[case("let etcd = 5; etcd", "5")]
 #[case("fn f() { args.len() } f()", "1")]
-fn closures_can_use_their_surroundings(#[case] script: &str, #[case] expected: &str) {
+fn closures_can_use_captured_variables(#[case] script: &str, #[case] expected: &str) {
     assert_eq!(script_value(script), expected);
 }
 
@@ -292,8 +292,8 @@ fn operations_need_their_capability() {
 #[case("let m = #{ name: 1 }; m.nmae", "there is no field named nmae")]
 #[case("eval(\"1\")", "reserved keyword 'eval' is disabled")]
 #[case("import \"/etc/passwd\" as x;", "cannot import")]
-#[case("exit(300)", "exit codes go from 0 to 255")]
-#[case("exit(\"a\")", "exit codes go from 0 to 255, not \"a\"")]
+#[case("exit(300)", "the exit code must be between 0 and 255")]
+#[case("exit(\"a\")", "the exit code must be between 0 and 255, not \"a\"")]
 #[case("18446744073709551615", "18446744073709551615 does not fit")]
 #[case("etcd.health", "etcd.health() -> array")]
 #[case("[#{ a: 1 }].a", ".a of each item")]
@@ -301,7 +301,7 @@ fn operations_need_their_capability() {
 #[case("sleep(-1)", "= code: invalid_argument")]
 #[case("sleep(-0.5)", "= code: invalid_argument")]
 #[case("sleep(1e300)", "= code: invalid_argument")]
-#[case("sleep(true)", "sleep does not take (bool)\n --> test:1:1\n  |\n1 | sleep(true)\n  | ^^^^^\n  = help: sleep(")]
+#[case("sleep(true)", "sleep does not accept the argument types (bool)\n --> test:1:1\n  |\n1 | sleep(true)\n  | ^^^^^\n  = help: sleep(")]
 fn limits_and_mistakes_are_explained(#[case] script: &str, #[case] problem: &str) {
     let shown = error_report(script);
     assert!(shown.contains(problem), "{shown}");

@@ -10,9 +10,9 @@ use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
 use crate::terminal::interrupt::InterruptState;
 
 /// Arguments declared by most tests.
-const DECLARED: &str = "options([\"folder\"], #{ keep: 3, wait: \"10min\", label: (), dry_run: false, all: true })";
+const DECLARED: &str = "options([\"dir\"], #{ keep: 3, wait: \"10min\", label: (), dry_run: false, all: true })";
 /// Usage line of these arguments.
-const DECLARED_USAGE: &str = "FOLDER [--all] [--dry-run] [--keep KEEP] [--label LABEL] [--wait WAIT]";
+const DECLARED_USAGE: &str = "DIR [--all] [--dry-run] [--keep KEEP] [--label LABEL] [--wait WAIT]";
 /// A script that takes a command.
 const COMMAND: &str = "options([\"host\", \"command...\"], #{ dry_run: false })";
 
@@ -45,18 +45,18 @@ fn run_with_setup(setup: SessionSetup, script: &str) -> Result<String, (String, 
 }
 
 #[rstest]
-#[case(&["a"], "#{\"all\": true, \"dry_run\": false, \"folder\": \"a\", \"keep\": 3, \"label\": (), \"wait\": \"10min\"}")]
+#[case(&["a"], "#{\"all\": true, \"dir\": \"a\", \"dry_run\": false, \"keep\": 3, \"label\": (), \"wait\": \"10min\"}")]
 #[case(
     &["--dry-run", "a", "--keep", "-5", "--label=", "--all=false", "--wait", "2 s"],
-    "#{\"all\": false, \"dry_run\": true, \"folder\": \"a\", \"keep\": -5, \"label\": \"\", \"wait\": \"2 s\"}"
+    "#{\"all\": false, \"dir\": \"a\", \"dry_run\": true, \"keep\": -5, \"label\": \"\", \"wait\": \"2 s\"}"
 )]
 #[case(
     &["=dry-run=true", "=keep=0", "a", "--label=--x=y", "--all"],
-    "#{\"all\": true, \"dry_run\": true, \"folder\": \"a\", \"keep\": 0, \"label\": \"--x=y\", \"wait\": \"10min\"}"
+    "#{\"all\": true, \"dir\": \"a\", \"dry_run\": true, \"keep\": 0, \"label\": \"--x=y\", \"wait\": \"10min\"}"
 )]
 #[case(
     &["=dry_run=true", "--label", "-", "--", "--keep"],
-    "#{\"all\": true, \"dry_run\": true, \"folder\": \"--keep\", \"keep\": 3, \"label\": \"-\", \"wait\": \"10min\"}"
+    "#{\"all\": true, \"dir\": \"--keep\", \"dry_run\": true, \"keep\": 3, \"label\": \"-\", \"wait\": \"10min\"}"
 )]
 fn options_and_arguments_are_parsed(#[case] words: &[&str], #[case] expected: &str) {
     assert_eq!(run_with_words(DECLARED, words).as_deref(), Ok(expected));
@@ -97,7 +97,7 @@ fn dry_run_is_recognized_after_the_arguments(#[case] words: &[&str], #[case] is_
 #[case(DECLARED, &["a", "--wait"], "--wait", "--wait=VALUE")]
 #[case(DECLARED, &["a", "--label", "--dry-run"], "--label", "--label=VALUE")]
 #[case(DECLARED, &["a", "=dry_run=true", "--dry-run=false"], "--dry-run", "once")]
-#[case(DECLARED, &["--dry-run"], "FOLDER", DECLARED_USAGE)]
+#[case(DECLARED, &["--dry-run"], "DIR", DECLARED_USAGE)]
 #[case(DECLARED, &["a", "--dry-run", "true"], "true", DECLARED_USAGE)]
 #[case(COMMAND, &[], "HOST", "HOST [--dry-run] [COMMAND...]")]
 #[case(COMMAND, &["a", "--dry"], "--dry", "--dry-run")]

@@ -18,7 +18,7 @@ use crate::script::script_io::ScriptIo;
 use crate::script::session::{GrantedCapabilities, SessionSetup};
 use crate::script::webhook::WebhookUrl;
 
-/// Runs a script in a folder. Returns its value or its report, and its lines on standard error.
+/// Runs a script in a directory. Returns its value or its report, and its lines on standard error.
 fn run_in(directory: &Path, capabilities: GrantedCapabilities, args: &[&str], script: &str) -> (String, Vec<String>) {
     let notes = Arc::new(Mutex::new(Vec::new()));
     let written = Arc::clone(&notes);
@@ -88,19 +88,19 @@ fn streams_and_rows_have_functions(#[case] script: &str, #[case] expected: &str)
 #[case(r#"etcd.test_count(3).select(["numbr"]).first()"#, "did you mean number?")]
 #[case(r#"[#{ name: 1 }].sort_by("nmae")"#, "did you mean name?")]
 #[case(r#"wait_until(|| false, "20ms", #{ interval: "5ms" })"#, "wait_timeout")]
-#[case(r#"wait_until(|| etcd.test_fails(), #{ timeout: "5ms" })"#, "its last call failed: the stream broke")]
+#[case(r#"wait_until(|| etcd.test_fails(), #{ timeout: "5ms" })"#, "the last attempt failed: the stream broke")]
 #[case(r#"wait_until(|| throw "mine")"#, "error: mine")]
 #[case("wait_until(|| 1)", "return true or false")]
 #[case(r#"write_file("a", "b")"#, "--allow files")]
 #[case(r#"read_file("missing")"#, "file_exists")]
-#[case(r#"read_file("/")"#, "it is a folder")]
+#[case(r#"read_file("/")"#, "the path is a directory")]
 fn failures_are_explained(#[case] script: &str, #[case] problem: &str) {
     let shown = error_report(script);
     assert!(shown.contains(problem), "{shown}");
 }
 
 #[test]
-fn source_line_of_a_webhook_hides_its_texts() {
+fn source_line_of_a_webhook_hides_its_strings() {
     let shown = error_report(r#"let a = "ab"; let url = "http://127.0.0.1:1/secret"; webhook(url + "/secret", a)"#);
     assert!(
         shown.contains(r#"let a = "ab"; let url = "http://******************"; webhook(url + "*******", a)"#),
@@ -134,7 +134,7 @@ fn files_are_read_and_written() {
 #[case("options(#{ dry_run: false });", "--dry-run")]
 #[case("options(#{ dry_run: true });", "--dry-run=true")]
 #[case("", "--dry_run")]
-fn dry_run_has_no_effects_and_needs_no_grants(#[case] head: &str, #[case] flag: &str) {
+fn dry_run_has_no_effects_and_needs_no_capabilities(#[case] head: &str, #[case] flag: &str) {
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
         r#"{head} write_file("a", "b");
@@ -153,7 +153,7 @@ fn dry_run_has_no_effects_and_needs_no_grants(#[case] head: &str, #[case] flag: 
     assert!(refused.contains("not_allowed"), "{refused}");
 }
 
-/// A clock that only sleeps move, and an answer to every call.
+/// A clock that advances only on sleep, and a fixed result for every call.
 struct FakeIo(AtomicI64);
 
 impl ScriptIo for FakeIo {
@@ -166,7 +166,7 @@ impl ScriptIo for FakeIo {
         true
     }
 
-    fn answer_call(&self, function: &'static str, _: &Record) -> Option<etcdsh_core::Result<Value>> {
+    fn intercept_call(&self, function: &'static str, _: &Record) -> Option<etcdsh_core::Result<Value>> {
         Some(Ok(Value::from(function)))
     }
 }
@@ -181,7 +181,8 @@ fn io_can_be_replaced() {
     assert_eq!(interpreter.run("test", script).unwrap().to_string(), expected);
 }
 
-/// Starts a server for one request. Returns its address, and a thread that returns the request when the client has left.
+/// Starts a server for one request. Returns its address, and a thread that returns the request when the client has
+/// left.
 fn serve_once(answer: String) -> (String, std::thread::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
@@ -191,7 +192,7 @@ fn serve_once(answer: String) -> (String, std::thread::JoinHandle<String>) {
         let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
         let length = length.parse().unwrap();
         client.by_ref().take(length).read_to_string(&mut request).unwrap();
-        // The client may leave before the end of a long answer.
+        // The client may leave before the end of a long response.
         let _ = client.get_mut().write_all(answer.as_bytes()).and_then(|()| client.read_to_string(&mut request));
         request
     });
@@ -253,6 +254,6 @@ fn invalid_webhook_is_not_sent(#[case] call: &str, #[case] problem: &str) {
 #[case("https://a.example/x", "https://a.example/xy", false)]
 #[case("https://a.example/x", "https://a.example/x/%2E./y", false)]
 #[case("http://[::1]:81", "http://[::1]:81", true)]
-fn grant_covers_addresses_below_it(#[case] grant: &str, #[case] url: &str, #[case] expected: bool) {
+fn allowed_url_covers_urls_below_it(#[case] grant: &str, #[case] url: &str, #[case] expected: bool) {
     assert_eq!(WebhookUrl::parse_capability(grant).unwrap().covers(&WebhookUrl::parse(url).unwrap()), expected);
 }

@@ -4,7 +4,7 @@ use etcdsh_core::args::Kind;
 use etcdsh_core::units::{ByteSize, ElapsedTime, escape_text, format_minutes};
 use etcdsh_core::value::{Record, Value, parse_time};
 
-/// Formats a value in one line. Of a longer one, only the beginning is read, so that a value of megabytes costs nothing.
+/// Formats a value in one line. Only the first `limit` characters are read, so that very large values are cheap.
 pub(crate) fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
     match (value, kind) {
         (Value::Null | Value::Closure(_), _) => String::new(),

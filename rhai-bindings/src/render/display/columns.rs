@@ -1,5 +1,5 @@
-//! Columns of a record. Rhai maps do not keep the order of their fields, so the record types of the catalogue with the same
-//! names set it. They also have the units of sizes and durations.
+//! Columns of a record. Rhai maps do not keep the order of their fields, so the record types of the catalogue with the
+//! same names set it. They also have the units of sizes and durations.
 
 use std::sync::LazyLock;
 
@@ -37,7 +37,7 @@ fn collect_record_types(columns: &'static [Column], forms: &mut Vec<&'static [Co
     }
 }
 
-/// A column of a text for people.
+/// A column of human-readable output.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ShownColumn {
     /// Name.
@@ -62,7 +62,7 @@ impl ShownColumn {
         exact.map_or_else(|| format_cell(value, self.kind(), limit), format_seconds)
     }
 
-    /// Returns the use of the column.
+    /// Returns the role of the column.
     pub(crate) fn role(&self) -> ColumnRole {
         self.declared.map_or(ColumnRole::Plain, |column| column.role)
     }

@@ -1,5 +1,5 @@
-//! Lines for rows that arrive one by one. Nobody knows the widths of later rows, so columns grow with them, and nothing waits for a
-//! full table.
+//! Formats rows that arrive one by one. The widths of later rows are unknown, so columns grow as needed and each row is
+//! written immediately.
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::ColumnRole;
@@ -12,7 +12,7 @@ use super::{TextLayout, format_cell};
 
 /// Space between two columns.
 const GUTTER: &str = "  ";
-/// Width to which keys and values are padded at most.
+/// Maximum width to which keys and values are padded.
 const MAX_KEY_WIDTH: usize = 40;
 
 /// Formats rows as lines without a header.

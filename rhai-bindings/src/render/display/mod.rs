@@ -1,5 +1,5 @@
-//! Formats results for people: tables with one line for each row, records with their tables below, and colours for what is
-//! wrong. Only this module decides what a terminal has room for; programs read JSON, which has everything.
+//! Formats human-readable results: tables with one line per row, records with their tables below, and colours for
+//! problems. Only this module decides what fits on a terminal; JSON output is always complete.
 
 mod cell;
 mod columns;
@@ -35,14 +35,14 @@ pub struct TextLayout {
     pub colour: bool,
 }
 
-/// Formats a result. `columns` are those of the operation; without them, the catalogue's record types are searched for the
-/// fields. If the operation declares none, its records have variable fields, such as a Kubernetes object. They nest too deeply for
-/// tables, and are shown as JSON.
+/// Formats a result. `columns` are those of the operation; without them, the catalogue's record types are searched for
+/// the fields. If the operation declares none, its records have variable fields, such as a Kubernetes object. They nest
+/// too deeply for tables, and are shown as JSON.
 pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: TextLayout) -> String {
     match value {
         Value::Null => String::new(),
         Value::Record(_) if columns.is_some_and(<[Column]>::is_empty) => escape_json(
-            &serde_json::to_string_pretty(&SerializedValue(value, CommandLanguage::Plain)).unwrap_or_default(),
+            &serde_json::to_string_pretty(&SerializedValue(value, CommandLanguage::Cli)).unwrap_or_default(),
         ),
         Value::Record(record) if !record.is_empty() => {
             record::format_record(record, &columns.map_or_else(|| find_columns(record), list_columns), layout)
@@ -55,7 +55,7 @@ pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: 
     }
 }
 
-/// Formats a list of records. If there is a limit for rows, a last line tells how many are left out.
+/// Formats a list of records. If there is a limit for rows, a last line shows how many are omitted.
 fn format_rows(rows: &[&Record], columns: Option<&'static [Column]>, layout: TextLayout) -> String {
     let columns = columns.map_or_else(|| columns::merge_columns(rows), list_columns);
     let shown = rows.get(..layout.rows.min(rows.len())).unwrap_or_default();
@@ -75,7 +75,7 @@ fn to_records(items: &[Value]) -> Option<Vec<&Record>> {
     rows.filter(|rows| !rows.is_empty())
 }
 
-/// Formats an item of a list without records. Quotes show where a text ends.
+/// Formats an item of a list without records. Quotes show where a string ends.
 fn format_item(value: &Value) -> String {
     match value {
         Value::Text(text) => format!("{text:?}"),
@@ -83,7 +83,7 @@ fn format_item(value: &Value) -> String {
     }
 }
 
-/// Formats a value that stands alone. Text keeps its line breaks.
+/// Formats a scalar result. Text keeps its line breaks.
 fn format_scalar(value: &Value) -> String {
     match value {
         Value::Text(text) | Value::Message(text) => escape_text(text),

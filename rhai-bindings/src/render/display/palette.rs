@@ -1,5 +1,5 @@
-//! The colours of all output. A terminal does not tell its background, so each default has a contrast of 4.5 on white and on
-//! black, or a background of its own. The 16 named colours cannot promise that.
+//! The colours of all output. A terminal does not report its background, so each default has a contrast ratio of 4.5
+//! on both white and black, or its own background. The 16 named colours cannot guarantee that.
 
 use std::sync::{PoisonError, RwLock};
 

@@ -1,4 +1,4 @@
-//! Records: a sentence or a line for each field, and the tables inside them below.
+//! Formats records: a summary, a line for each field, and then the nested tables.
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::{Column, ColumnRole};
@@ -12,7 +12,7 @@ use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
 use super::{TextLayout, format_cell, format_result, format_rows, to_records};
 
-/// Name of the column with the result in a sentence. The verdict is not repeated below it.
+/// Name of the column that summarises the result. The verdict is not repeated below it.
 const SUMMARY: &str = "summary";
 
 /// Formats a record.
@@ -88,8 +88,8 @@ fn format_table(column: &ShownColumn, value: &Value, layout: TextLayout) -> Stri
     }
 }
 
-/// Formats a field as its name and value. Further lines of a sentence are indented. Lines of other texts, such as a value or
-/// commands, can be copied as they are.
+/// Formats a field as its name and value. Continuation lines of a message are indented. Other strings, such as values
+/// or commands, are not, so that they can be copied.
 fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextLayout) -> String {
     let name = paint_name(&pad_text(&column.name, width, false), layout);
     let indent = width + 2;
@@ -113,12 +113,12 @@ fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextL
     let (columns, terminal) = (count_columns(&text), layout.width.map_or(usize::MAX, usize::from));
     let is_below = !text.contains(['\n', ' ']) && columns + indent > terminal && columns + INDENT <= terminal;
     let start = if is_below { format!("{}\n{}", name.trim_end(), " ".repeat(INDENT)) } else { format!("{name}  ") };
-    let judged = column.declared.filter(|_| layout.colour).and_then(|column| ResultLevel::of_cell(column, value));
-    let text = judged.map_or_else(|| text.clone(), |judged| level_style(judged).paint(&text).to_string());
+    let level = column.declared.filter(|_| layout.colour).and_then(|column| ResultLevel::of_cell(column, value));
+    let text = level.map_or_else(|| text.clone(), |level| level_style(level).paint(&text).to_string());
     format!("{start}{text}")
 }
 
-/// Formats a list: in one line if it fits, or else with a line for each item. Sentences always have their own lines.
+/// Formats a list: in one line if it fits, or else with a line for each item. Messages always have their own lines.
 fn format_items(kind: Kind, items: &[Value], width: Option<usize>) -> String {
     let item = if let Kind::List(item) = kind { *item } else { Kind::Map };
     let items: Vec<_> = items.iter().map(|value| format_cell(value, item, usize::MAX)).collect();

@@ -1,5 +1,5 @@
-//! Tables with one line for each row. Columns that do not fit are left out, the last ones first. Values of keys are cut.
-//! Sentences that do not fit stand below their row, where they can be read and copied.
+//! Tables with one line per row. Columns that do not fit are omitted, starting with the last. Keys and values are
+//! truncated. Messages that do not fit are printed below their row, where they can be read and copied.
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::ColumnRole;
@@ -13,13 +13,13 @@ use super::{ColourRole, TextLayout, format_cell};
 
 /// Space between two columns.
 const GUTTER: usize = 2;
-/// Width that a cut value keeps at least.
+/// Minimum width of a truncated value.
 const MIN_VALUE_WIDTH: usize = 24;
-/// Indentation of sentences below their row.
+/// Indentation of messages below their row.
 pub(super) const INDENT: usize = 4;
-/// Width to which values are padded at most if there is no terminal. One value of a megabyte would widen every row.
+/// Maximum width to which values are padded without a terminal. Otherwise one large value would widen every row.
 const MAX_PADDED_WIDTH: usize = 80;
-/// Width from which a text of several words, such as a command, stands below its row if the table is too wide.
+/// Width above which a string with spaces, such as a command, moves below its row if the table is too wide.
 const MIN_PROSE_WIDTH: usize = 40;
 
 /// A table whose columns and widths are fixed, so that rows can be written while they arrive.
@@ -31,7 +31,7 @@ pub(crate) struct TextTable {
 
 struct TableColumn {
     column: ShownColumn,
-    /// Width in the table; `None` for sentences below the row.
+    /// Width in the table; `None` for messages below the row.
     width: Option<usize>,
     /// Width of the longest value, or of the name.
     natural: usize,
@@ -51,12 +51,12 @@ impl TableColumn {
         TableColumn { column, width: Some(natural), natural }
     }
 
-    /// Reports whether the column has sentences, commands or long lists.
+    /// Reports whether the column has messages, commands or long lists.
     fn is_prose(&self, rows: &[&Record]) -> bool {
         match self.column.kind() {
             Kind::Message | Kind::List(Kind::Message) => true,
             Kind::List(Kind::Text) => self.natural > MIN_PROSE_WIDTH,
-            // It names the row, as of a backup.
+            // The path identifies the row, as for a backup, so it must not be hidden.
             _ if self.column.name == "path" => self.natural > MIN_PROSE_WIDTH,
             Kind::Text | Kind::Map if self.natural > MIN_PROSE_WIDTH => {
                 let text = |row: &&Record| row.get(&self.column.name)?.as_text().map(|text| text.contains(' '));
@@ -66,7 +66,7 @@ impl TableColumn {
         }
     }
 
-    /// Returns the width that the column needs at least. IDs, names and URLs are never cut.
+    /// Returns the minimum width of the column. IDs, names and URLs are never truncated.
     fn min_width(&self) -> usize {
         match self.column.kind() {
             Kind::KeyBytes => self.natural.min(MIN_VALUE_WIDTH),
@@ -115,7 +115,7 @@ impl TextTable {
             let is_removable = |at: &usize| {
                 self.columns.get(*at).is_some_and(|column| column.width.is_some() && !column.has_priority())
             };
-            // The first column tells what the row is about.
+            // The first column identifies the row.
             let Some(last) = (1..self.columns.len()).rev().find(is_removable) else { break };
             self.hidden.insert(0, self.columns.remove(last).column.name);
         }
@@ -137,7 +137,7 @@ impl TextTable {
         join_cells(cells.collect())
     }
 
-    /// Returns the line of a row, and its sentences that do not fit into the line.
+    /// Returns the line of a row, and its messages that do not fit into the line.
     pub(crate) fn format_row(&self, row: &Record) -> String {
         let null = Value::Null;
         let (mut cells, mut below) = (Vec::new(), Vec::new());
@@ -155,8 +155,8 @@ impl TextTable {
         std::iter::once(join_cells(cells)).chain(below).collect::<Vec<_>>().join("\n")
     }
 
-    /// Formats sentences below a row: one, or a line for each item of a list. Other texts may be commands. They are not wrapped, so that
-    /// they can be copied.
+    /// Formats a message below a row, or one line for each item of a list. Other strings may be commands, so they are
+    /// not wrapped and can be copied.
     fn format_prose(&self, column: &ShownColumn, value: &Value) -> Option<String> {
         let text = match value {
             Value::List(items) => {
@@ -169,7 +169,7 @@ impl TextTable {
         (*value != Value::Null).then(|| wrap_text(&text, self.layout.width.filter(|_| is_sentence), 2 * INDENT))
     }
 
-    /// Returns the names of the columns that are left out.
+    /// Returns the names of the columns that are omitted.
     pub(crate) fn footer(&self) -> Option<String> {
         let names = self.hidden.join(", ");
         (!names.is_empty()).then(|| wrap_text(&format!("not shown: {names}"), self.layout.width, INDENT))
@@ -181,7 +181,7 @@ impl TextTable {
     }
 }
 
-/// Returns the colour of a judgement.
+/// Returns the colour of a result level.
 pub(super) fn level_style(result_level: ResultLevel) -> Style {
     match result_level {
         ResultLevel::Good => ColourRole::Good.style(),
@@ -199,7 +199,7 @@ pub(super) fn pad_text(text: &str, width: usize, is_right_aligned: bool) -> Stri
     if is_right_aligned { format!("{blanks}{text}") } else { format!("{text}{blanks}") }
 }
 
-/// Joins padded cells. A line has no blanks at its end.
+/// Joins padded cells. A line has no trailing spaces.
 fn join_cells(mut cells: Vec<(String, Option<Style>)>) -> String {
     while cells.last().is_some_and(|(text, _)| text.trim_end().is_empty()) {
         cells.pop();

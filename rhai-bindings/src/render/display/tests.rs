@@ -126,7 +126,7 @@ fn a_finished_change_is_a_sentence_and_a_table() {
         true,
         "rolling-restart finished in 18.2 s: 3 of 3 voters are healthy",
     );
-    let dry = report(Vec::new(), true, "dry run of rolling-restart: no check refuses it, and nothing was changed");
+    let dry = report(Vec::new(), true, "dry run of rolling-restart: all checks passed, and nothing was changed");
     let shown = [done, dry].map(|report| format_result(&report, columns_of("rolling-restart"), layout(80)));
     insta::assert_snapshot!(shown.join("\n\n----\n\n"), @"
     rolling-restart finished in 18.2 s: 3 of 3 voters are healthy
@@ -138,7 +138,7 @@ fn a_finished_change_is_a_sentence_and_a_table() {
 
     ----
 
-    dry run of rolling-restart: no check refuses it, and nothing was changed
+    dry run of rolling-restart: all checks passed, and nothing was changed
 
     plan:
     number  step
@@ -154,7 +154,7 @@ fn get_shows_the_whole_value() {
 }
 
 #[test]
-fn quantities_are_shown_as_people_say_them() {
+fn quantities_are_human_readable() {
     use etcdsh_core::args::Kind;
     let shown = [
         format_cell(&Value::Size(1_500_000), Kind::Size, 99),

@@ -10,8 +10,8 @@ pub(super) fn count_columns(text: &str) -> usize {
     textwrap::core::display_width(text)
 }
 
-/// Wraps a text between words, and indents all lines after the first. Commands in backticks, IDs and URLs stay in one piece, so
-/// that they can be copied; a longer one exceeds the width.
+/// Wraps a text between words, and indents all lines after the first. Commands in backticks, IDs and URLs stay in one
+/// piece, so that they can be copied; a longer one exceeds the width.
 pub(crate) fn wrap_text(text: &str, width: Option<u16>, indent: usize) -> String {
     let indent = " ".repeat(indent);
     let Some(width) = width else { return text.replace('\n', &format!("\n{indent}")) };
@@ -31,7 +31,7 @@ pub(crate) fn wrap_text(text: &str, width: Option<u16>, indent: usize) -> String
 fn join_commands(line: &str) -> String {
     let last = line.matches('`').count();
     let joined = line.split('`').enumerate().map(|(at, part)| {
-        // An odd part stands between two backticks.
+        // An odd part is between two backticks.
         if at % 2 == 1 && at < last { part.replace(' ', &FIXED_SPACE.to_string()) } else { part.to_owned() }
     });
     joined.collect::<Vec<_>>().join("`")

@@ -50,8 +50,8 @@ fn format_cell(value: &Value) -> String {
     }
 }
 
-/// Formats a value in the units of JSON output: bytes, nanoseconds, and times in RFC 3339. A list is `a, b`, a record `x=1 y.z=2`, and a
-/// list of records `x=1; x=2`.
+/// Formats a value in the units of JSON output: bytes, nanoseconds, and times in RFC 3339. A list is `a, b`, a record
+/// `x=1 y.z=2`, and a list of records `x=1; x=2`.
 fn format_value(value: &Value) -> String {
     match value {
         Value::Null | Value::Closure(_) => String::new(),
@@ -60,7 +60,7 @@ fn format_value(value: &Value) -> String {
         Value::Float(number) => number.to_string(),
         Value::Time(time) => format_rfc3339(*time),
         Value::Text(text) | Value::Message(text) => text.clone(),
-        // With a prefix, a spreadsheet does not take the digits for a number.
+        // With a prefix, a spreadsheet does not read the digits as a number.
         Value::Blob(bytes) => format!("0x{}", etcdsh_core::file::to_hex(bytes)),
         Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(if items.iter().any(is_nested) {
             "; "
@@ -85,14 +85,14 @@ fn list_fields(path: &str, value: &Value) -> Vec<String> {
             record.iter().flat_map(|(name, field)| list_fields(&format!("{path}.{name}"), field)).collect()
         }
         Value::List(items) if items.is_empty() || items.iter().any(is_nested) => {
-            items.iter().enumerate().flat_map(|(place, item)| list_fields(&format!("{path}.{place}"), item)).collect()
+            items.iter().enumerate().flat_map(|(index, item)| list_fields(&format!("{path}.{index}"), item)).collect()
         }
         _ => vec![format!("{path}={}", format_value(value))],
     }
 }
 
-/// Puts an apostrophe before text that a spreadsheet would take for a formula. One that is set to another separator than the
-/// comma would also see a formula after a semicolon, a tab or a line end.
+/// Puts an apostrophe before text that a spreadsheet would interpret as a formula. With a separator other than the
+/// comma, a formula can also begin after a semicolon, a tab or a newline.
 fn protect_text(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     let mut begins_cell = true;
@@ -108,7 +108,7 @@ fn protect_text(text: &str) -> String {
         };
         safe.push(character);
     }
-    // Some spreadsheets drop blanks before they look for a formula, and others a tab or a line end.
+    // Some spreadsheets strip leading spaces before they look for a formula, and others a tab or a newline.
     if safe.starts_with(['\t', '\r', '\n']) { format!("'{safe}") } else { safe }
 }
 

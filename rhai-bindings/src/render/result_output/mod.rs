@@ -1,5 +1,5 @@
-//! Writes results: for people as tables, and for programs as JSON, CSV, Markdown or plain bytes. Rows of a stream are written
-//! while they arrive.
+//! Writes results: for people as tables, and for programs as JSON, CSV, Markdown or raw bytes. Rows of a stream are
+//! written while they arrive.
 
 mod csv_output;
 mod markdown;
@@ -22,27 +22,27 @@ const SAMPLE_ROWS: usize = 1000;
 /// Output format of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {
-    /// For people: tables that fit the terminal.
+    /// Human-readable tables that fit the terminal.
     Table,
-    /// Tables at any width, with nothing cut or summed up.
+    /// Tables of unlimited width, with nothing truncated or summarised.
     Wide,
     /// One JSON document.
     Json,
     /// One JSON document per line, for each list item or streamed row.
     Jsonl,
-    /// Comma-separated values with a header. Text that a spreadsheet would calculate begins with an apostrophe.
+    /// Comma-separated values with a header. Text that looks like a formula is prefixed with an apostrophe.
     Csv,
-    /// Flat CSV for spreadsheets: milliseconds, whole seconds, and a row for each row of an inner table.
+    /// Flat CSV for spreadsheets: durations in milliseconds, times in whole seconds, and nested tables as rows.
     Sheet,
     /// One YAML document.
     Yaml,
     /// A Markdown table.
     Md,
-    /// The bytes of one value, without a line end. With --columns or --keys-only, a line for each row.
+    /// The bytes of one value, without a trailing newline. With --columns or --keys-only, one line per row.
     Raw,
-    /// Metrics for Prometheus, of a command that judges.
+    /// Prometheus metrics (check commands only).
     Prometheus,
-    /// One line for Nagios or Icinga, of a command that judges. The exit code is 0, 1, 2 or 3 for OK, WARNING, CRITICAL or UNKNOWN.
+    /// A Nagios or Icinga status line (check commands only). Exit code: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.
     Nagios,
     /// The form of `Raw` with chosen columns.
     #[value(skip)]
@@ -94,7 +94,7 @@ pub struct ResultWriter {
     pub layout: TextLayout,
     /// Columns of the operation, if they are known.
     pub columns: Option<&'static [Column]>,
-    /// Language of the commands in sentences.
+    /// Language of the commands in messages.
     pub language: CommandLanguage,
 }
 
@@ -166,7 +166,7 @@ impl ResultWriter {
             OutputFormat::Md => markdown::write_markdown(out, self.fixed_columns(), rows),
             OutputFormat::Raw => raw::write_raw(out, rows),
             OutputFormat::Prometheus | OutputFormat::Nagios => {
-                Err(WriteResultError::Unsuitable("this format needs a command that judges, such as `etcdsh doctor`"))
+                Err(WriteResultError::Unsuitable("this output format requires a check command, such as `etcdsh doctor`"))
             }
         }
     }
@@ -176,7 +176,8 @@ impl ResultWriter {
         self.columns.filter(|columns| !columns.is_empty())
     }
 
-    /// Writes each row as soon as it arrives. A list in JSON and a table in Markdown have the same form as without a stream.
+    /// Writes each row as soon as it arrives. A list in JSON and a table in Markdown have the same form as without a
+    /// stream.
     fn write_live_rows<E>(
         self,
         out: &mut dyn Write,
@@ -231,7 +232,7 @@ impl ResultWriter {
         }
         let records: Vec<_> = sample.iter().filter_map(Value::as_record).collect();
         let Some(first) = records.first().filter(|_| records.len() == sample.len()) else {
-            // `map` can make other values of rows.
+            // `map` can turn rows into other values.
             let mut values = sample.iter().cloned().map(Ok).chain(failed.map(Err)).chain(rows);
             return values
                 .try_for_each(|value| Ok(writeln!(out, "{}", display::format_result(&value?, None, self.layout))?));
@@ -258,7 +259,7 @@ impl ResultWriter {
     }
 }
 
-/// Writes the end of each line, and of each row in JSON, to the reader at once.
+/// Flushes after each line and after each JSON row.
 struct FlushingWriter<'w>(&'w mut dyn Write);
 
 impl Write for FlushingWriter<'_> {
@@ -275,8 +276,8 @@ impl Write for FlushingWriter<'_> {
     }
 }
 
-/// Returns the names of the columns: those of the operation, or else the fields of the first row. A value without fields has
-/// one column.
+/// Returns the names of the columns: those of the operation, or else the fields of the first row. A value without
+/// fields has one column.
 fn column_names(columns: Option<&'static [Column]>, first: Option<&Value>) -> Vec<String> {
     match (columns, first) {
         (Some(columns), _) => columns.iter().map(|column| column.name.to_owned()).collect(),

@@ -17,12 +17,12 @@ pub(super) fn write_raw<E>(
     let Some(row) = rows.next().transpose()? else { return Ok(()) };
     if rows.next().transpose()?.is_some() {
         return Err(WriteResultError::Unsuitable(
-            "the output format raw writes one value, and the result has several; use jsonl, or --columns for a line each",
+            "the raw format writes a single value, but the result has several; use jsonl, or --columns for one line per row",
         ));
     }
     let value = match &row {
         Value::Record(record) => record.get(VALUE_FIELD).ok_or(WriteResultError::Unsuitable(
-            "the output format raw writes the value of a key, and the result has none; use json, or --columns",
+            "the raw format writes the value of a key, but the result has no value; use json or --columns",
         ))?,
         other => other,
     };
@@ -47,12 +47,12 @@ pub(super) fn write_lines<E>(
                 write_value(&mut line, item)?;
             }
         }
-        // The next program would take the second line of a key for another key.
+        // The next program would read the second line of a key as another key.
         if (row.len() > 1 || row.get(VALUE_FIELD).is_none())
             && line.iter().any(|byte| matches!(byte, b'\n' | b'\r' | 0))
         {
             return Err(WriteResultError::Unsuitable(
-                "a row has a line end or a zero byte, and does not fit one line; use jsonl",
+                "a row contains a newline or a NUL byte, so it cannot be written as one line; use jsonl",
             ));
         }
         line.push(b'\n');
@@ -72,7 +72,7 @@ fn write_value<E>(out: &mut dyn Write, value: &Value) -> Result<(), WriteResultE
         Value::Time(time) => out.write_all(etcdsh_core::units::format_rfc3339(*time).as_bytes())?,
         Value::List(_) | Value::Record(_) => {
             return Err(WriteResultError::Unsuitable(
-                "the output format raw writes text or bytes; use json for lists and records",
+                "the raw format writes only strings and bytes; use json for lists and records",
             ));
         }
     }

@@ -10,7 +10,7 @@ fn sample_rows() -> Vec<Value> {
 
 fn write_as(format: OutputFormat, data: ResultData<()>) -> Result<String, WriteResultError<()>> {
     let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
-    let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Plain };
+    let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Cli };
     let mut out = Vec::new();
     writer.write(&mut out, data)?;
     Ok(String::from_utf8(out).unwrap())
@@ -48,7 +48,7 @@ fn a_record_with_variable_fields_is_shown_as_json() {
     let object: Record = [("kind", Value::from("Pod")), ("metadata", Value::Record(metadata))].into_iter().collect();
     let write = |format| {
         let layout = TextLayout { width: Some(80), rows: usize::MAX, colour: true };
-        let writer = ResultWriter { format, layout, columns: Some(&[]), language: CommandLanguage::Plain };
+        let writer = ResultWriter { format, layout, columns: Some(&[]), language: CommandLanguage::Cli };
         let mut out = Vec::new();
         let written: Result<(), WriteResultError<()>> =
             writer.write(&mut out, ResultData::Value(Value::Record(object.clone())));
@@ -81,7 +81,7 @@ fn rows_before_an_error_are_written() {
     let rows = sample_rows().into_iter().map(Ok).chain([Err(())]);
     let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
     for format in [OutputFormat::Table, OutputFormat::Jsonl] {
-        let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Plain };
+        let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Cli };
         let mut out = Vec::new();
         let rows = rows.clone();
         assert!(matches!(writer.write(&mut out, ResultData::Rows(Box::new(rows))), Err(WriteResultError::Failed(()))));

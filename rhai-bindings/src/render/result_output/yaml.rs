@@ -5,10 +5,10 @@ use etcdsh_core::value::Value;
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
 
-/// Words that YAML 1.1, which kubectl reads, does not take for text.
+/// Words that YAML 1.1, which kubectl reads, does not parse as strings.
 const RESERVED: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
-/// Formats a value, without a final line end.
+/// Formats a value, without a trailing newline.
 pub(super) fn format_yaml(value: &Value) -> String {
     let indented = |value: &Value| format_yaml(value).replace('\n', "\n  ");
     let lines: Vec<String> = match value {
@@ -22,7 +22,7 @@ pub(super) fn format_yaml(value: &Value) -> String {
             };
             fields.iter().map(format_field).collect()
         }
-        _ => return serde_json::to_string(&SerializedValue(value, CommandLanguage::Plain)).unwrap_or_default(),
+        _ => return serde_json::to_string(&SerializedValue(value, CommandLanguage::Cli)).unwrap_or_default(),
     };
     lines.join("\n")
 }

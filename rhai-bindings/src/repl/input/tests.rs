@@ -172,6 +172,6 @@ fn changes_are_recognised(#[case] text: &str, #[case] expected: bool) {
 #[case("let z = 1;\nhealth", false)]
 #[case("# a note\nlet z = 1\nprint(z)", false)]
 #[case(".keys vi", false)]
-fn scripts_are_told_from_lists_of_inputs(#[case] text: &str, #[case] expected: bool) {
+fn scripts_are_distinguished_from_lists_of_inputs(#[case] text: &str, #[case] expected: bool) {
     assert_eq!(with_parser(|parser| parser.is_script(text)), expected);
 }

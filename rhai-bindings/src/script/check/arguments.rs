@@ -1,5 +1,5 @@
-//! Checks the arguments of operations and of the other functions of etcdsh, and the grants that the calls need. Core judges each
-//! value, or samples of its type, as it does when the call runs.
+//! Checks the arguments of operations and other etcdsh functions, and the capabilities that the calls need. Core
+//! validates each value, or samples of its type, as it does at run time.
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::blocking::refuse_multiple_clusters;
@@ -17,7 +17,7 @@ use crate::script::functions::{connect_settings, find_parameters, parse_exit_cod
 use crate::script::operations::check_allowed;
 use crate::script::options::check_declaration;
 use crate::script::quantities::NumberUnit;
-use crate::script::script_io::{WEBHOOK, find_outer_function};
+use crate::script::script_io::{WEBHOOK, find_io_function};
 use crate::script::value::ArgumentClosures;
 use crate::script::webhook::WebhookUrl;
 
@@ -27,19 +27,19 @@ struct NamedArgument<'a> {
     value: ScriptType,
     /// The value, if it is written in the call.
     expr: Option<&'a Expr>,
-    name_place: Position,
+    name_pos: Position,
 }
 
 impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let args = site.args.get(1..).unwrap_or_default();
-        let given = self.inspect_arguments(entry.spec.name, entry.param_list, args, site.place);
+        let given = self.inspect_arguments(entry.spec.name, entry.param_list, args, site.pos);
         let is_multi_cluster = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
         if is_multi_cluster
             && entry.spec.many.is_none()
             && matches!(entry.spec.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
         {
-            self.report_error(refuse_multiple_clusters(&entry.spec), site.place);
+            self.report_error(refuse_multiple_clusters(&entry.spec), site.pos);
         }
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
@@ -49,64 +49,64 @@ impl<'a> FlowChecker<'a> {
             }
         }
         if !(entry.has_dry_run() && is_dry_run(&given)) {
-            self.inspect_grant(entry.spec.capability, site);
+            self.inspect_capability(entry.spec.capability, site);
         }
     }
 
-    /// Checks a call of a function of etcdsh that is no operation. Other calls are left alone.
+    /// Checks a call of a function of etcdsh that is not an operation. Other calls are ignored.
     pub(super) fn inspect_own_arguments(&mut self, site: &CallSite<'a>) {
         let literals: Option<Vec<_>> = site.args.iter().map(|arg| arg.expr.get_literal_value(None)).collect();
-        let first_place = site.args.first().map_or(site.place, |first| first.expr.start_position());
+        let first_pos = site.args.first().map_or(site.pos, |first| first.expr.start_position());
         match (site.name, literals.as_deref(), site.args.as_slice()) {
             ("exit", Some([code]), _) => {
                 parse_exit_code(code)
                     .err()
                     .into_iter()
-                    .for_each(|problem| self.report("invalid_argument", problem, None, first_place));
+                    .for_each(|problem| self.report("invalid_argument", problem, None, first_pos));
             }
-            ("exit", _, [code]) => self.expect_type(&code.value, &INTEGER, "the code of exit", first_place),
+            ("exit", _, [code]) => self.expect_type(&code.value, &INTEGER, "the exit code", first_pos),
             ("options", Some(declaration), _) => {
-                check_declaration(declaration).err().into_iter().for_each(|bad| self.report_error(bad, site.place))
+                check_declaration(declaration).err().into_iter().for_each(|bad| self.report_error(bad, site.pos))
             }
             ("connect", _, [which]) if !matches!(which.value, ScriptType::Map(_)) => {
                 let refusals: Option<Vec<_>> =
                     list_samples(&which.value).into_iter().map(|which| connect_settings(which).err()).collect();
-                refusals.and_then(|mut all| all.pop()).into_iter().for_each(|bad| self.report_error(bad, first_place));
+                refusals.and_then(|mut all| all.pop()).into_iter().for_each(|bad| self.report_error(bad, first_pos));
             }
             ("to_int" | "to_float" | "parse_int" | "parse_size" | "parse_duration", Some([text]), _)
                 if text.is_string() =>
             {
-                self.inspect_conversion(site.name, text, first_place);
+                self.inspect_conversion(site.name, text, first_pos);
             }
             _ => {
                 let Some((function, params)) = find_parameters(site.name) else { return };
-                let given = self.inspect_arguments(function, params, &site.args, site.place);
+                let given = self.inspect_arguments(function, params, &site.args, site.pos);
                 if let Some(condition) = given.iter().find(|argument| matches!(argument.value, ScriptType::Closure(_)))
                 {
                     self.inspect_closure(&condition.value, 0..=0, site);
-                    let answer = self.call_closure(&condition.value, &[], None).0;
-                    let answer = self.use_value(answer, site.place);
+                    let result = self.call_closure(&condition.value, &[], None).0;
+                    let result = self.use_value(result, site.pos);
                     self.expect_type(
-                        &answer,
+                        &result,
                         &BOOLEAN,
-                        &format!("the result of the closure of {function}"),
-                        site.place,
+                        &format!("the result of the closure passed to {function}"),
+                        site.pos,
                     );
                 }
-                match find_outer_function(function).filter(|_| !is_dry_run(&given)) {
+                match find_io_function(function).filter(|_| !is_dry_run(&given)) {
                     Some(_) if function == WEBHOOK => self.inspect_webhook(site),
-                    Some(outer) => self.inspect_grant(outer.capability, site),
+                    Some(io_function) => self.inspect_capability(io_function.capability, site),
                     None => {}
                 }
             }
         }
     }
 
-    fn inspect_grant(&mut self, capability: Capability, site: &CallSite<'a>) {
+    fn inspect_capability(&mut self, capability: Capability, site: &CallSite<'a>) {
         if self.is_running
             && let Err(error) = check_allowed(&self.interpreter.session, capability, site.name)
         {
-            self.report_error(error, site.place);
+            self.report_error(error, site.pos);
         }
     }
 
@@ -114,13 +114,13 @@ impl<'a> FlowChecker<'a> {
         let capabilities = &self.interpreter.session.setup.capabilities;
         let url = site.args.first().and_then(|url| url.value.as_literal()).filter(|url| !url.is_empty());
         match url.map(WebhookUrl::parse) {
-            Some(Err(bad)) => self.report_error(bad, site.place),
+            Some(Err(bad)) => self.report_error(bad, site.pos),
             _ if !self.is_running => {}
             Some(Ok(url)) => capabilities
                 .check_webhook(&url)
                 .err()
                 .into_iter()
-                .for_each(|error| self.report_error(error, site.place)),
+                .for_each(|error| self.report_error(error, site.pos)),
             None if capabilities.has_webhooks() => {}
             None => {
                 let help = "run the script with --allow webhook=HOST".to_owned();
@@ -128,7 +128,7 @@ impl<'a> FlowChecker<'a> {
                     NOT_ALLOWED,
                     "this script is not allowed to use webhook".to_owned(),
                     Some(help),
-                    site.place,
+                    site.pos,
                 );
             }
         }
@@ -140,22 +140,22 @@ impl<'a> FlowChecker<'a> {
         function: &'static str,
         params: ParamList,
         args: &[TypedExpr<'a>],
-        place: Position,
+        pos: Position,
     ) -> Vec<NamedArgument<'a>> {
-        let dirs: Vec<_> = params.positional_params().collect();
-        let takes_map = |at: usize| dirs.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+        let declared: Vec<_> = params.positional_params().collect();
+        let takes_map = |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
         let mut positional: Vec<_> = args.iter().collect();
         let (mut named, mut may_have) = (Vec::new(), Some(Vec::new()));
         // The map may come before or after a closure.
         let map_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at));
         if let Some(TypedExpr { expr, value: ScriptType::Map(map) }) = map_at.map(|at| positional.remove(at)) {
-            named = self.list_named_arguments(map, expr, place);
+            named = self.list_named_arguments(map, expr, pos);
             may_have = map.others.is_none().then(|| map.fields.keys().map(String::as_str).collect());
         } else if let Some(at) =
             args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at))
         {
             // This may be the map of named arguments, or a positional argument.
-            if args.len() > dirs.len() {
+            if args.len() > declared.len() {
                 positional.remove(at);
             }
             may_have = None;
@@ -163,29 +163,29 @@ impl<'a> FlowChecker<'a> {
         // Only the number and the names of the arguments are checked here.
         let names: Record = named.iter().map(|argument| (argument.name.clone(), Value::Null)).collect();
         if let Err(bad) = params.merge_args(function, vec![Value::Null; positional.len()], names) {
-            self.report_error(bad, place);
+            self.report_error(bad, pos);
             return named;
         }
-        let by_place = dirs.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
+        let by_position = declared.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
             name: param.name.to_owned(),
             value: value.clone(),
             expr: Some(expr),
-            name_place: expr.start_position(),
+            name_pos: expr.start_position(),
         });
-        let given: Vec<_> = by_place.chain(named).collect();
+        let given: Vec<_> = by_position.chain(named).collect();
         let problems: Vec<_> = given
             .iter()
             .filter_map(|argument| Some((self.check_with_items(params, argument).err()?, argument)))
             .collect();
         let has_unknown = problems.iter().any(|(bad, _)| matches!(bad, BadArgument::Unknown { .. }));
         for (bad, argument) in problems {
-            let value_place =
+            let value_pos =
                 argument.expr.filter(|_| !matches!(bad, BadArgument::Unknown { .. })).map(Expr::start_position);
-            self.report_error(bad, value_place.unwrap_or(argument.name_place));
+            self.report_error(bad, value_pos.unwrap_or(argument.name_pos));
         }
         if let Some(mut names) = may_have.filter(|_| !has_unknown) {
             names.extend(given.iter().map(|argument| argument.name.as_str()));
-            params.find_missing(&names).into_iter().for_each(|missing| self.report_error(missing, place));
+            params.find_missing(&names).into_iter().for_each(|missing| self.report_error(missing, pos));
         }
         given
     }
@@ -206,11 +206,11 @@ impl<'a> FlowChecker<'a> {
         let named = map.fields.iter().filter_map(|(name, field)| {
             let origin = field.origin?;
             let is_here = origin.script == self.script_index;
-            (!origin.is_added || (is_here && origin.place < call)).then(|| NamedArgument {
+            (!origin.is_added || (is_here && origin.pos < call)).then(|| NamedArgument {
                 name: name.clone(),
                 value: field.value.clone(),
                 expr: written.iter().find(|(known, _)| known.name == name.as_str()).map(|(_, value)| value),
-                name_place: if is_here { origin.place } else { call },
+                name_pos: if is_here { origin.pos } else { call },
             })
         });
         named.collect()
@@ -235,7 +235,7 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
             Some(("a size", "a duration"))
         }
         (ScriptType::Cluster | ScriptType::Clusters | ScriptType::Rows(_) | ScriptType::Range, _) => {
-            argument.value.name().map(|found| ("plain data", found))
+            argument.value.name().map(|found| ("a data value", found))
         }
         _ => None,
     };
@@ -247,7 +247,7 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
         });
     }
     match &argument.value {
-        // An empty text stands for a value that is set later.
+        // An empty string is a placeholder for a value that is set later.
         ScriptType::Text(TextType::Literals(texts)) if !texts.contains("") => {
             texts.iter().map(|text| check(text.as_str().into())).reduce(Result::or).unwrap_or(Ok(()))
         }
@@ -269,12 +269,12 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
 
 fn describe_type(value: &ScriptType) -> String {
     match value {
-        ScriptType::List(item) if let Some(item) = item.name() => format!("an array with items of the type {item}"),
-        _ => format!("a value of the type {}", value.name().unwrap_or_default()),
+        ScriptType::List(item) if let Some(item) = item.name() => format!("an array with items of type {item}"),
+        _ => format!("a value of type {}", value.name().unwrap_or_default()),
     }
 }
 
-/// Returns values that stand for all of a type; none if the type is not certain.
+/// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Value> {
     match value {
         _ if value.name().is_none() => Vec::new(),

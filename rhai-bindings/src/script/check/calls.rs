@@ -13,7 +13,7 @@ use super::script::{ParsedScript, ScriptFunction};
 use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
 use crate::script::docs::{self, find_operation};
 use crate::script::quantities::NumberUnit;
-use crate::script::script_io::find_outer_function;
+use crate::script::script_io::find_io_function;
 
 /// A call with the types of its arguments.
 pub(super) struct CallSite<'a> {
@@ -21,7 +21,7 @@ pub(super) struct CallSite<'a> {
     /// For a method, they begin with its receiver.
     pub(super) args: Vec<TypedExpr<'a>>,
     pub(super) is_method: bool,
-    pub(super) place: Position,
+    pub(super) pos: Position,
 }
 
 impl CallSite<'_> {
@@ -42,16 +42,16 @@ fn describe_count(name: &str, count: usize) -> String {
 /// Functions of the script and of its imports.
 impl<'a> FlowChecker<'a> {
     /// Walks a call that is not written as a method.
-    pub(super) fn walk_call(&mut self, call: &'a FnCallExpr, place: Position) -> ScriptType {
+    pub(super) fn walk_call(&mut self, call: &'a FnCallExpr, pos: Position) -> ScriptType {
         let is_own = self.script.find_functions(&call.name).any(|function| function.params.len() == call.args.len());
         match (call.namespace.path.as_slice(), call.args.first()) {
             // `!in` is a call of `contains` that has kept its token.
-            _ if call.op_token.is_some() && call.name != "contains" => return self.walk_operator(call, place),
-            ([], Some(first)) if !is_own => return self.walk_chain_to_call(first, Some((call, place)), None),
+            _ if call.op_token.is_some() && call.name != "contains" => return self.walk_operator(call, pos),
+            ([], Some(first)) if !is_own => return self.walk_chain_to_call(first, Some((call, pos)), None),
             _ => {}
         }
         let args = call.args.iter().map(|expr| TypedExpr { expr, value: self.read_value(expr) }).collect();
-        let site = CallSite { name: &call.name, args, is_method: false, place };
+        let site = CallSite { name: &call.name, args, is_method: false, pos };
         match call.namespace.path.as_slice() {
             [] => self.call_function(&site).0,
             [module] => self.call_module_function(module, &site),
@@ -123,8 +123,8 @@ impl<'a> FlowChecker<'a> {
         if let ScriptType::Closure(ClosureType { params, .. }) = closure
             && !passed.contains(params)
         {
-            let problem = format!("the closure has {params} parameters, and {} passes {}", site.name, passed.end());
-            self.report("wrong_number_of_arguments", problem, None, site.place);
+            let problem = format!("the closure has {params} parameters, but {} passes {}", site.name, passed.end());
+            self.report("wrong_number_of_arguments", problem, None, site.pos);
         }
     }
 
@@ -188,10 +188,10 @@ fn is_selection(setting: &str) -> bool {
 
 fn describe_definition(function: &ScriptFunction) -> String {
     format!(
-        "number of parameters in its definition: {}, {}({})",
-        function.params.len(),
+        "the function is defined as {}({}); number of parameters: {}",
         function.name,
-        function.params.join(", ")
+        function.params.join(", "),
+        function.params.len()
     )
 }
 
@@ -210,19 +210,19 @@ impl<'a> FlowChecker<'a> {
                         name,
                         args: Vec::new(),
                         is_method: false,
-                        place: site.place,
+                        pos: site.pos,
                     })
                 }
                 name => name.map_or(ScriptType::Any, |name| self.point_to_function(name)),
             },
             ("call", [closure @ ScriptType::Closure(ClosureType { params, .. }), args @ ..]) => {
                 if *params != args.len() {
-                    let help = format!("number of parameters in its definition: {params}");
+                    let help = format!("number of parameters in the closure's definition: {params}");
                     self.report(
                         "wrong_number_of_arguments",
                         describe_count("the closure", args.len()),
                         Some(help),
-                        site.place,
+                        site.pos,
                     );
                 }
                 match self.call_closure(closure, args, None).0 {
@@ -256,7 +256,7 @@ impl<'a> FlowChecker<'a> {
         if operation.is_none() {
             self.inspect_own_arguments(site);
         }
-        if let Some(function) = find_outer_function(site.name) {
+        if let Some(function) = find_io_function(site.name) {
             let result = match function.result {
                 Some(Kind::Text) => TEXT,
                 Some(kind) => ScriptType::from_kind(kind, site.name),
@@ -325,16 +325,16 @@ impl<'a> FlowChecker<'a> {
             (answer, changed) = self.call_closure(closure, &passed, this);
             match site.name {
                 "reduce" | "reduce_rev" => return Some((sum, None)),
-                "map" => answer = self.use_value(answer, site.place),
+                "map" => answer = self.use_value(answer, site.pos),
                 "filter" | "find" | "some" | "all" | "retain" | "drain"
                     if matches!(closure, ScriptType::Closure(_)) =>
                 {
-                    answer = self.use_value(answer, site.place);
+                    answer = self.use_value(answer, site.pos);
                     self.expect_type(
                         &answer,
                         &BOOLEAN,
-                        &format!("the result of the closure of {}", site.name),
-                        site.place,
+                        &format!("the result of the closure passed to {}", site.name),
+                        site.pos,
                     );
                 }
                 _ => {}
@@ -381,13 +381,13 @@ impl<'a> FlowChecker<'a> {
                     field.is_none() && map.function.is_some() && suggest_name(name, &known).is_some()
                 };
                 if let Some(name) = name.filter(is_misspelt) {
-                    self.report_unknown_field(map, name, site.place);
+                    self.report_unknown_field(map, name, site.pos);
                 }
                 (field.unwrap_or(ScriptType::Unit), (site.name == "remove").then(|| map.without_field(name).into()))
             }
             ("set", [ScriptType::Never, _]) => (nothing, None),
             ("set", [key, value]) => {
-                (nothing, Some(map.with_field(key.as_literal(), value, self.added_at(site.place)).into()))
+                (nothing, Some(map.with_field(key.as_literal(), value, self.added_at(site.pos)).into()))
             }
             ("mixin" | "fill_with", [other]) => (nothing, Some(merge_maps(map, other))),
             ("clear", []) => (nothing, Some(map.without_field(None).into())),
@@ -437,7 +437,7 @@ impl<'a> FlowChecker<'a> {
                 other => other.clone(),
             };
         }
-        let origin = self.added_at(site.place);
+        let origin = self.added_at(site.pos);
         match words {
             [] => {}
             [ScriptType::List(names)] if **names == ScriptType::Never => {}
@@ -480,15 +480,15 @@ impl FlowChecker<'_> {
         let help = match (own, find_operation(name)) {
             (Some(function), _) => describe_definition(function),
             (_, Some(entry)) if is_on_cluster => docs::call_usage(entry),
-            _ if site.is_method || ours.is_empty() => self.functions.describe_forms(name, receiver),
-            // The forms of etcdsh have the names of their parameters.
+            _ if site.is_method || ours.is_empty() => self.functions.describe_signatures(name, receiver),
+            // The signatures of etcdsh's own functions include parameter names.
             _ => ours.into_iter().map(|(form, _)| form).collect::<Vec<_>>().join(", or "),
         };
         if arities.contains(&types.len()) {
             let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();
-            self.report(TYPE_MISMATCH, format!("{name} does not take ({})", names.join(", ")), Some(help), site.place);
+            self.report(TYPE_MISMATCH, format!("{name} does not accept the argument types ({})", names.join(", ")), Some(help), site.pos);
         } else {
-            self.report("wrong_number_of_arguments", describe_count(name, site.count()), Some(help), site.place);
+            self.report("wrong_number_of_arguments", describe_count(name, site.count()), Some(help), site.pos);
         }
         ScriptType::Never
     }
@@ -512,12 +512,12 @@ impl FlowChecker<'_> {
             ),
             ([ScriptType::Map(map)], _) if map.fields.contains_key(name) => (
                 format!("map has no function named {name}"),
-                Some(format!("this is a field: write .{name} without parentheses")),
+                Some(format!("{name} is a field: write .{name} without parentheses")),
             ),
             (_, Some(kind)) if self.functions.has_name(name) => (format!("{kind} has no function named {name}"), near),
             _ => (format!("there is no function named {name}"), near),
         };
-        self.report("unknown_function", problem, help, site.place);
+        self.report("unknown_function", problem, help, site.pos);
         ScriptType::Never
     }
 }

@@ -15,7 +15,7 @@ enum ChainLink<'a> {
     Index(&'a Expr),
 }
 
-/// The value that is stored at the end of a chain, with the operator of `+=` and its like.
+/// The value that is stored at the end of a chain, with the operator of `+=` and similar assignments.
 pub(super) struct ChainAssignment<'a> {
     target: &'a Expr,
     operator: Option<&'a str>,
@@ -25,8 +25,8 @@ pub(super) struct ChainAssignment<'a> {
 /// The result of a step, and the new type of its receiver if the step changes it.
 pub(super) type StepResult = (ScriptType, Option<ScriptType>);
 
-/// Returns the first expression of a chain, and adds its links. Rhai nests chains to the right: `a.b().c()` is `a.(b().c())`, and
-/// `a[0].b` is `a[0.b]`.
+/// Returns the first expression of a chain, and adds its links. Rhai nests chains to the right: `a.b().c()` is
+/// `a.(b().c())`, and `a[0].b` is `a[0.b]`.
 fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
     let (Expr::Dot(pair, ..) | Expr::Index(pair, ..)) = expr else { return expr };
     let root = split_chain(&pair.lhs, links);
@@ -40,8 +40,8 @@ fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
             last => (last, true),
         };
         links.push(match link {
-            Expr::Property(property, place) if !is_index => ChainLink::Field(&property.2, *place),
-            Expr::MethodCall(call, place) if !is_index => ChainLink::Method(call, *place),
+            Expr::Property(property, pos) if !is_index => ChainLink::Field(&property.2, *pos),
+            Expr::MethodCall(call, pos) if !is_index => ChainLink::Method(call, *pos),
             index => ChainLink::Index(index),
         });
         if is_last {
@@ -57,7 +57,7 @@ pub(super) fn find_last_position(expr: &Expr) -> Position {
     let mut links = Vec::new();
     split_chain(expr, &mut links);
     match links.last() {
-        Some(ChainLink::Field(_, place) | ChainLink::Method(_, place)) => *place,
+        Some(ChainLink::Field(_, pos) | ChainLink::Method(_, pos)) => *pos,
         _ => expr.position(),
     }
 }
@@ -89,7 +89,7 @@ impl<'a> FlowChecker<'a> {
     ) -> ScriptType {
         let mut links = Vec::new();
         let root = split_chain(expr, &mut links);
-        links.extend(call.map(|(call, place)| ChainLink::Method(call, place)));
+        links.extend(call.map(|(call, pos)| ChainLink::Method(call, pos)));
         let receiver = TypedExpr { expr, value: self.read_value(root) };
         let (result, changed) = self.follow_links(receiver, &links, call.is_some(), assignment);
         if let Some((slot, changed)) = self.find_slot(root).zip(changed) {
@@ -114,22 +114,22 @@ impl<'a> FlowChecker<'a> {
         };
         let is_replaced = rest.is_empty() && assignment.is_some_and(|assignment| assignment.operator.is_none());
         let (expr, value) = (receiver.expr, receiver.value.clone());
-        let (name, part, place) = match *link {
-            ChainLink::Method(call, place) => {
+        let (name, part, pos) = match *link {
+            ChainLink::Method(call, pos) => {
                 let is_method = !(ends_with_function && rest.is_empty());
                 let args = call.args.iter().skip(usize::from(!is_method));
                 let args = args.map(|expr| TypedExpr { expr, value: self.read_value(expr) });
                 let site =
-                    CallSite { name: &call.name, args: [receiver].into_iter().chain(args).collect(), is_method, place };
+                    CallSite { name: &call.name, args: [receiver].into_iter().chain(args).collect(), is_method, pos };
                 let (result, changed) = self.call_function(&site);
-                let value = if rest.is_empty() { result } else { self.use_value(result, place) };
+                let value = if rest.is_empty() { result } else { self.use_value(result, pos) };
                 return (self.follow_links(TypedExpr { expr, value }, rest, ends_with_function, assignment).0, changed);
             }
-            ChainLink::Field(name, place) if is_replaced => (Some(name.to_owned()), ScriptType::Never, place),
-            ChainLink::Field(name, place) => (Some(name.to_owned()), self.read_field(&value, name, place), place),
+            ChainLink::Field(name, pos) if is_replaced => (Some(name.to_owned()), ScriptType::Never, pos),
+            ChainLink::Field(name, pos) => (Some(name.to_owned()), self.read_field(&value, name, pos), pos),
             ChainLink::Index(index) => {
-                let (key, place) = (self.read_value(index), index.start_position());
-                let part = if is_replaced { ScriptType::Never } else { self.read_index(&value, &key, place) };
+                let (key, pos) = (self.read_value(index), index.start_position());
+                let part = if is_replaced { ScriptType::Never } else { self.read_index(&value, &key, pos) };
                 // The name may still become known.
                 if key == ScriptType::Never {
                     return (
@@ -137,7 +137,7 @@ impl<'a> FlowChecker<'a> {
                         None,
                     );
                 }
-                (key.as_literal().map(str::to_owned), part, place)
+                (key.as_literal().map(str::to_owned), part, pos)
             }
         };
         let (result, changed) =
@@ -149,26 +149,26 @@ impl<'a> FlowChecker<'a> {
             {
                 value.clone()
             }
-            ScriptType::Map(map) => map.with_field(name.as_deref(), &part, self.added_at(place)).into(),
+            ScriptType::Map(map) => map.with_field(name.as_deref(), &part, self.added_at(pos)).into(),
             ScriptType::List(item) => ScriptType::list_of(item.join(&part)),
             other => other.without_value(),
         });
         (result, changed)
     }
 
-    pub(super) fn added_at(&self, place: Position) -> FieldOrigin {
-        FieldOrigin { script: self.script_index, place, is_added: true }
+    pub(super) fn added_at(&self, pos: Position) -> FieldOrigin {
+        FieldOrigin { script: self.script_index, pos, is_added: true }
     }
 
-    fn read_index(&mut self, value: &ScriptType, key: &ScriptType, place: Position) -> ScriptType {
+    fn read_index(&mut self, value: &ScriptType, key: &ScriptType, pos: Position) -> ScriptType {
         match (value, key.as_literal()) {
-            (ScriptType::Map(_), Some(name)) => self.read_field(value, name, place),
+            (ScriptType::Map(_), Some(name)) => self.read_field(value, name, pos),
             (ScriptType::Map(map), None) if !map.is_caught => {
-                self.expect_type(key, &TEXT, "the index of a map", place);
+                self.expect_type(key, &TEXT, "the index of a map", pos);
                 if *key == ScriptType::Never { ScriptType::Never } else { map.values().cloned().collect() }
             }
             (ScriptType::List(item), _) => {
-                self.expect_type(key, &INTEGER, "the index of an array", place);
+                self.expect_type(key, &INTEGER, "the index of an array", pos);
                 (**item).clone()
             }
             (
@@ -183,9 +183,9 @@ impl<'a> FlowChecker<'a> {
                     matches!(value, ScriptType::Rows(_)).then(|| "use .first(), .take(n) or .to_array()".to_owned());
                 self.report(
                     TYPE_MISMATCH,
-                    format!("a value of the type {} has no index", value.name().unwrap_or_default()),
+                    format!("cannot index a value of type {}", value.name().unwrap_or_default()),
                     help,
-                    place,
+                    pos,
                 );
                 ScriptType::Never
             }
@@ -193,9 +193,9 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    pub(super) fn read_field(&mut self, value: &ScriptType, name: &str, place: Position) -> ScriptType {
+    pub(super) fn read_field(&mut self, value: &ScriptType, name: &str, pos: Position) -> ScriptType {
         if let ScriptType::Map(map) = value {
-            return map.find_field(name).unwrap_or_else(|| self.report_unknown_field(map, name, place));
+            return map.find_field(name).unwrap_or_else(|| self.report_unknown_field(map, name, pos));
         }
         let Some(kind) = value.name() else { return value.derive_unknown() };
         if let Some(result) = self.functions.find_result(&format!("get${name}"), &[value]) {
@@ -203,37 +203,37 @@ impl<'a> FlowChecker<'a> {
         }
         let help = match (value, find_operation(name)) {
             (ScriptType::Cluster | ScriptType::Clusters, Some(entry)) => {
-                Some(format!("this is a function: {}", call_usage(entry)))
+                Some(format!("{name} is a function: {}", call_usage(entry)))
             }
-            _ if self.functions.find_result(name, &[value]).is_some() => Some(format!("this is a function: {name}()")),
+            _ if self.functions.find_result(name, &[value]).is_some() => Some(format!("{name} is a function: {name}()")),
             _ if name.starts_with("len") || name == "count" => Some("did you mean len?".to_owned()),
             (ScriptType::List(item) | ScriptType::Rows(item), _) if matches!(**item, ScriptType::Map(_)) => {
                 Some(format!("use a loop, and read .{name} of each item"))
             }
             _ => None,
         };
-        self.report("unknown_field", format!("{kind} has no field named {name}"), help, place);
+        self.report("unknown_field", format!("{kind} has no field named {name}"), help, pos);
         ScriptType::Never
     }
 
-    pub(super) fn report_unknown_field(&mut self, map: &MapType, name: &str, place: Position) -> ScriptType {
-        // What is thrown may be a text.
+    pub(super) fn report_unknown_field(&mut self, map: &MapType, name: &str, pos: Position) -> ScriptType {
+        // The thrown value may be a string.
         let is_of_text = map.is_caught && self.functions.find_result(&format!("get${name}"), &[&TEXT]).is_some();
         if is_of_text || self.script.tested_names.contains(name) {
             return ScriptType::Never;
         }
         let known: Vec<_> = map.fields.keys().map(String::as_str).collect();
         let help = suggest_name(name, &known).or_else(|| match known.is_empty() {
-            _ if name == "len" => Some("this is a function: len()".to_owned()),
+            _ if name == "len" => Some("len is a function: len()".to_owned()),
             true => None,
             false => Some(format!("available fields: {}", known.join(", "))),
         });
         let owner = match &map.function {
             _ if map.is_caught => "an error".to_owned(),
-            Some(function) => format!("this record of {function}"),
+            Some(function) => format!("the record from {function}"),
             None => "the map".to_owned(),
         };
-        self.report("unknown_field", format!("{owner} has no field named {name}"), help, place);
+        self.report("unknown_field", format!("{owner} has no field named {name}"), help, pos);
         ScriptType::Never
     }
 }

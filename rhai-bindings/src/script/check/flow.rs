@@ -1,5 +1,5 @@
-//! Follows the types of values through statements, variables, closures and functions. All scripts are walked again and again, until
-//! no type grows any more. Only the findings of the last walk count.
+//! Follows the types of values through statements, variables, closures and functions. All scripts are walked repeatedly
+//! until no type changes. Only the findings of the last walk count.
 
 use std::collections::{HashMap, HashSet};
 
@@ -102,41 +102,41 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
 
 /// Findings.
 impl FlowChecker<'_> {
-    pub(super) fn report(&mut self, code: &'static str, problem: String, help: Option<String>, place: Position) {
-        self.findings.push(ScriptFinding { source: self.script.source.clone(), code, problem, help, place });
+    pub(super) fn report(&mut self, code: &'static str, problem: String, help: Option<String>, pos: Position) {
+        self.findings.push(ScriptFinding { source: self.script.source.clone(), code, problem, help, pos });
     }
 
-    pub(super) fn report_error(&mut self, error: impl Into<Error>, place: Position) {
+    pub(super) fn report_error(&mut self, error: impl Into<Error>, pos: Position) {
         let error = error.into();
         let help = error.help().map(|help| translate_text(&help));
-        self.report(error.code(), translate_text(&error.to_string()), help, place);
+        self.report(error.code(), translate_text(&error.to_string()), help, pos);
     }
 
     /// Reports a value whose type is certain, and not the expected one.
-    pub(super) fn expect_type(&mut self, value: &ScriptType, expected: &ScriptType, what: &str, place: Position) {
+    pub(super) fn expect_type(&mut self, value: &ScriptType, expected: &ScriptType, what: &str, pos: Position) {
         if let Some((found, expected)) = value.name().zip(expected.name()).filter(|(found, expected)| found != expected)
         {
-            let help = (expected == "bool").then(|| "compare it with a value, such as != () or > 0".to_owned());
-            self.report(TYPE_MISMATCH, format!("{what} should be of the type {expected}, not {found}"), help, place);
+            let help = (expected == "bool").then(|| "use a comparison, such as != () or > 0".to_owned());
+            self.report(TYPE_MISMATCH, format!("{what} should be of type {expected}, not {found}"), help, pos);
         }
     }
 
     /// Reports the use of a result that does not exist, and returns the type to go on with.
-    pub(super) fn use_value(&mut self, value: ScriptType, place: Position) -> ScriptType {
+    pub(super) fn use_value(&mut self, value: ScriptType, pos: Position) -> ScriptType {
         match value {
             ScriptType::Nothing(Some(function)) => {
                 let help = match self.script.find_functions(&function).next() {
                     Some(_) => "end the function with its result, or use return",
                     None if self.functions.changes_in_place(&function) => {
-                        "it changes the value in place: call it on a variable in a statement of its own, then use the variable"
+                        "the function changes its value in place: call it on a variable in a separate statement, then use the variable"
                     }
-                    None => "call it in a statement of its own",
+                    None => "call the function in a separate statement",
                 };
                 self.report(
                     "no_result",
                     format!("{function} returns nothing, but its result is used"),
                     Some(help.to_owned()),
-                    place,
+                    pos,
                 );
                 ScriptType::Never
             }
@@ -206,7 +206,7 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    fn read_unscoped(&mut self, name: &str, place: Position) -> ScriptType {
+    fn read_unscoped(&mut self, name: &str, pos: Position) -> ScriptType {
         match name {
             "etcd" if selects_multiple_clusters(&self.interpreter.session.setup.flags) => ScriptType::Clusters,
             "etcd" => ScriptType::Cluster,
@@ -228,11 +228,11 @@ impl<'a> FlowChecker<'a> {
                         Some(format!("a function sees only its parameters; write global::{name}"))
                     }
                     _ if self.script.variables.contains(name) => {
-                        Some("it is defined outside this scope; a function sees only its parameters".to_owned())
+                        Some("the variable is defined outside this scope; a function sees only its parameters".to_owned())
                     }
                     _ => suggest_name(name, &known),
                 };
-                self.report("unknown_variable", format!("there is no variable named {name}"), help, place);
+                self.report("unknown_variable", format!("there is no variable named {name}"), help, pos);
                 ScriptType::Never
             }
         }
@@ -248,7 +248,8 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    /// Walks a function. A closure sees the variables around it, so its first parameters, which capture them, are left out.
+    /// Walks a function. A closure sees the variables around it, so its first parameters, which capture them, are
+    /// skipped.
     fn walk_function(&mut self, function: &'a ScriptFunction, captured: usize) -> ScriptType {
         let (id, variables) = (address_of(function), self.scope.len());
         let params = function.params.get(captured..).unwrap_or_default();
@@ -310,9 +311,9 @@ impl<'a> FlowChecker<'a> {
     fn walk_statement(&mut self, statement: &'a Stmt) -> ScriptType {
         match statement {
             Stmt::Expr(expr) => return self.walk_expression(expr),
-            Stmt::FnCall(call, place) => return self.walk_call(call, *place),
+            Stmt::FnCall(call, pos) => return self.walk_call(call, *pos),
             Stmt::Block(block) => return self.walk_block(block.statements()),
-            Stmt::Switch(parts, place) => return self.walk_switch(&parts.0, &parts.1, *place),
+            Stmt::Switch(parts, pos) => return self.walk_switch(&parts.0, &parts.1, *pos),
             Stmt::If(flow, _) => {
                 self.walk_condition(&flow.expr);
                 return self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
@@ -369,13 +370,13 @@ impl<'a> FlowChecker<'a> {
             other => {
                 if let Some(found) = other.name() {
                     let help = if found == "map" {
-                        "loop over one of its fields, .keys() or .values()"
+                        "loop over a field of the map, or over .keys() or .values()"
                     } else {
                         "loop over an array or a range"
                     };
                     self.report(
                         TYPE_MISMATCH,
-                        format!("cannot loop over a value of the type {found}"),
+                        format!("cannot loop over a value of type {found}"),
                         Some(help.to_owned()),
                         flow.expr.start_position(),
                     );
@@ -436,21 +437,21 @@ impl<'a> FlowChecker<'a> {
 
     pub(super) fn walk_expression(&mut self, expr: &'a Expr) -> ScriptType {
         match expr {
-            Expr::Variable(variable, _, place) => match (self.find_slot(expr), variable.2.path.as_slice()) {
+            Expr::Variable(variable, _, pos) => match (self.find_slot(expr), variable.2.path.as_slice()) {
                 (Some(slot), _) => self.load(slot),
-                (None, []) => self.read_unscoped(&variable.1, *place),
+                (None, []) => self.read_unscoped(&variable.1, *pos),
                 (None, [module]) => self.read_module_variable(module, &variable.1),
                 _ => ScriptType::Any,
             },
             Expr::ThisPtr(_) => self.find_slot(expr).map_or(ScriptType::Any, |slot| self.load(slot)),
             Expr::Stmt(block) => self.walk_block(block.statements()),
-            Expr::FnCall(call, place) => self.walk_call(call, *place),
+            Expr::FnCall(call, pos) => self.walk_call(call, *pos),
             Expr::Dot(..) | Expr::Index(..) => self.walk_chain(expr, None),
             Expr::Array(items, _) => ScriptType::list_of(items.iter().map(|item| self.read_value(item)).collect()),
             Expr::Map(fields, _) => {
                 let mut map = MapType::default();
                 for (name, value) in &fields.0 {
-                    let origin = Some(FieldOrigin { script: self.script_index, place: name.pos, is_added: false });
+                    let origin = Some(FieldOrigin { script: self.script_index, pos: name.pos, is_added: false });
                     map.fields.insert(name.name.to_string(), FieldType { value: self.read_value(value), origin });
                 }
                 map.into()

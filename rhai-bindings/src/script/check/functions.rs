@@ -102,8 +102,8 @@ impl EngineFunctions {
         self.signatures(name).filter(|form| form.begins_with(args)).map(|form| form.params.len()).collect()
     }
 
-    /// Returns the forms of a function whose first parameters may take these values, without these parameters.
-    pub(super) fn describe_forms(&self, name: &str, args: &[&ScriptType]) -> String {
+    /// Returns the signatures of a function whose first parameters may take these values, without these parameters.
+    pub(super) fn describe_signatures(&self, name: &str, args: &[&ScriptType]) -> String {
         let closure = ScriptType::Closure(ClosureType { function: 0, params: 0 });
         let (list, rows, map) = (ScriptType::list_of(TEXT), ScriptType::Rows(TEXT.into()), ScriptType::open_map(TEXT));
         let others =
@@ -126,7 +126,7 @@ impl EngineFunctions {
         forms.all(|form| form.params.first() == Some(&TypeId::of::<Cluster>()))
     }
 
-    /// Reports whether a function that returns nothing is one of those that change a text, an array or a map.
+    /// Reports whether a function that returns nothing is one of those that change a string, an array or a map.
     pub(super) fn changes_in_place(&self, name: &str) -> bool {
         self.has_name(name)
             && !matches!(name, "print" | "debug" | "exit")

@@ -1,5 +1,5 @@
-//! Finds mistakes in scripts without running them. `flow` follows the `types` of values through a script, beginning with the cards
-//! of the operations. Only a mistake that is certain for the types that it knows is reported.
+//! Finds mistakes in scripts without running them. `flow` follows the `types` of values through a script, starting from
+//! the operation specs. A mistake is reported only if the known types make it certain.
 
 mod arguments;
 mod calls;
@@ -24,7 +24,7 @@ use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::report::wrong_character_help;
 use crate::script::resolver::{ScriptModuleResolver, missing_module_message};
 
-/// Code of a call that needs a grant which the session lacks.
+/// Code of a call that needs a capability that the session lacks.
 pub const NOT_ALLOWED: &str = "not_allowed";
 /// Code of a syntax error.
 pub const SYNTAX: &str = "syntax";
@@ -41,7 +41,7 @@ pub struct ScriptFinding {
     /// Suggested correction.
     pub help: Option<String>,
     /// Position in the script.
-    pub place: Position,
+    pub pos: Position,
 }
 
 /// Prepares an engine for [`lint_script`]. The optimizer would remove unreachable code together with its mistakes.
@@ -66,7 +66,7 @@ pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<S
     let mut findings = loader.findings;
     findings.extend(flow::find_mistakes(interpreter, &loader.scripts));
     findings.sort_by_key(|found| {
-        (found.source != source, found.source.clone(), found.place.line(), found.place.position())
+        (found.source != source, found.source.clone(), found.pos.line(), found.pos.position())
     });
     findings.dedup();
     findings
@@ -109,14 +109,14 @@ impl ScriptLoader<'_> {
 
     fn load_import(&mut self, source: &str, import: &ScriptImport) -> Option<usize> {
         let path = import.path.as_deref()?;
-        let (file, name) = match self.resolver.find_module(Some(source), path, import.place) {
+        let (file, name) = match self.resolver.find_module(Some(source), path, import.pos) {
             Ok(found) => found,
             Err(error) => {
                 let problem = match *error {
                     EvalAltResult::ErrorRuntime(problem, _) => problem.to_string(),
                     _ => missing_module_message(path),
                 };
-                self.add_finding(source, "cannot_import", problem, None, import.place);
+                self.add_finding(source, "cannot_import", problem, None, import.pos);
                 return None;
             }
         };
@@ -126,8 +126,8 @@ impl ScriptLoader<'_> {
         if self.loading.contains(&file) {
             // An import inside a function runs after loading, so it is not circular.
             if import.at_once {
-                let problem = format!("cannot import {path:?}: it would import itself");
-                self.add_finding(source, "cannot_import", problem, None, import.place);
+                let problem = format!("cannot import {path:?}: the import is circular");
+                self.add_finding(source, "cannot_import", problem, None, import.pos);
             }
             return None;
         }
@@ -142,7 +142,7 @@ impl ScriptLoader<'_> {
         match read_text(file) {
             Ok(text) => self.load_script(name, &text),
             Err(error) => {
-                self.add_finding(source, "cannot_import", format!("cannot import {name}: {error}"), None, import.place);
+                self.add_finding(source, "cannot_import", format!("cannot import {name}: {error}"), None, import.pos);
                 None
             }
         }
@@ -154,8 +154,8 @@ impl ScriptLoader<'_> {
         code: &'static str,
         problem: String,
         help: Option<String>,
-        place: Position,
+        pos: Position,
     ) {
-        self.findings.push(ScriptFinding { source: source.to_owned(), code, problem, help, place });
+        self.findings.push(ScriptFinding { source: source.to_owned(), code, problem, help, pos });
     }
 }

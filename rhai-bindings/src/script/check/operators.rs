@@ -1,5 +1,5 @@
-//! Checks operators and `switch`. The engine applies an operator to samples of the types, so `check` has no rules of its own for
-//! sizes, durations and times. A word that is compared with a column or a code must be one that can occur.
+//! Checks operators and `switch`. The engine applies an operator to samples of the types, so `check` has no rules of
+//! its own for sizes, durations and times. A word that is compared with a column or a code must be one that can occur.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,8 @@ use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name
 use super::types::{BOOLEAN, INTEGER, ScriptType, TEXT, TextType};
 use crate::script::quantities::{NumberUnit, read_time};
 
-/// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it complete.
+/// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it
+/// complete.
 pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let rows = include_str!("../../../../docs/errors.md").lines();
     let mut codes: Vec<_> = rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
@@ -24,7 +25,7 @@ const MAX_LISTED_WORDS: usize = 12;
 /// The problem and the help of an operator or conversion that fails.
 type SampleFailure = (String, Option<String>);
 
-/// Returns values that stand for all of a type; none if the type is not certain.
+/// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Dynamic> {
     const NUMBER: INT = 1_000_000_000;
     const TIME: &str = "2026-01-01T00:00:00Z";
@@ -63,7 +64,7 @@ fn find_group(value: &ScriptType) -> Option<&'static str> {
 }
 
 impl<'a> FlowChecker<'a> {
-    pub(super) fn walk_operator(&mut self, call: &'a FnCallExpr, place: Position) -> ScriptType {
+    pub(super) fn walk_operator(&mut self, call: &'a FnCallExpr, pos: Position) -> ScriptType {
         let is_test = matches!(call.name.as_str(), "==" | "!=") && call.args.iter().any(Expr::is_unit);
         let mut read =
             |expr| TypedExpr { expr, value: if is_test { self.walk_expression(expr) } else { self.read_value(expr) } };
@@ -80,28 +81,28 @@ impl<'a> FlowChecker<'a> {
             (".." | "..=", [from, to]) => {
                 [from, to]
                     .into_iter()
-                    .for_each(|end| self.expect_type(&end.value, &INTEGER, "the end of a range", place));
+                    .for_each(|end| self.expect_type(&end.value, &INTEGER, "a range bound", pos));
                 ScriptType::Range
             }
             ("==" | "!=", [left, right]) => {
-                self.inspect_equality(left, right, place);
+                self.inspect_equality(left, right, pos);
                 BOOLEAN
             }
             ("<" | "<=" | ">" | ">=", [left, right]) => {
                 let groups = [find_group(&left.value), find_group(&right.value)];
                 if groups.iter().all(|group| matches!(group, Some("number" | "text"))) {
-                    self.apply_operator(&call.name, left, right, place);
+                    self.apply_operator(&call.name, left, right, pos);
                 } else if groups.iter().all(Option::is_some) && groups.first() != groups.last() {
-                    self.report_never_equal(left, right, "cannot be ordered against", place);
+                    self.report_never_equal(left, right, "cannot be compared with", pos);
                 }
                 BOOLEAN
             }
-            (operator, [left, right]) => self.apply_operator(operator, left, right, place),
+            (operator, [left, right]) => self.apply_operator(operator, left, right, pos),
             (_, args) => args.iter().map(|arg| arg.value.derive_unknown()).collect(),
         }
     }
 
-    /// Returns the type of a variable after `+=` or its like.
+    /// Returns the type of a variable after `+=` or a similar assignment.
     pub(super) fn apply_in_place(
         &mut self,
         operator: &str,
@@ -120,7 +121,7 @@ impl<'a> FlowChecker<'a> {
         operator: &str,
         left: &TypedExpr<'a>,
         right: &TypedExpr<'a>,
-        place: Position,
+        pos: Position,
     ) -> ScriptType {
         let (a, b) = (&left.value, &right.value);
         let (lefts, rights) = (list_samples(a), list_samples(b));
@@ -154,22 +155,23 @@ impl<'a> FlowChecker<'a> {
                 .into_iter()
                 .find(|value| matches!(value, ScriptType::Text(text) if !matches!(text, TextType::Literals(_))));
             let problem = match text {
-                _ if problem.is_empty() => format!("{operator} does not take ({}, {})", names.0, names.1),
+                _ if problem.is_empty() => format!("the operator {operator} does not accept the types ({}, {})", names.0, names.1),
                 // The message would quote the sample.
                 Some(ScriptType::Text(TextType::Time)) if problem.contains("2026-01-01") => {
-                    "a number that is no time meets a time".to_owned()
+                    "cannot compare or combine a time with a number that is not a time".to_owned()
                 }
                 Some(_) if problem.contains("\"a\"") => {
-                    "a number meets a text that is no size, duration or time".to_owned()
+                    "cannot compare or combine a number with a string that is not a size, duration or time".to_owned()
                 }
                 _ => problem,
             };
-            self.report(TYPE_MISMATCH, problem, help, place);
+            self.report(TYPE_MISMATCH, problem, help, pos);
         }
         result
     }
 
-    /// Evaluates an expression of `a` and `b`. An overflow or a division by zero says nothing about their types, and has no value.
+    /// Evaluates an expression of `a` and `b`. An overflow or a division by zero says nothing about their types, and
+    /// has no value.
     fn evaluate_sample(&self, expression: &str, a: &Dynamic, b: &Dynamic) -> Result<Option<Dynamic>, SampleFailure> {
         let mut scope = Scope::new();
         scope.push_dynamic("a", a.clone()).push_dynamic("b", b.clone());
@@ -185,40 +187,40 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    /// Checks a text that is written in a call such as `parse_duration("1d")`.
-    pub(super) fn inspect_conversion(&mut self, function: &str, text: &Dynamic, place: Position) {
+    /// Checks a string literal in a call such as `parse_duration("1d")`.
+    pub(super) fn inspect_conversion(&mut self, function: &str, text: &Dynamic, pos: Position) {
         if let Err((problem, help)) = self.evaluate_sample(&format!("{function}(a)"), text, text) {
-            self.report("invalid_argument", problem, help, place);
+            self.report("invalid_argument", problem, help, pos);
         }
     }
 
-    fn inspect_equality(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, place: Position) {
+    fn inspect_equality(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, pos: Position) {
         self.inspect_word(&left.value, &right.value, right.expr.start_position());
         self.inspect_word(&right.value, &left.value, left.expr.start_position());
         // A variable or parameter with a written value may be meant for several types.
         let is_written = |side: &TypedExpr<'_>| side.value.is_literal() && !matches!(side.expr, Expr::Dot(..));
         let differ = find_group(&left.value).zip(find_group(&right.value)).is_some_and(|(left, right)| left != right);
         if differ && !(is_written(left) && is_written(right)) {
-            self.report_never_equal(left, right, "is never equal to", place);
+            self.report_never_equal(left, right, "is never equal to", pos);
         }
     }
 
-    fn report_never_equal(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, verb: &str, place: Position) {
+    fn report_never_equal(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, verb: &str, pos: Position) {
         let (left, right) = (left.value.name().unwrap_or_default(), right.value.name().unwrap_or_default());
         let has = |names: &[&str]| names.contains(&left) || names.contains(&right);
         let help = match (has(&["int", "float"]), has(&["string"])) {
             (true, true) => {
-                Some("== converts nothing: use < or >, or convert the text with to_int, parse_size or parse_duration")
+                Some("== does not convert types: use < or >, or convert the string with to_int, parse_size or parse_duration")
             }
-            (true, false) if has(&["array", "Rows"]) => Some("compare its .len()"),
+            (true, false) if has(&["array", "Rows"]) => Some("compare the number of items with .len()"),
             (false, true) if has(&["bool"]) => Some("write true or false without quotes"),
             _ => None,
         };
         self.report(
             TYPE_MISMATCH,
-            format!("a value of the type {left} {verb} one of the type {right}"),
+            format!("a value of type {left} {verb} a value of type {right}"),
             help.map(str::to_owned),
-            place,
+            pos,
         );
     }
 
@@ -238,8 +240,8 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    /// Reports a written word that a column or a code can never be.
-    fn inspect_word(&mut self, subject: &ScriptType, word: &ScriptType, place: Position) {
+    /// Reports a string literal that is not a possible value of a column or a code.
+    fn inspect_word(&mut self, subject: &ScriptType, word: &ScriptType, pos: Position) {
         let Some(word) = word.as_literal().filter(|word| !word.is_empty()) else { return };
         let own_codes = match self.load(ValueSlot::Thrown) {
             ScriptType::Map(thrown) => thrown.find_field("code").unwrap_or_default(),
@@ -262,26 +264,26 @@ impl<'a> FlowChecker<'a> {
             return;
         }
         let help = suggest_name(word, &known).unwrap_or_else(|| match known.len() {
-            ..=MAX_LISTED_WORDS => format!("it is one of {}", known.join(", ")),
-            _ => "docs/errors.md lists all codes".to_owned(),
+            ..=MAX_LISTED_WORDS => format!("possible values: {}", known.join(", ")),
+            _ => "see docs/errors.md for all codes".to_owned(),
         });
         let (code, problem) = match is_code {
             true => ("unknown_code", format!("there is no error code {word:?}")),
-            false => ("unknown_word", format!("this value is never {word:?}")),
+            false => ("unknown_word", format!("this value can never be {word:?}")),
         };
-        self.report(code, problem, Some(help), place);
+        self.report(code, problem, Some(help), pos);
     }
 
     pub(super) fn walk_switch(
         &mut self,
         subject: &'a Expr,
         cases: &'a SwitchCasesCollection,
-        place: Position,
+        pos: Position,
     ) -> ScriptType {
         let value = self.read_value(subject);
         let is_other_type = find_group(&value).is_some_and(|group| group != "text") && !value.is_literal();
         if is_other_type || matches!(value, ScriptType::Text(TextType::Choice(_) | TextType::ErrorCode)) {
-            for (word, at) in self.find_case_words(cases, place) {
+            for (word, at) in self.find_case_words(cases, pos) {
                 let word = ScriptType::from_literal(&word);
                 self.inspect_word(&value, &word, at);
                 self.expect_type(&word, &value, "this case", at);
@@ -295,7 +297,8 @@ impl<'a> FlowChecker<'a> {
         result
     }
 
-    /// Finds the texts of the cases of a `switch`. Its tree has only their hashes, so the source is searched for texts that have them.
+    /// Finds the strings in the cases of a `switch`. The syntax tree has only their hashes, so the source is searched
+    /// for strings with these hashes.
     fn find_case_words(&self, cases: &SwitchCasesCollection, switch: Position) -> Vec<(String, Position)> {
         let is_case = |word: &str| {
             let sample = self.interpreter.engine.compile(format!("switch 0 {{ {word:?} => 0 }}"));

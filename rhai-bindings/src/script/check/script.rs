@@ -44,7 +44,7 @@ pub(super) struct ScriptImport {
     pub(super) path: Option<String>,
     /// Name of the module in the script.
     pub(super) alias: String,
-    pub(super) place: Position,
+    pub(super) pos: Position,
     /// True for a top-level import, which runs while the script loads.
     pub(super) at_once: bool,
     /// Index of the imported script, if it was loaded.
@@ -136,16 +136,16 @@ impl ParsedScript {
                 let shown = if names.1.name.is_empty() { &names.0.name } else { &names.1.name };
                 self.exports.push((shown.to_string(), names.0.name.to_string()));
             }
-            Stmt::Import(import, place) => {
+            Stmt::Import(import, pos) => {
                 let path = match &import.0 {
                     Expr::StringConstant(path, _) => Some(path.to_string()),
                     _ => None,
                 };
-                let place = if import.0.position().is_none() { *place } else { import.0.position() };
+                let pos = if import.0.position().is_none() { *pos } else { import.0.position() };
                 self.imports.push(ScriptImport {
                     path,
                     alias: import.1.name.to_string(),
-                    place,
+                    pos,
                     at_once,
                     module: None,
                 });

@@ -1,5 +1,5 @@
-//! The type of a value, as far as `check` knows it. Types only grow: a variable has the join of all that is stored in it anywhere. `()` is left out
-//! of a join, because scripts test for it before they use a value.
+//! The type of a value, as far as `check` knows it. Types only grow: a variable has the join of everything that is
+//! stored in it anywhere. A join omits `()`, because scripts test for it before they use a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use rhai::{Array, Dynamic, FLOAT, INT, Position};
 
 use crate::script::quantities::NumberUnit;
 
-/// Limit for the known texts of one type.
+/// Limit for the known strings of one type.
 const MAX_LITERALS: usize = 32;
 /// Limits for the depth of a type and for its parts. A larger one comes from a value that contains itself.
 const MAX_DEPTH: usize = 8;
@@ -33,7 +33,7 @@ pub(super) enum ScriptType {
     Blob,
     Range,
     Cluster,
-    /// The handle of many clusters.
+    /// The handle of multiple clusters.
     Clusters,
     List(Rc<ScriptType>),
     Rows(Rc<ScriptType>),
@@ -46,10 +46,10 @@ pub(super) enum TextType {
     Unknown,
     /// A key or value of the store, which may be a blob.
     KeyBytes,
-    /// A text of a result that is no size, duration or time.
+    /// A string in a result that is not a size, duration or time.
     Name,
     Time,
-    /// One of the texts that the script has written.
+    /// One of these string literals.
     Literals(Rc<BTreeSet<String>>),
     Choice(&'static [&'static str]),
     ErrorCode,
@@ -71,7 +71,7 @@ pub(super) struct MapType {
     pub(super) others: Option<ScriptType>,
     /// The function whose result it is.
     pub(super) function: Option<Rc<str>>,
-    /// True for the variable of `catch`, which may also be a text.
+    /// True for the variable of `catch`, which may also be a string.
     pub(super) is_caught: bool,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct FieldType {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct FieldOrigin {
     pub(super) script: usize,
-    pub(super) place: Position,
+    pub(super) pos: Position,
     /// True if it was added to a map that existed before.
     pub(super) is_added: bool,
 }
@@ -204,13 +204,13 @@ impl ScriptType {
         }
     }
 
-    /// Reports whether the script has written the value.
+    /// Reports whether the value is a literal in the script.
     pub(super) fn is_literal(&self) -> bool {
         use ScriptType::{Bool, Float, Int, Text};
         matches!(self, Bool(Some(_)) | Int(Some(_), _) | Float(Some(_)) | Text(TextType::Literals(_)))
     }
 
-    /// Returns the text, if there is only one.
+    /// Returns the string, if there is only one.
     pub(super) fn as_literal(&self) -> Option<&str> {
         match self {
             ScriptType::Text(TextType::Literals(texts)) if texts.len() == 1 => texts.first().map(String::as_str),
@@ -304,7 +304,7 @@ impl MapType {
 
     pub(super) fn join(&self, other: &MapType) -> MapType {
         let covers = |a: &MapType, b: &MapType| b.fields.keys().all(|name| a.fields.contains_key(name));
-        // Maps of different forms may be meant for different calls.
+        // Maps with different fields may be meant for different calls.
         let is_same_form = covers(self, other) || covers(other, self);
         let mut fields = BTreeMap::new();
         for (name, field) in self.fields.iter().chain(&other.fields) {
