@@ -1,5 +1,7 @@
 //! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state folder and a folder of backups that commit b44ff70
 //! wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit, with the files of `doctor` and `usage`.
+//! `tests/stored/d5d7a3e/` has two change logs with merged segments, a pause, a takeover and a gap: one from a directory, and an encrypted
+//! one from a bucket. Each line of their `expected.jsonl` is a time, with the keys that etcdctl read then.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,8 +9,9 @@ use std::time::Duration;
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::{HostsConfig, MemberHost, ProcessManager};
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCaller, TestCluster, get_column};
-use serde_json::json;
+use etcdsh_tests::s3::S3Server;
+use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_program, get_column};
+use serde_json::{Value as Json, json};
 
 use etcdsh_tests::pages::work_tree_root;
 
@@ -147,4 +150,88 @@ fn files_of_10ea7a7_are_read() {
     cluster.write_file(&format!("state/etcdsh/beacons/{id}.usage.jsonl"), &looks);
     // The stored look had a second key of 35 bytes.
     assert_eq!(cluster.call("usage", json!({})).unwrap()[0]["growth"], -35);
+}
+
+pub(crate) fn find_d5d7a3e(name: &str) -> PathBuf {
+    work_tree_root().join("tests/stored/d5d7a3e").join(name)
+}
+
+/// Reads every time of `expected.jsonl` from a location. A time within a pause has the state before it, and a warning.
+pub(crate) fn check_expected_times(name: &str, run: impl Fn(&[&str]) -> ProgramOutput) {
+    let lines = std::fs::read_to_string(find_d5d7a3e(name).join("expected.jsonl")).unwrap();
+    assert!(lines.lines().count() > 20);
+    for line in lines.lines() {
+        let expected: Json = serde_json::from_str(line).unwrap();
+        let output = run(&["keys", "--at", expected["time"].as_str().unwrap(), "-o", "json"]);
+        match expected["kind"].as_str().unwrap() {
+            "gap" => assert_eq!(output.status.code(), Some(1), "{line}: {output:?}"),
+            "unsent" => {}
+            kind => {
+                let rows = output.parse_json();
+                let pair = |row: &Json| (row["key"].as_str().unwrap().to_owned(), row["value"].clone());
+                let keys: Json = rows.as_array().unwrap().iter().map(pair).collect();
+                assert_eq!(keys, expected["keys"], "{line}");
+                assert_eq!(output.stderr.contains("warning"), kind == "pause", "{line}: {output:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn change_log_of_d5d7a3e_opens_at_every_time() {
+    let home = TestHome::new();
+    let location = home.path().join("backups");
+    copy_dir(&find_d5d7a3e("plain/backups"), &location);
+    check_expected_times("plain", |words| {
+        ProgramOutput::run(home.command(find_program("etcdsh")).args(words).arg("--db").arg(&location))
+    });
+}
+
+#[test]
+fn encrypted_change_log_of_d5d7a3e_opens_with_its_unsent_events() {
+    let (home, server, location) = (TestHome::new(), S3Server::start(), "s3://bucket/prod");
+    copy_dir(&find_d5d7a3e("encrypted/backups"), &server.path_of(location));
+    let run = |words: &[&str]| {
+        let mut command = home.command(find_program("etcdsh"));
+        command.envs(server.variables()).env("ETCDSH_IDENTITY", find_d5d7a3e("encrypted/key.txt"));
+        ProgramOutput::run(command.args(words))
+    };
+    check_expected_times("encrypted", |words| run(&[words, &["--db", location]].concat()));
+    let backups = run(&["backup", "list", location, "--check", "-o", "json"]).parse_json();
+    assert_eq!(get_column(&backups, "error"), [const { Json::Null }; 6], "{backups}");
+
+    // The last revision is only in the state directory of the process that was killed.
+    copy_dir(&find_d5d7a3e("encrypted/state"), &home.caller_dirs().state);
+    let lines = std::fs::read_to_string(find_d5d7a3e("encrypted/expected.jsonl")).unwrap();
+    let last: Json = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
+    let file = home.path().join("newest.db");
+    let newest = run(&["backup", "extract", location, file.to_str().unwrap(), "-o", "json"]).parse_json();
+    assert_eq!(newest["revision"], last["revision"], "{newest}");
+}
+
+#[test]
+fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
+    let home = TestHome::new();
+    let dirs = home.caller_dirs();
+    copy_dir(&find_d5d7a3e("plain/state"), &dirs.state);
+    copy_dir(&find_d5d7a3e("plain/config"), &dirs.config);
+    let run = |words: &[&str]| ProgramOutput::run(home.command(find_program("etcdsh")).args(words).args(["-o", "json"]));
+    let recording = find_d5d7a3e("plain/recording.json");
+    let findings = run(&["doctor", "--replay", recording.to_str().unwrap(), "--fail-on", "never"]).parse_json();
+    assert!(get_column(&findings, "code").contains(&json!("changes_gap")), "{findings}");
+    let backups = run(&["backup", "list", "--replay", recording.to_str().unwrap()]).parse_json();
+    assert_eq!(backups.as_array().unwrap().len(), 6, "{backups}");
+
+    let user = TestCaller::new();
+    copy_dir(&find_d5d7a3e("plain/config"), &user.dirs.config);
+    let members = etcdsh_core::rpc::read_remembered_members(&dirs.state, &user.profile(&[]).unwrap()).unwrap();
+    assert_eq!((members.cluster_id.to_string(), members.members.len()), ("f5db40a752155b19".to_owned(), 1));
+
+    // The stored problem stays open, because a run without a cluster cannot check it.
+    let (endpoint, backups) = (format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port()), home.path().join("backups"));
+    let config = format!("[profiles.prod]\nendpoints = [{endpoint:?}]\nbackups = {backups:?}\n");
+    std::fs::write(dirs.config.join("config.toml"), config).unwrap();
+    let report = run(&["maintain", "--profile", "prod", "--fail-on", "never"]).parse_json();
+    let stored = report["open"].as_array().unwrap().iter().find(|problem| problem["code"] == "changes_gap");
+    assert!(stored.unwrap()["since"].as_str().unwrap().starts_with("2026-12-26T07:03:59"), "{report}");
 }
