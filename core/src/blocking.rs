@@ -77,7 +77,7 @@ fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
 /// Returns the error for an operation that does not run on multiple clusters.
 pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
     let names: Vec<_> =
-        CATALOGUE.iter().filter(|entry| entry.spec.many.is_some()).map(|entry| entry.spec.name).collect();
+        CATALOGUE.iter().filter(|entry| entry.spec.multi_cluster.is_some()).map(|entry| entry.spec.name).collect();
     let problem = format!("selects multiple clusters, but `{}` works on one cluster at a time", spec.name);
     let help = format!(
         "select one cluster with `--profile`; only these commands support multiple clusters: {}",
@@ -198,12 +198,12 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
-        match (&call.source, call.entry.spec.many) {
+        match (&call.source, call.entry.spec.multi_cluster) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
                 Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
             }
-            (Some(DataSource::Clusters(selected)), Some(many)) => {
-                multi_cluster::run_on_multiple_clusters(self, &call, many, selected)
+            (Some(DataSource::Clusters(selected)), Some(mode)) => {
+                multi_cluster::run_on_multiple_clusters(self, &call, mode, selected)
             }
             (Some(DataSource::Clusters(_)), None) => Err(refuse_multiple_clusters(&call.entry.spec)),
             _ => self.run_on_one(call, ConnectionUse::Shared),

@@ -293,13 +293,13 @@ impl OperationSpec {
     /// Returns the parameters that select the data source: those of its target, and those for multiple clusters if it
     /// runs on them.
     pub fn source_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
-        self.target.source_params().chain(if self.many.is_some() { SelectionArgs::PARAMS } else { &[] })
+        self.target.source_params().chain(if self.multi_cluster.is_some() { SelectionArgs::PARAMS } else { &[] })
     }
 
     /// Returns true if a call needs a data source. A call on multiple clusters always does, even if it names a backup
     /// location.
     pub fn needs_source(&self, args: &Record, is_multi_cluster: bool) -> bool {
-        self.target.needs_source(args) || (is_multi_cluster && self.many.is_some())
+        self.target.needs_source(args) || (is_multi_cluster && self.multi_cluster.is_some())
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::args::{Column, ColumnRole};
-use crate::change::unreachable_cluster::NO_ANSWER_CODES;
+use crate::change::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::multi_cluster::{ClusterResult, ClusterState, split_clusters};
 use crate::operation::CatalogueEntry;
 use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
@@ -186,7 +186,7 @@ impl ClusterOutcome {
         let cluster = &self.reading.cluster;
         if let Some((code, message)) = &self.failure {
             let state =
-                if NO_ANSWER_CODES.contains(&code.as_str()) { NagiosState::Critical } else { NagiosState::Unknown };
+                if NO_RESPONSE_CODES.contains(&code.as_str()) { NagiosState::Critical } else { NagiosState::Unknown };
             return vec![(state, None, format!("{cluster}: {message}"))];
         }
         let describe = |ReadingFinding { is_error, code, member, message }: &ReadingFinding| {

@@ -103,7 +103,7 @@ impl CatalogueEntry {
     /// Returns the shape of the result, for one or multiple clusters.
     pub fn choose_shape(&self, is_multi_cluster: bool) -> ReportShape {
         static BUILT: Mutex<BTreeMap<&str, &[Column]>> = Mutex::new(BTreeMap::new());
-        if !is_multi_cluster || self.spec.many.is_none() {
+        if !is_multi_cluster || self.spec.multi_cluster.is_none() {
             return self.shape;
         }
         let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);

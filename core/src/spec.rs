@@ -25,7 +25,7 @@ pub struct OperationSpec {
     /// It runs until Ctrl-C, which is then a normal exit.
     pub runs_until_stopped: bool,
     /// How it runs on multiple clusters in one call; `None` if it cannot.
-    pub many: Option<MultiCluster>,
+    pub multi_cluster: Option<MultiCluster>,
     /// Example calls.
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.
@@ -115,13 +115,13 @@ pub struct MultiCluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterPace {
     /// All of them.
-    AtOnce,
+    Concurrent,
     /// A few of those that respond, because it reads all their data.
-    FewAtOnce,
+    Limited,
     /// A few if this switch is on, because it reads whole files then; otherwise all.
-    FewAtOnceIf(&'static str),
+    LimitedIf(&'static str),
     /// One after the other, up to the first failure.
-    InTurn,
+    Sequential,
 }
 
 /// An example call. It is data, so that each front end writes it in its own language.

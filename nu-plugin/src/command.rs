@@ -94,7 +94,7 @@ impl OperationCommand {
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        answer::to_pipeline(answer, self.entry.choose_shape(is_multi_cluster), engine, spans, interrupts)
+        pipeline::to_pipeline(answer, self.entry.choose_shape(is_multi_cluster), engine, spans, interrupts)
     }
 }
 

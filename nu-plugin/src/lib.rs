@@ -6,7 +6,6 @@
 //! A call is parsed, gets its connection settings from the caller's shell, and is run by core. The result or error is
 //! then converted for Nushell.
 
-pub mod answer;
 pub mod call;
 pub mod column_order;
 pub mod command;
@@ -15,6 +14,7 @@ pub mod error;
 pub mod group_command;
 pub mod log;
 pub mod msgpack;
+pub mod pipeline;
 pub mod progress_output;
 pub mod secret_input;
 pub mod settings;

@@ -35,7 +35,7 @@ pub fn command_params(entry: &CatalogueEntry) -> impl Iterator<Item = &'static P
 
 /// Builds the signature of an operation.
 pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
-    let output = match entry.spec.many {
+    let output = match entry.spec.multi_cluster {
         Some(_) => Type::one_of([output_type(entry.shape), output_type(entry.choose_shape(true))]),
         None => output_type(entry.shape),
     };

@@ -58,7 +58,8 @@ impl NuValueReader {
             NuValue::Filesize { val, .. } => Value::Size(val.get()),
             NuValue::Duration { val, .. } => Value::Elapsed(val),
             NuValue::Date { val, .. } => Value::Time(
-                val.timestamp_nanos_opt().ok_or_else(|| unsupported_type(self.value_name, "a date outside the supported range"))?,
+                val.timestamp_nanos_opt()
+                    .ok_or_else(|| unsupported_type(self.value_name, "a date outside the supported range"))?,
             ),
             NuValue::List { vals, .. } => {
                 Value::List(vals.into_iter().map(|item| self.read_value(item)).collect::<Result<_>>()?)
@@ -92,8 +93,12 @@ impl NuValueReader {
 }
 
 fn unsupported_type(of: Option<&str>, found: &str) -> Error {
-    BadArgument::Type { name: of.map(str::to_owned), expected: "a value of a supported type".to_owned(), found: found.to_owned() }
-        .into()
+    BadArgument::Type {
+        name: of.map(str::to_owned),
+        expected: "a value of a supported type".to_owned(),
+        found: found.to_owned(),
+    }
+    .into()
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ fn install_program(root: &Path, name: &str, program: &Path, package: &str) -> Re
     fs::copy(program, &part).map_err(Error::io_error("write", &part))?;
     fs::rename(&part, &installed).map_err(Error::io_error("replace", &installed))?;
 
-    let (source, version) = package.rsplit_once('#').ok_or_else(|| Error::new(format!("invalid package ID: {package}")))?;
+    let (source, version) =
+        package.rsplit_once('#').ok_or_else(|| Error::new(format!("invalid package ID: {package}")))?;
     let version = version.rsplit('@').next().unwrap_or(version);
     let list = root.join(".crates.toml");
     let entries = match fs::read_to_string(&list) {

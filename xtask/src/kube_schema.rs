@@ -41,8 +41,9 @@ pub(crate) fn run(settings: &TaskSettings, release: &str) -> Result<()> {
 
 /// Runs the generator with the Go types of a release.
 fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<String> {
-    let go =
-        settings.find_on_path("go").ok_or_else(|| Error::new("Go is not on PATH; it is needed to read the Kubernetes types"))?;
+    let go = settings
+        .find_on_path("go")
+        .ok_or_else(|| Error::new("Go is not on PATH; it is needed to read the Kubernetes types"))?;
     let cache = LockedCache::open(&settings.cache)?;
     let directory = cache.create_staging_dir("kube-schema")?;
     let (source, copy, module) =

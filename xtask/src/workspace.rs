@@ -64,5 +64,8 @@ pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Re
 pub(crate) fn find_target_dir() -> Result<PathBuf> {
     let own = std::env::current_exe()
         .map_err(|error| Error::new(format!("cannot find the path of the xtask binary: {error}")))?;
-    own.ancestors().nth(2).map(Path::to_owned).ok_or_else(|| Error::new("the xtask binary is not in a target directory"))
+    own.ancestors()
+        .nth(2)
+        .map(Path::to_owned)
+        .ok_or_else(|| Error::new("the xtask binary is not in a target directory"))
 }

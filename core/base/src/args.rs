@@ -112,11 +112,14 @@ fn resolve_value(
         }
         Some(Value::Text(path)) if matches!(param.kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) => {
             if path.is_empty() {
-                return Err(BadArgument::invalid(param.name, "is an empty path", "pass the path of a file or directory"));
+                return Err(BadArgument::invalid(
+                    param.name,
+                    "is an empty path",
+                    "pass the path of a file or directory",
+                ));
             }
             if path == "-" {
-                let help =
-                    "pass a path (./- for a file named -), or run etcdsh from the command line to use a pipe";
+                let help = "pass a path (./- for a file named -), or run etcdsh from the command line to use a pipe";
                 return Err(BadArgument::invalid(
                     param.name,
                     "is -, but standard input and output are not available here",
@@ -188,7 +191,11 @@ impl ParamList {
         }
         for (param, value) in self.positional_params().zip(positional) {
             if named.get(param.name).is_some() {
-                return Err(BadArgument::invalid(param.name, "is given twice", "pass the argument once, either by position or by name"));
+                return Err(BadArgument::invalid(
+                    param.name,
+                    "is given twice",
+                    "pass the argument once, either by position or by name",
+                ));
             }
             named.insert(param.name, value);
         }

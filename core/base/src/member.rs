@@ -63,7 +63,8 @@ pub fn find_local_only<'m>(members: impl IntoIterator<Item = &'m Member>) -> Opt
 
 /// Checks and returns the name of a new member.
 pub fn check_member_name(name: String) -> Result<String, BadArgument> {
-    let is_allowed = |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
+    let is_allowed =
+        |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
     if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(is_allowed) {
         // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the host.
         let help = "use a name such as infra4, without spaces, commas, equals signs, quotes or slashes";

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{ConnectionUse, OperationCall, OperationRunner};
 use crate::args::{BadArgument, DRY_RUN};
 use crate::caller_dirs::CallerDirs;
-use crate::change::unreachable_cluster::is_no_answer;
+use crate::change::unreachable_cluster::is_no_response;
 use crate::codes;
 use crate::data_source::{ClusterFailure, DataSource, SelectedProfile};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
@@ -48,7 +48,7 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 struct SharedCall<'a> {
     runner: &'a OperationRunner,
     entry: &'a CatalogueEntry,
-    many: MultiCluster,
+    mode: MultiCluster,
     args: &'a Record,
     dirs: &'a CallerDirs,
     cancel: &'a CancellationToken,
@@ -71,17 +71,17 @@ enum ThreadMessage {
 pub(super) fn run_on_multiple_clusters(
     runner: &OperationRunner,
     call: &OperationCall<'_>,
-    many: MultiCluster,
+    mode: MultiCluster,
     selected: &[SelectedProfile],
 ) -> Result<OperationOutput> {
     let OperationCall { entry, args, dirs, events, cancel, .. } = call;
-    if let Some(switch) = many.single_switch.filter(|switch| args.get(switch) == Some(&Value::Bool(true))) {
+    if let Some(switch) = mode.single_switch.filter(|switch| args.get(switch) == Some(&Value::Bool(true))) {
         let help = "run the command once for each cluster, with `--profile`";
         return Err(BadArgument::invalid(switch, "works on one cluster at a time", help).into());
     }
-    let shared = SharedCall { runner, entry, many, args, dirs, cancel, transfers: TransferQueue::default() };
-    let outcomes = match many.pace {
-        ClusterPace::InTurn => shared.run_in_turn(selected, *events),
+    let shared = SharedCall { runner, entry, mode, args, dirs, cancel, transfers: TransferQueue::default() };
+    let outcomes = match mode.pace {
+        ClusterPace::Sequential => shared.run_in_turn(selected, *events),
         _ => shared.run_at_once(selected, *events),
     };
     if cancel.is_cancelled() && entry.spec.effect == OperationEffect::Reads {
@@ -95,7 +95,7 @@ pub(super) fn run_on_multiple_clusters(
     let table = join_clusters(entry, &results);
     match results.iter().zip(errors).find_map(|(result, error)| Some((result, error?))) {
         Some((_, error)) if is_misused => return Err(error),
-        Some((failed, source)) if many.pace == ClusterPace::InTurn && !shared.is_dry_run() => {
+        Some((failed, source)) if mode.pace == ClusterPace::Sequential && !shared.is_dry_run() => {
             let (cluster, summary) = (failed.name.clone(), summarize_clusters(&results));
             let error = Error::from(ClustersStopped { operation: entry.spec.name, cluster, summary, source });
             return Err(error.with_rows(Some(table)));
@@ -189,15 +189,15 @@ impl SharedCall<'_> {
 
     /// Waits until the data of a cluster may be read. An unreachable cluster takes no slot, so it delays no other.
     fn wait_for_turn(&self, profile: &Profile) -> Option<TransferTurn<'_>> {
-        match self.many.pace {
-            ClusterPace::FewAtOnce if !self.cancel.is_cancelled() => {
+        match self.mode.pace {
+            ClusterPace::Limited if !self.cancel.is_cancelled() => {
                 let cluster = self.runner.connect(profile.clone(), ConnectionUse::Once).ok()?;
                 let ask = cluster.list_members(ReadConsistency::Serializable, Instant::now() + profile.connect_timeout);
                 let list = self.runner.block_on(self.cancel.run_until_cancelled(ask));
                 cluster.close_connections();
                 Some(self.transfers.wait_for_turn(Some(list?.ok()?.cluster_id)))
             }
-            ClusterPace::FewAtOnceIf(switch) if self.args.get(switch) == Some(&Value::Bool(true)) => {
+            ClusterPace::LimitedIf(switch) if self.args.get(switch) == Some(&Value::Bool(true)) => {
                 Some(self.transfers.wait_for_turn(None))
             }
             _ => None,
@@ -206,7 +206,7 @@ impl SharedCall<'_> {
 
     fn call_operation(&self, name: &str, profile: &Profile, events: &dyn Fn(&OperationEvent)) -> Result<ClusterResult> {
         let mut args = self.args.clone();
-        for argument in self.many.directories {
+        for argument in self.mode.directories {
             args.get_mut(argument).map(|directory| append_name(argument, directory, name)).transpose()?;
         }
         let is_unreachable = Cell::new(false);
@@ -238,7 +238,7 @@ impl SharedCall<'_> {
         };
         let failure = one.profile.as_ref().err().cloned().unwrap_or_else(|| ClusterFailure::from_error(&error));
         let failure = Some(ClusterFailure { message: add_profile(&failure.message, &name), ..failure });
-        let state = if is_no_answer(&error) { ClusterState::Unreachable } else { ClusterState::Failed };
+        let state = if is_no_response(&error) { ClusterState::Unreachable } else { ClusterState::Failed };
         // The report of a change shows how far it got.
         let value = error.partial_report().filter(|report| report.as_record().is_some()).unwrap_or_default();
         (ClusterResult { name, state, value, failure }, Some(error))

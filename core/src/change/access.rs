@@ -211,7 +211,9 @@ fn refuse_own_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusa
     let caller = before.caller.as_deref().or(by_certificate).filter(|caller| before.users.contains_key(*caller))?;
     let lost = match (after.users.contains_key(caller), before.has_role(caller, ROOT), after.has_role(caller, ROOT)) {
         (false, ..) => format!("the change would delete the user {caller}, which this connection uses"),
-        (true, true, false) => format!("the change would revoke the root role from the user {caller}, which this connection uses"),
+        (true, true, false) => {
+            format!("the change would revoke the root role from the user {caller}, which this connection uses")
+        }
         _ => return None,
     };
     Some(refusal(RefusalCode::OwnAccess, lost, "use `--user` to connect as another user that has the root role"))
@@ -224,12 +226,17 @@ fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefus
         return None;
     }
     if before.auth_enabled {
-        let message = "etcd would reject the request: the root user must have the root role while authentication is enabled";
+        let message =
+            "etcd would reject the request: the root user must have the root role while authentication is enabled";
         let remedy = "to make the change anyway, run `auth disable` first";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
     let message = "authentication could no longer be enabled, because etcd requires a root user with the root role";
-    Some(refusal(RefusalCode::LastRoot, message, "keep the root user and its role; they are not used while authentication is disabled"))
+    Some(refusal(
+        RefusalCode::LastRoot,
+        message,
+        "keep the root user and its role; they are not used while authentication is disabled",
+    ))
 }
 
 /// Refuses to enable authentication if no client could log in as root afterwards.
@@ -367,7 +374,9 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
         }
         users.retain(|user| after.rate_api_server_access(user, prefix) < before.rate_api_server_access(user, prefix));
         let (names, keys) = (escape_word(&users.join(", ")), label_key(prefix));
-        let message = format!("Kubernetes API servers may log in as {names}, who would lose access to {keys}/ or compact_rev_key");
+        let message = format!(
+            "Kubernetes API servers may log in as {names}, who would lose access to {keys}/ or compact_rev_key"
+        );
         let remedy = "check that no API server has this user as the common name in its --etcd-certfile, or first \
              grant the same access through another role";
         (!users.is_empty()).then(|| refusal(RefusalCode::KubernetesAccess, message, remedy))

@@ -12,6 +12,7 @@ use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
 use crate::rpc::AlarmKind;
 use crate::units::escape_word;
+use crate::value::Value;
 
 /// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine tenths of the leader's
 /// log, so on an old cluster it could lack millions of entries.
@@ -323,7 +324,11 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
         && let Some(id) = action.target_member().filter(|id| view.get(*id).is_none())
     {
         let message = format!("{id} is no longer a member");
-        refusals.push(refusal(RefusalCode::StalePlan, message, "run the command again to create a plan for the current members"));
+        refusals.push(refusal(
+            RefusalCode::StalePlan,
+            message,
+            "run the command again to create a plan for the current members",
+        ));
         return refusals;
     }
     action.refuse(view, &mut refusals);
@@ -351,7 +356,8 @@ fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refusals: &mut V
     let (healthy, voters, quorum) = (next.healthy_voters(), next.voters().count(), next.quorum_size());
     // An action that does not affect the voters cannot cost the quorum.
     if healthy < quorum && next != *view {
-        let message = format!("{doing} would leave {healthy} of {voters} voters healthy, but a quorum requires {quorum}");
+        let message =
+            format!("{doing} would leave {healthy} of {voters} voters healthy, but a quorum requires {quorum}");
         let remedy = remedy.map_or_else(|| suggest_tolerance(view, action.target_member()), str::to_owned);
         refusals.push(refusal(RefusalCode::QuorumAtRisk, message, remedy));
     }
@@ -384,7 +390,11 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
     if healthy >= quorum {
         let message =
             format!("{healthy} of {voters} voters are healthy, but no quorum confirmed the member list in time");
-        return refusal(RefusalCode::NoQuorum, message, "run the command again; if it is still refused, check `quorum`");
+        return refusal(
+            RefusalCode::NoQuorum,
+            message,
+            "run the command again; if it is still refused, check `quorum`",
+        );
     }
     let message = format!("{healthy} of {voters} voters are healthy; a change requires a quorum of {quorum}");
     let connected = view.voters().filter(|m| m.known_status().is_some()).count();
@@ -479,9 +489,10 @@ pub(super) fn check_others_available(view: &ClusterView, id: MemberId, refusals:
     let mut lags = view.members.iter().filter(|m| m.member.id != id).filter_map(|m| Some((m, view.member_lag(m)?)));
     if let Some((behind, lag)) = lags.find(|(_, lag)| *lag > MAX_OTHERS_LAG) {
         let label = behind.member.display_name();
-        let message =
-            format!("{label} is {lag} log entries behind; at most {MAX_OTHERS_LAG} are allowed before another member \
-                 is taken down");
+        let message = format!(
+            "{label} is {lag} log entries behind; at most {MAX_OTHERS_LAG} are allowed before another member \
+                 is taken down"
+        );
         let remedy = "wait until the member has caught up; `status` shows its lag";
         refusals.push(refusal(RefusalCode::OthersLagging, message, remedy));
     }
@@ -516,7 +527,11 @@ pub(super) fn check_no_version_change(view: &ClusterView, refusals: &mut Vec<Ste
     check_version_skew(view, refusals);
     if let Some(version) = view.downgrade_target() {
         let message = format!("a downgrade to {} is in progress", escape_word(version));
-        refusals.push(refusal(RefusalCode::VersionSkew, message, "finish the downgrade, or cancel it with `downgrade cancel`"));
+        refusals.push(refusal(
+            RefusalCode::VersionSkew,
+            message,
+            "finish the downgrade, or cancel it with `downgrade cancel`",
+        ));
     }
 }
 

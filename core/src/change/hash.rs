@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use crate::change::guard::refusal;
 use crate::change::observe::{ObserveDepth, observe_cluster};
-use crate::change::view::{ClusterView, DataComparison, MemberResponse, MemberFailure, MemberView};
+use crate::change::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView};
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Error, Result};
 use crate::id::{MemberId, Revision};
@@ -377,7 +376,8 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
     let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| match newest(member) {
         Some(newest) => {
-            let error = Some(format!("the member does not have revision {}; its newest revision is {newest}", point.revision));
+            let error =
+                Some(format!("the member does not have revision {}; its newest revision is {newest}", point.revision));
             HashRow { hash: None, hash_revision: None, error, ..build_hash_row(member, answers, false) }
         }
         None => build_hash_row(member, answers, compared(member.member.id)),

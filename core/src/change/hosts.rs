@@ -122,7 +122,8 @@ pub(crate) async fn observe_member_hosts(
             .iter()
             .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
     };
-    let unresponsive = view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
+    let unresponsive =
+        view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
     let unresponsive: Vec<&str> = unresponsive.map(|m| m.member.name.as_str()).collect();
     ctx.run_cancellable(observe_hosts_except(ctx, &all, &unresponsive)).await
 }
@@ -274,7 +275,8 @@ pub(super) fn check_data_present(
     let Some(member) = member.filter(|m| m.member.has_started() && !m.is_serving()) else { return };
     if view.host_data(name) == Some(&DataOwner::None) {
         let label = member.member.display_name();
-        let message = format!("{label} has started before, but its data directory contains no etcd data, so it cannot rejoin");
+        let message =
+            format!("{label} has started before, but its data directory contains no etcd data, so it cannot rejoin");
         let remedy = format!(
             "run `member replace {}`; if the member's data is in another directory, correct `data_dir` in the profile",
             member.member.command_name()

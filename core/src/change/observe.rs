@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join, join_all};
 
 use crate::change::diagnosis::evidence::add_peer_evidence;
-use crate::change::view::{ClusterView, DataComparison, MemberResponse, MemberFailure, MemberView, PeerEvidence};
+use crate::change::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -380,7 +380,8 @@ pub(crate) async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) 
     };
     let differing = find_lasting_difference(view, &later);
     let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
-         `doctor` for details".to_owned();
+         `doctor` for details"
+        .to_owned();
     (!differing.is_empty()).then_some(DataComparison { differing, reason })
 }
 

@@ -424,7 +424,9 @@ struct KubernetesKeysRefused {
 impl KubernetesKeysRefused {
     fn problem(&self) -> &'static str {
         match (&self.keys, self.kind) {
-            (KeySelection::Key(_), KubernetesUse::Internal) => "is an internal Kubernetes key that only Kubernetes may change",
+            (KeySelection::Key(_), KubernetesUse::Internal) => {
+                "is an internal Kubernetes key that only Kubernetes may change"
+            }
             (KeySelection::Key(_), _) => "is a Kubernetes object",
             _ => "includes Kubernetes keys",
         }

@@ -16,7 +16,9 @@ use crate::change::actions::{Action, ChangeAction, RestartMember, StopMember};
 use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort};
 use crate::change::guard::RefusalCode;
 use crate::change::report::{ChangeReport, QuorumReport, StepReport};
-use crate::change::view::{ClusterView, HostAccess, MemberResponse, MemberFailure, MemberView, PeerEvidence, PlanInputs};
+use crate::change::view::{
+    ClusterView, HostAccess, MemberFailure, MemberResponse, MemberView, PeerEvidence, PlanInputs,
+};
 use crate::context::{CoreLayers, NotRecorded, UpperLayers};
 use crate::error::{Error, ErrorInfo, Result};
 use crate::event::StepOutcome;
@@ -242,7 +244,7 @@ impl Replay {
         self.lock().facts.now
     }
 
-    pub fn let_time_pass(&self, span: Duration) {
+    pub fn advance_clock(&self, span: Duration) {
         let now = &mut self.lock().facts.now.0;
         *now = now.saturating_add(ElapsedTime::from(span).0);
     }
@@ -339,7 +341,11 @@ impl Replay {
     pub fn start_member(&self, member: &str) -> Result<()> {
         let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
         if name.is_empty() || (recording.facts.view.statuses().next().is_none() && recording.former.is_empty()) {
-            return Err(NotRecorded(format!("{} is never running in the recording, so its start cannot be simulated", escape_word(member))).into());
+            return Err(NotRecorded(format!(
+                "{} is never running in the recording, so its start cannot be simulated",
+                escape_word(member)
+            ))
+            .into());
         }
         if !recording.facts.view.get(id).is_some_and(MemberView::is_serving) {
             recording.apply_step(&RestartMember { id, name, defragment: false }.into());
@@ -369,7 +375,11 @@ impl Replay {
             recording.facts.members.iter_mut().find(|known| known.id == id).and_then(|known| known.machine.as_mut());
         let Some(Ok(machine)) = machine else {
             let problem = "disks are recorded only if the profile has `hosts`";
-            return Err(NotRecorded(format!("the recording has no disk information for {}: {problem}", escape_word(&name))).into());
+            return Err(NotRecorded(format!(
+                "the recording has no disk information for {}: {problem}",
+                escape_word(&name)
+            ))
+            .into());
         };
         machine.disks.iter_mut().for_each(|disk| disk.available = 0);
         let message = format!("not enough space for the new data of {}: {} free", escape_word(&name), ByteSize(0));

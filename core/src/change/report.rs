@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView};
 use crate::change::{ChangePlan, PlanStep};
-use crate::error::{CallInterrupted, Error, ErrorInfo};
+use crate::error::{CallInterrupted, Error, ErrorInfo, SendState};
 use crate::event::StepOutcome;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::releases::ReleaseSeverity;
@@ -331,7 +331,9 @@ impl ChangeStopped {
 
     fn suggest_resume(&self) -> Option<String> {
         let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
-            (_, true) => Some("run the command again to create a plan from the current state of the cluster".to_owned()),
+            (_, true) => {
+                Some("run the command again to create a plan from the current state of the cluster".to_owned())
+            }
             (help, _) => help,
         };
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.

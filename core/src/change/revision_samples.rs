@@ -283,7 +283,9 @@ pub(crate) async fn resolve_revision(
 ) -> Result<Option<i64>> {
     let Some(at) = at else { return Ok(revision) };
     if revision.is_some() {
-        return Err(BadArgument::invalid("at", "cannot be combined with revision", "pass either a time or a revision").into());
+        return Err(
+            BadArgument::invalid("at", "cannot be combined with revision", "pass either a time or a revision").into()
+        );
     }
     let ReadSource::Cluster(cluster) = ctx.read_source()? else {
         let help = "pass `--revision`; `snapshot status` shows the newest revision";
@@ -332,8 +334,10 @@ pub(crate) fn resolve_time(
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the revision of cluster {cluster} at {} was not recorded on this host{}", format_minutes(at.0), self.describe_oldest())]
 #[info(code = "time_unknown", argument = *argument)]
-#[help("etcdsh records the revision whenever it runs a change; use a later time, or pass a revision: `history KEY` \
-     lists the revisions of a key")]
+#[help(
+    "etcdsh records the revision whenever it runs a change; use a later time, or pass a revision: `history KEY` \
+     lists the revisions of a key"
+)]
 struct RevisionTimeUnknown {
     argument: &'static str,
     at: UtcTimestamp,
@@ -343,7 +347,9 @@ struct RevisionTimeUnknown {
 
 impl RevisionTimeUnknown {
     fn describe_oldest(&self) -> String {
-        self.oldest.map(|time| format!("; the earliest recorded time is {}", format_minutes(time.0))).unwrap_or_default()
+        self.oldest
+            .map(|time| format!("; the earliest recorded time is {}", format_minutes(time.0)))
+            .unwrap_or_default()
     }
 }
 
@@ -351,7 +357,6 @@ impl RevisionTimeUnknown {
 mod tests {
     use super::*;
     use crate::change::exhaustive::{TestMemberState, build_member, build_view};
-    use crate::record;
     use crate::tests::summarize_errors;
 
     const HOUR: i64 = 3_600_000_000_000;

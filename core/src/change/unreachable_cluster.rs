@@ -16,7 +16,7 @@ use crate::member::Member;
 use crate::value::to_value;
 
 /// The error codes that mean that no member responded.
-pub(crate) const NO_ANSWER_CODES: [&str; 6] = [
+pub(crate) const NO_RESPONSE_CODES: [&str; 6] = [
     codes::UNREACHABLE,
     codes::DNS,
     codes::TIMEOUT,
@@ -26,15 +26,15 @@ pub(crate) const NO_ANSWER_CODES: [&str; 6] = [
 ];
 
 /// Returns whether an error means that no member responded.
-pub(crate) fn is_no_answer(error: &Error) -> bool {
-    NO_ANSWER_CODES.contains(&error.code())
+pub(crate) fn is_no_response(error: &Error) -> bool {
+    NO_RESPONSE_CODES.contains(&error.code())
 }
 
 /// Adds the command that starts stopped members to the help of such an error.
 pub(crate) fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     let has_hosts = ctx.cluster.as_ref().is_some_and(|cluster| cluster.profile().hosts.is_some());
     let has_advice = error.help().is_some_and(|help| help.contains("`health`"));
-    if has_hosts && !has_advice && is_no_answer(&error) {
+    if has_hosts && !has_advice && is_no_response(&error) {
         error.with_help("`health` shows which members are stopped, and `rolling-restart` starts them")
     } else {
         error
@@ -58,7 +58,7 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
     }
     // A rejected certificate or password is a response, and may come from another cluster.
     let seed_error = match cluster.probe_seeds().await {
-        Err(error) if is_no_answer(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
+        Err(error) if is_no_response(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
             error
         }
         _ => return Ok(()),
@@ -75,7 +75,8 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
         reached = cluster.reach_through(view.cluster_id, &members).await;
     }
     if let Some(endpoint) = reached {
-        let message = format!("{}; connected through another member at {endpoint} instead", seed_error.to_single_line());
+        let message =
+            format!("{}; connected through another member at {endpoint} instead", seed_error.to_single_line());
         ctx.send_event(&OperationEvent::Warning { message });
     }
     Ok(())
@@ -87,7 +88,7 @@ pub(crate) async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
 /// No member responds, and the hosts have no member list.
 pub(crate) async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
     match observe_members(ctx, depth).await {
-        Err(error) if is_no_answer(&error) => view_of_hosts(ctx).await?.ok_or(error),
+        Err(error) if is_no_response(&error) => view_of_hosts(ctx).await?.ok_or(error),
         observed => observed,
     }
 }
@@ -99,7 +100,7 @@ pub(crate) fn add_known_rows<R: serde::Serialize>(
     build_row: impl Fn(&ClusterView, &MemberView) -> R,
 ) -> Error {
     let Some(cluster) = &ctx.cluster else { return error };
-    let Some(list) = cluster.remembered_members().filter(|_| is_no_answer(&error)) else { return error };
+    let Some(list) = cluster.remembered_members().filter(|_| is_no_response(&error)) else { return error };
     let failure =
         MemberFailure::without_request(error.code(), "no member responds; this member is known from an earlier run");
     let to_failed_view = |member: Member| MemberView {
@@ -197,7 +198,12 @@ fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) ->
         }
         Some((HostProcessState::Unknown, data, about)) => {
             let why = if let DataOwner::Unknown(why) = data { format!(": {why}") } else { String::new() };
-            ("unreachable", format!("the member does not respond, and the cause could not be determined on its host ({about}){why}"))
+            (
+                "unreachable",
+                format!(
+                    "the member does not respond, and the cause could not be determined on its host ({about}){why}"
+                ),
+            )
         }
         None => ("unreachable", "the member does not respond, and the profile has no host for it".to_owned()),
     };

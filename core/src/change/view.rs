@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::change::access::AccessView;
 use crate::change::actions::ChangeAction;
 use crate::change::actions::revoke_lease::LeaseView;
-use crate::change::guard::refusal;
 use crate::change::keys::{NewValue, ObservedKeys};
 use crate::change::observe::collect_alarms;
 use crate::codes;
@@ -354,7 +353,8 @@ impl ClusterView {
         match given.filter(|id| self.alarms.iter().any(|alarm| alarm.member_id == *id)) {
             Some(id) => Ok(id),
             None if error.code() == NoSuchMember::UNKNOWN && self.orphaned_alarms().next().is_some() => {
-                let help = "if the member was removed and its alarm is still active, pass the ID that `alarm list` shows";
+                let help =
+                    "if the member was removed and its alarm is still active, pass the ID that `alarm list` shows";
                 Err(error.with_help(help))
             }
             None => Err(error),

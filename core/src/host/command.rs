@@ -127,9 +127,9 @@ impl HostDriver for CommandDriver {
         let variable = [(name.as_str(), DEFRAGMENT_THRESHOLD.to_owned())];
         self.run_start(ctx, &variable, &variable, timeout, |_| None).await?;
         match self.find_process(ctx).await?.map(|process| process.settings) {
-            Some(settings) if !settings.is_on(flag) && !settings.hides_variables => {
-                Err(self.site.setting_error(format!("etcd was restarted, but did not receive the variable {name}"), flag))
-            }
+            Some(settings) if !settings.is_on(flag) && !settings.hides_variables => Err(self
+                .site
+                .setting_error(format!("etcd was restarted, but did not receive the variable {name}"), flag)),
             _ => Ok(()),
         }
     }
@@ -191,9 +191,7 @@ impl HostDriver for CommandDriver {
     async fn explain_exit(&self, ctx: &CallContext<'_>, _: Option<String>) -> Result<Option<String>> {
         let (lines, code) = self.read_start_output(ctx).await?;
         let last_line = end_of_log(&lines, 1).pop().map(|line| format!(": {line}")).unwrap_or_default();
-        Ok(code
-            .filter(|code| *code != 0)
-            .map(|code| format!("the start command exited with code {code}{last_line}")))
+        Ok(code.filter(|code| *code != 0).map(|code| format!("the start command exited with code {code}{last_line}")))
     }
 
     async fn check_profile_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -461,7 +459,9 @@ impl CommandDriver {
             }
             let (lines, code) = self.read_start_output(ctx).await?;
             Ok(match code {
-                None => StartProgress::Waiting("the start command is running, but no etcd process uses the data directory yet".to_owned()),
+                None => StartProgress::Waiting(
+                    "the start command is running, but no etcd process uses the data directory yet".to_owned(),
+                ),
                 Some(0)
                     if ended.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD
                         || self.ask_state(ctx).await? == Some(true) =>
@@ -554,7 +554,9 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
             return Some(format!("etcd is started with --{flag}={value}"));
         }
         if value.is_some() && has_variable(script, flag) && !drops_variables {
-            return Some(format!("etcd is started with --{flag} while {variable} is set, and rejects this combination"));
+            return Some(format!(
+                "etcd is started with --{flag} while {variable} is set, and rejects this combination"
+            ));
         }
         let is_read = [format!("${variable}"), format!("${{{variable}")].iter().any(|start| has_word(script, start));
         if let Some(value) = find_fixed_variable(&words, &variable).filter(|value| !is_read && !may_be_fixed(value)) {

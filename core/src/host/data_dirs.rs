@@ -17,7 +17,7 @@ use crate::units::ByteSize;
 
 /// The paths to which the old data of a member was moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ArchivedData {
+pub struct ArchivedData {
     pub(crate) data: String,
     /// Set if the member has a separate WAL directory.
     pub(crate) wal: Option<String>,
@@ -138,7 +138,7 @@ impl MemberDirs {
             // `mv -n` reports no error if the target exists.
             if self.machine.list_dir(ctx, &archive).await??.is_none() {
                 return Err(
-                    HostError::MoveFailed { path, place: self.machine.machine_name(), said: done.stderr }.into()
+                    HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into()
                 );
             }
             self.machine.sync_paths(&[split_path(&path).0]).await?;
@@ -154,9 +154,9 @@ impl MemberDirs {
             let (old, new) = (format!("{scratch}/a"), format!("{scratch}/b"));
             self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
             let inode = self.machine.read_output(ctx, &["stat", "-c", "%i", "--", &old]).await?;
-            let said = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
+            let output = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
             if self.machine.list_dir(ctx, &new).await??.is_none() {
-                return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), said }.into());
+                return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
             }
             if work == HostWork::Restore {
                 let owner = self.machine.read_output(ctx, &["stat", "-L", "-c", "%u:%g", "--", &self.data]).await?;
@@ -194,8 +194,8 @@ impl MemberDirs {
             if is_one_disk { vec![(data, size.saturating_add(wal_size))] } else { vec![(data, size), (wal, wal_size)] };
         for (directory, needed) in disks {
             let disk = self.machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", directory]).await?;
-            let figures: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
-            let free = match *figures {
+            let stats: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
+            let free = match *stats {
                 // A file system without a size limit reports 0 blocks.
                 [blocks, free, size] if blocks > 0 => free.checked_mul(size),
                 _ => None,
@@ -317,7 +317,11 @@ fn read_head(file: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Returns the owner of a data directory without a WAL file: unknown if it has other files.
 fn owner_without_wal(files: bool) -> DataOwner {
-    if files { DataOwner::Unknown("the data directory is not empty, but has no WAL file".to_owned()) } else { DataOwner::None }
+    if files {
+        DataOwner::Unknown("the data directory is not empty, but has no WAL file".to_owned())
+    } else {
+        DataOwner::None
+    }
 }
 
 /// Returns the WAL file with the lowest number. Preallocated segments (`.tmp`) and `.broken` ones do not count.
@@ -338,10 +342,10 @@ fn parse_owner(head: &[u8]) -> DataOwner {
 async fn read_owner_ids(ctx: &CallContext<'_>, machine: &HostMachine, directory: &str) -> Result<String> {
     let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", directory]).await?;
     if stat.code != 0 {
-        let missing = HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
-        return Err(
-            crate::Error::from(missing).with_help("on a new host, first create the data directory, owned by the user that runs etcd")
-        );
+        let missing =
+            HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
+        return Err(crate::Error::from(missing)
+            .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
     }
     Ok(stat.stdout_text().trim().to_owned())
 }
@@ -433,7 +437,7 @@ impl StagedData {
                 return Err(HostError::MoveFailed {
                     path: part.clone(),
                     place: self.machine.machine_name(),
-                    said: moved.stderr,
+                    output: moved.stderr,
                 });
             }
             self.sync_disk(split_path(to).0).await?;

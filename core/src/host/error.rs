@@ -8,25 +8,25 @@ use crate::wait::WaitTimedOut;
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "host_failed")]
 pub enum HostError {
-    #[error("cannot connect to {host} with ssh: {said}")]
+    #[error("cannot connect to {host} with ssh: {output}")]
     #[info(code = "host_unreachable", retryable)]
     #[help("make sure that `ssh {host} true` works without a prompt, or correct `host` in the profile")]
-    Unreachable { host: String, said: String },
+    Unreachable { host: String, output: String },
     #[error("{program} was not found in PATH")]
     #[info(code = "program_not_found")]
     #[help("install {program}, or add its directory to PATH")]
     ProgramNotFound { program: String },
-    #[error("on {place}, `{command}` failed with exit code {code}: {said}")]
+    #[error("on {place}, `{command}` failed with exit code {code}: {output}")]
     #[help(
-        if command.starts_with("sudo ") && is_sudo_refusal(said),
+        if command.starts_with("sudo ") && is_sudo_refusal(output),
         "allow this command without a password in the sudoers file on that host; docs/hosts.md lists the rules"
     )]
     #[help(
-        if !command.starts_with("sudo ") && is_permission_error(said),
+        if !command.starts_with("sudo ") && is_permission_error(output),
         "make sure that the user is allowed to run the command on that host: connect as root, or set `sudo = true` under `hosts`"
     )]
     #[help("fix the cause of the failure on that host")]
-    CommandFailed { place: String, command: String, code: i32, said: String },
+    CommandFailed { place: String, command: String, code: i32, output: String },
     #[error("on {place}, `{command}` did not finish within {timeout}")]
     #[info(retryable)]
     #[help("check the load on that host, then try again")]
@@ -73,7 +73,9 @@ pub enum HostError {
     #[info(code = "host_start_configuration", member)]
     #[help("remove --force-new-cluster or ETCD_FORCE_NEW_CLUSTER; the setting is meant for a single start only")]
     ForceNewCluster { member: String, by: String },
-    #[error("{by} has a duplicate manifest, {path}; the kubelet would start {member} from the duplicate as soon as the original is moved")]
+    #[error(
+        "{by} has a duplicate manifest, {path}; the kubelet would start {member} from the duplicate as soon as the original is moved"
+    )]
     #[info(code = "host_copy", member)]
     #[help(
         "move {path} to another directory; the kubelet reads every file in the manifest directory, whatever its extension, unless its name begins with a dot"
@@ -87,13 +89,17 @@ pub enum HostError {
     #[info(code = "host_data_dir", member)]
     #[help("correct `{setting}` in the profile, or correct `host` if that host runs a different member")]
     DirMismatch { member: String, by: String, setting: &'static str, dir: String, profile: String },
-    #[error("{by} keeps {setting} {dir} only inside its container, so {member} would lose its data when the container is removed")]
+    #[error(
+        "{by} keeps {setting} {dir} only inside its container, so {member} would lose its data when the container is removed"
+    )]
     #[info(code = "host_data_dir", member)]
     #[help("mount a host directory at that path, with `hostPath` in `volumes` and `mountPath` in `volumeMounts`")]
     DataInContainer { member: String, by: String, setting: &'static str, dir: String },
     #[error("{path} on {place} contains {name}, which is not a WAL file")]
     #[info(code = "host_data_dir")]
-    #[help("correct `wal_dir` in the profile; the WAL directory is renamed as a whole, so it must belong to a single member")]
+    #[help(
+        "correct `wal_dir` in the profile; the WAL directory is renamed as a whole, so it must belong to a single member"
+    )]
     ForeignFileInWalDir { path: String, place: String, name: String },
     #[error("{path} on {place} {why}, so it cannot be renamed")]
     #[info(code = "host_data_dir")]
@@ -117,9 +123,9 @@ pub enum HostError {
     #[error("{member} exited immediately after starting ({by}){}", format_log_lines(lines))]
     #[info(code = "host_member_ended", member)]
     ExitedAfterStart { member: String, by: String, lines: Vec<String> },
-    #[error("{path} on {place} could not be moved{}", format_reason(said))]
+    #[error("{path} on {place} could not be moved{}", format_reason(output))]
     #[help("move {path} manually, and do not delete anything")]
-    MoveFailed { path: String, place: String, said: String },
+    MoveFailed { path: String, place: String, output: String },
     #[error("{left}; the operation may still take effect")]
     #[info(code = WaitTimedOut::CODE, retryable)]
     #[help("check the member with `health`")]
@@ -143,17 +149,20 @@ pub(super) fn with_state_left(left: impl FnOnce() -> String) -> impl FnOnce(crat
 }
 
 /// Returns whether a command failed for lack of permission.
-fn is_permission_error(said: &str) -> bool {
+fn is_permission_error(output: &str) -> bool {
     ["denied", "not permitted", "authentication", "authorized", "password is required"]
         .iter()
-        .any(|word| said.contains(word))
+        .any(|word| output.contains(word))
 }
 
-fn is_sudo_refusal(said: &str) -> bool {
-    ["password is required", "not allowed to", "sudoers", "rules of sudo"].iter().any(|words| said.contains(words))
+/// The output that stands for a refusal by `sudo -l`, which prints nothing.
+pub(super) const SUDO_RULE_MISSING: &str = "the sudo rules do not permit this command";
+
+fn is_sudo_refusal(output: &str) -> bool {
+    ["password is required", "not allowed to", "sudoers", SUDO_RULE_MISSING].iter().any(|words| output.contains(words))
 }
 
-fn format_reason(said: &str) -> String {
-    let said = said.trim();
-    if said.is_empty() { String::new() } else { format!(": {said}") }
+fn format_reason(output: &str) -> String {
+    let output = output.trim();
+    if output.is_empty() { String::new() } else { format!(": {output}") }
 }

@@ -237,12 +237,19 @@ fn find_cause(line: &str) -> Option<(&str, &'static str)> {
     if let Some(quote) = find_between(line, "tocommit(", ")]") {
         // The leader asks the member to commit entries that it confirmed earlier, and its log lacks them now.
         let emptied = quote.contains("lastIndex(0)");
-        let meaning = if emptied { "the data directory was lost after the member joined" } else { "the data directory is an outdated copy" };
+        let meaning = if emptied {
+            "the data directory was lost after the member joined"
+        } else {
+            "the data directory is an outdated copy"
+        };
         return Some((quote, meaning));
     }
     let lost_snapshot = "failed to find database snapshot file";
     if line.contains(lost_snapshot) {
-        return Some((lost_snapshot, "the database is older than the Raft snapshot, which can happen after a power failure"));
+        return Some((
+            lost_snapshot,
+            "the database is older than the Raft snapshot, which can happen after a power failure",
+        ));
     }
     let bootstrapped = "has already been bootstrapped";
     let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;

@@ -200,7 +200,7 @@ impl HostMachine {
         }
         let user = HostMachine { sudo: false, ..self.clone() };
         let done = user.run_query(ctx, &[&["sudo", "-n", "-l", "--"], words].concat()).await?;
-        let stderr = "not permitted by the rules of sudo".to_owned();
+        let stderr = super::error::SUDO_RULE_MISSING.to_owned();
         Ok(self.require_success(words, CommandOutput { stderr, ..done }).map(drop)?)
     }
 
@@ -211,10 +211,10 @@ impl HostMachine {
 
     /// Returns the error for a failed command.
     pub(super) fn command_error(&self, words: &[&str], done: &CommandOutput) -> HostError {
-        let said =
+        let output =
             if done.stderr.trim().is_empty() { "no error output".to_owned() } else { done.stderr.trim().to_owned() };
         let command = [self.sudo_prefix(), words].concat().join(" ");
-        HostError::CommandFailed { place: self.machine_name(), command, code: done.code, said }
+        HostError::CommandFailed { place: self.machine_name(), command, code: done.code, output }
     }
 
     fn timeout_error(&self, words: &[&str], timeout: Duration) -> HostError {
@@ -275,11 +275,11 @@ impl HostMachine {
             let stderr = hide_mark(&done.stderr);
             match &self.host {
                 Some(host) if done.code == UNREACHABLE => {
-                    HostError::Unreachable { host: host.clone(), said: last_line(&stderr) }
+                    HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
                 }
                 // The login was accepted, but a forced command or an expired account has responded instead.
                 Some(host) if !done.stdout_text().contains(&self.mark) => {
-                    HostError::Unreachable { host: host.clone(), said: last_line(&(done.stdout_text() + &stderr)) }
+                    HostError::Unreachable { host: host.clone(), output: last_line(&(done.stdout_text() + &stderr)) }
                 }
                 _ => self.command_error(words, &CommandOutput { stderr, ..done }),
             }
@@ -609,10 +609,10 @@ async fn exchange_io(
     give: impl Future<Output = ()>,
 ) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (mut out, mut said) = (Vec::new(), Vec::new());
+    let (mut out, mut output) = (Vec::new(), Vec::new());
     let status = {
         let mut take = std::pin::pin!(async {
-            tokio::join!(give, read_limited(stdout, &mut out), read_limited(stderr, &mut said))
+            tokio::join!(give, read_limited(stdout, &mut out), read_limited(stderr, &mut output))
         });
         tokio::select! {
             biased;
@@ -624,7 +624,7 @@ async fn exchange_io(
             }
         }
     };
-    Ok((status, out, said))
+    Ok((status, out, output))
 }
 
 /// Copies one stream to another. Returns none if no data moved within the timeout. If the reader has ended, its exit code tells why.
@@ -667,8 +667,8 @@ fn exit_code(status: ExitStatus) -> i32 {
     status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(-1)
 }
 
-fn last_line(said: &str) -> String {
-    let last = said.lines().map(str::trim).rfind(|line| !line.is_empty());
+fn last_line(output: &str) -> String {
+    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
     last.unwrap_or("ssh printed no error message").to_owned()
 }
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-pub(crate) use data_dirs::ArchivedData;
+pub use data_dirs::ArchivedData;
 pub use data_dirs::StagedData;
 pub(crate) use data_dirs::read_wal_owner;
 pub use error::HostError;

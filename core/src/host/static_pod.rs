@@ -228,9 +228,9 @@ impl HostDriver for StaticPodDriver {
         if settings.find_dir("data-dir").is_none() {
             let what = format!("a line with --data-dir in the manifest {}", self.manifest);
             let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
-            return Err(
-                crate::Error::from(missing).with_help("add --data-dir to the manifest; etcdsh identifies the member's process by its data directory")
-            );
+            return Err(crate::Error::from(missing).with_help(
+                "add --data-dir to the manifest; etcdsh identifies the member's process by its data directory",
+            ));
         }
         self.site.check_settings(self.resolve_dirs(ctx).await?, &settings)
     }
@@ -244,7 +244,9 @@ impl HostDriver for StaticPodDriver {
         let Some(directory) = moved.into_iter().flatten().find(|directory| mounts.is_required(directory)) else {
             return Ok(());
         };
-        let why = format!("the manifest has `type: Directory` for {directory}, but that directory is archived before the member starts");
+        let why = format!(
+            "the manifest has `type: Directory` for {directory}, but that directory is archived before the member starts"
+        );
         Err(self.site.ignored_error(why, "change the volume to `type: DirectoryOrCreate`"))
     }
 
@@ -276,7 +278,8 @@ impl HostDriver for StaticPodDriver {
             return Ok(Some("etcd uses a config file, which makes it ignore flags".to_owned()));
         }
         let has_anchor = flags.literal_value(ANCHOR).is_some();
-        Ok((!has_anchor).then(|| format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command")))
+        Ok((!has_anchor)
+            .then(|| format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command")))
     }
 
     async fn precheck_commands(&self, ctx: &CallContext<'_>, work: HostWork) -> Result<()> {
@@ -354,7 +357,7 @@ impl StaticPodDriver {
         let done = self.site.machine.run_action(&["mv", "-n", "-T", "--", from, to]).await?;
         if self.site.machine.list_dir(ctx, from).await??.is_some() {
             let (path, place) = (from.to_owned(), self.site.machine.machine_name());
-            return Err(HostError::MoveFailed { path, place, said: done.stderr }.into());
+            return Err(HostError::MoveFailed { path, place, output: done.stderr }.into());
         }
         // A power failure must not bring the manifest back to an empty data directory.
         Ok(self.site.machine.sync_paths(&[split_path(from).0, split_path(to).0]).await?)
@@ -399,8 +402,10 @@ impl StaticPodDriver {
         let (site, settings) = (&self.site, self.read_host_settings(ctx, text).await);
         let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
         if !link.is_empty() && !link.starts_with('/') {
-            let why =
-                format!("the manifest is a relative symbolic link to {}, which would break when moved to {PARKED}", link.trim_end());
+            let why = format!(
+                "the manifest is a relative symbolic link to {}, which would break when moved to {PARKED}",
+                link.trim_end()
+            );
             return Err(site.ignored_error(why, "use an absolute path in the symbolic link"));
         }
         if let Some((why, help)) = settings.find_start_problem(&site.member) {
@@ -450,8 +455,10 @@ impl StaticPodDriver {
                 Ok(_) => format!("SIG{signal} was sent to etcd"),
                 Err(error) => error.to_string(),
             };
-            let message =
-                format!("the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}", self.site.about);
+            let message = format!(
+                "the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}",
+                self.site.about
+            );
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
@@ -465,8 +472,10 @@ impl StaticPodDriver {
                 self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
             let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
             let outcome = if is_restarted { "the kubelet was restarted" } else { "restart the kubelet on that host" };
-            let message =
-                format!("the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}", self.site.about);
+            let message = format!(
+                "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
+                self.site.about
+            );
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())

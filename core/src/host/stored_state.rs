@@ -224,10 +224,10 @@ mod tests {
     async fn newest_revision_is_read_from_few_blocks() {
         let made = small_snapshot(50_000);
         let image = BoltFile::open(&made.path).unwrap();
-        let (figures, records) = crate::format::snapshot_stats::read_snapshot_stats(&image).unwrap();
+        let (stats, records) = crate::format::snapshot_stats::read_snapshot_stats(&image).unwrap();
         let blocks = image.file_length().div_ceil(BLOCK_SIZE);
         let (revision, copied) = read(&made.path).await.unwrap();
-        assert_eq!(revision, figures.revision_range(&records).newest_revision());
+        assert_eq!(revision, stats.revision_range(&records).newest_revision());
         assert!(copied <= 6 && blocks > 12, "{copied} of {blocks}");
     }
 

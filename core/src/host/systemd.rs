@@ -612,7 +612,10 @@ fn find_override(state: &UnitState, script: &str, env_file: Option<&str>) -> Opt
         }
     } else if let Some(word) = find_own_settings(script) {
         let why = format!("the start command contains `{word}`, which may override the unit's environment");
-        return Some((why, "set `env_file` in the profile to the file from which the start command reads etcd's variables"));
+        return Some((
+            why,
+            "set `env_file` in the profile to the file from which the start command reads etcd's variables",
+        ));
     }
     let in_files = state.env_texts.iter().map(|(file, text)| (file.as_str(), text.as_str()));
     [(ENVIRONMENT, state.get(ENVIRONMENT))].into_iter().chain(in_files).find_map(|(origin, text)| {

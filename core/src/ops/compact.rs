@@ -74,9 +74,7 @@ impl ClusterChange for CompactOperation {
                 let newest = view.common_revision().map_or(newest, |revision| revision.0);
                 (
                     newest - keep,
-                    format!(
-                        "keep {keep} revisions before revision {newest}, the newest that all voters have"
-                    ),
+                    format!("keep {keep} revisions before revision {newest}, the newest that all voters have"),
                 )
             }
             _ => {

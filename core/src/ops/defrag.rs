@@ -46,11 +46,14 @@ impl ClusterChange for DefragOperation {
                   With `--restart`, each member is restarted with a setting that makes it defragment its database \
                   before it serves requests. This requires etcd 3.5 or later. For a static pod, the setting remains \
                   in the manifest.",
-        many: on_multiple_clusters(ClusterPace::InTurn, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Sequential, &[]),
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
         examples: &[
             example!("Show the order of the members and the results of the safety checks", dry_run = true),
-            example!("Defragment only members with a lot of free space", rule = "db_free > 200MB && db_free / db_size > 0.4"),
+            example!(
+                "Defragment only members with a lot of free space",
+                rule = "db_free > 200MB && db_free / db_size > 0.4"
+            ),
             example!("Defragment during a restart, so that clients fail over instead of blocking", restart = true),
             example!("Defragment one member", members = &["infra2"]),
         ],

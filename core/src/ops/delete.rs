@@ -98,8 +98,10 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
         let (observed, existing) = observe_list(ctx, &listed).await?;
         if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
             let (missing, first) = (listed.len() - existing.len(), label_key(&first.0));
-            let message =
-                format!("the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"", listed.len());
+            let message = format!(
+                "the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"",
+                listed.len()
+            );
             ctx.send_event(&OperationEvent::Warning { message });
         }
         view.inputs.keys = Some(observed);
@@ -135,7 +137,8 @@ fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
         Some(keys) => keys.clone(),
         None => {
             let bytes = read_input(ctx, args.file.as_deref(), "keys")?;
-            let bytes = bytes.ok_or_else(|| BadArgument::invalid(argument, "is too large", "split the list into smaller ones"))?;
+            let bytes = bytes
+                .ok_or_else(|| BadArgument::invalid(argument, "is too large", "split the list into smaller ones"))?;
             let help = "pass binary keys with `--keys`";
             let text = decode_text(&bytes)
                 .map_err(|error| BadArgument::invalid(argument, format!("is not a list of keys: {error}"), help))?;
@@ -181,8 +184,10 @@ impl KeySink for SizeCounter {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the keys {} are too large to delete in one transaction: their total size exceeds {}", keys.label(), ByteSize(MAX_DELETED_BYTES))]
 #[info(code = "too_large", argument = "prefix", sent = SendState::Never)]
-#[help("the members would have to load all these keys into memory; delete them in parts by longer prefixes, which \
-        `usage` lists")]
+#[help(
+    "the members would have to load all these keys into memory; delete them in parts by longer prefixes, which \
+        `usage` lists"
+)]
 struct TooMuchAtOnce {
     keys: KeySelection,
 }

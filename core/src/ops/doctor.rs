@@ -4,10 +4,10 @@ use tokio::time::timeout;
 
 use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts};
 use crate::change::diagnosis::finding::{ClusterFinding, build_rows};
-use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, visit};
+use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
 use crate::change::replay::{Recording, Replay};
 use crate::change::revision_samples::record_revision;
-use crate::change::unreachable_cluster::is_no_answer;
+use crate::change::unreachable_cluster::is_no_response;
 use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::ops::backup::attempts::find_last_failure;
@@ -56,7 +56,7 @@ impl Operation for DoctorOperation {
                   All members are queried in parallel, and again after the time given by `--sample`. Nothing is \
                   written to the cluster. A few counters are saved on this host, so that the next run can report \
                   how fast the database is growing.",
-        many: on_multiple_clusters(ClusterPace::AtOnce, &["backups"]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &["backups"]),
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
         target: OperationTarget::Settings(&[]),
         examples: &[
@@ -70,7 +70,7 @@ impl Operation for DoctorOperation {
     type Report = Vec<DoctorRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
-        let ClusterExam { mut findings, facts, mut reading } =
+        let ClusterExamination { mut findings, facts, mut reading } =
             examine_cluster(ctx, check_sample(sample)?, backups).await?;
         // An expired client certificate cannot be ignored, because it prevents all other checks.
         let is_ignored =
@@ -95,7 +95,7 @@ impl Operation for DoctorOperation {
 }
 
 /// The results of examining a cluster.
-pub(super) struct ClusterExam {
+pub(super) struct ClusterExamination {
     pub(super) findings: Vec<ClusterFinding>,
     /// None if no member could be queried.
     pub(super) facts: Option<ClusterFacts>,
@@ -107,14 +107,14 @@ pub(super) async fn examine_cluster(
     ctx: &CallContext<'_>,
     sample: Duration,
     backups: Option<PathBuf>,
-) -> Result<ClusterExam> {
+) -> Result<ClusterExamination> {
     let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
         backups.map(|directory| replay.choose_backup_dir(Some(&directory))).transpose()?;
         let facts = replay.lock().facts.clone();
         let (findings, facts) = assess_and_record(ctx, facts).await?;
         let reading = build_reading("the recording".to_owned(), list_gauges(ctx, &facts));
-        return Ok(ClusterExam { findings, facts: Some(facts), reading });
+        return Ok(ClusterExamination { findings, facts: Some(facts), reading });
     }
     let name = ctx.require_settings()?.display_name();
     let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
@@ -125,7 +125,7 @@ pub(super) async fn examine_cluster(
         Ok(cluster) => Arc::new(cluster),
         Err(error) => {
             let findings = vec![explain_expired_certificate(error)?];
-            return Ok(ClusterExam { findings, facts: None, reading: build_reading(name, gauges) });
+            return Ok(ClusterExamination { findings, facts: None, reading: build_reading(name, gauges) });
         }
     };
     let ctx = &ctx.with_cluster(cluster);
@@ -138,9 +138,9 @@ pub(super) async fn examine_cluster(
         Ok(facts) => {
             let (findings, facts) = assess_and_record(ctx, facts).await?;
             let reading = build_reading(name, list_gauges(ctx, &facts));
-            return Ok(ClusterExam { findings, facts: Some(facts), reading });
+            return Ok(ClusterExamination { findings, facts: Some(facts), reading });
         }
-        Err(error) if is_no_answer(&error) => {
+        Err(error) if is_no_response(&error) => {
             is_unreachable = true;
             vec![checks::diagnose_no_response(&error.to_single_line(), has_queried_all_members(cluster))]
         }
@@ -154,7 +154,7 @@ pub(super) async fn examine_cluster(
         gauges.extend(describe_backups(ctx, &read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
     }
     let reading = ClusterReading { is_unreachable, ..build_reading(name, gauges) };
-    Ok(ClusterExam { findings, facts: None, reading })
+    Ok(ClusterExamination { findings, facts: None, reading })
 }
 
 /// Converts an error or a warning to the format for monitoring systems.
@@ -188,7 +188,7 @@ fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge>
     gauges.extend(facts.own_certificates.first().into_iter().flat_map(|own| describe_certificate("client", "", own)));
     // A CA that was renewed under the same name yields duplicate series. Only the first is used, so the newest comes
     // first.
-    let mut authorities = checks::list_used_authorities(facts);
+    let mut authorities = checks::list_used_cas(facts);
     authorities.sort_by_key(|authority| std::cmp::Reverse(authority.not_after));
     gauges.extend(authorities.into_iter().flat_map(|authority| describe_certificate("authority", "", authority)));
     gauges

@@ -317,8 +317,7 @@ async fn read_history(
         KeySelection::Key(key) if !filter.deletions_only && filter.since.is_none() => key.0.clone(),
         _ => {
             let ReadSource::Cluster(cluster) = ctx.read_source()? else {
-                let help =
-                    "pass a key without filters; to list the keys that are missing from the cluster, run \
+                let help = "pass a key without filters; to list the keys that are missing from the cluster, run \
                      `snapshot diff keys FILE --live`";
                 return Err(BadArgument::invalid("db", "supports only the history of a single key", help).into());
             };

@@ -203,7 +203,8 @@ pub(crate) fn check_revision(revision: Option<i64>) -> Result<i64> {
         None => Ok(0),
         Some(revision) if revision > 0 => Ok(revision),
         Some(_) => {
-            Err(BadArgument::invalid("revision", "must be 1 or more", "omit `--revision` to read the newest revision").into())
+            Err(BadArgument::invalid("revision", "must be 1 or more", "omit `--revision` to read the newest revision")
+                .into())
         }
     }
 }

@@ -46,7 +46,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     reads_backup: false,
     read_at: &[],
     runs_until_stopped: false,
-    many: None,
+    multi_cluster: None,
     examples: &[],
     listed_by: &[],
 };

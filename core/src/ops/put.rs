@@ -64,7 +64,8 @@ impl ClusterChange for PutOperation {
             value => value?,
         };
         if args.key.0.len() + value.len() + REQUEST_OVERHEAD > DEFAULT_MAX_REQUEST {
-            let message = "etcd rejects requests over 1.5 MiB unless its --max-request-bytes has been raised".to_owned();
+            let message =
+                "etcd rejects requests over 1.5 MiB unless its --max-request-bytes has been raised".to_owned();
             ctx.send_event(&OperationEvent::Warning { message });
         }
         if let Some(lease) = args.lease {
@@ -134,9 +135,12 @@ pub(super) fn read_input(ctx: &CallContext<'_>, file: Option<&Path>, what: &'sta
         }
         (None, None) => {
             let problem = "is only available on the command line";
-            return Err(
-                BadArgument::invalid("stdin", problem, format!("pass the {what} as an argument, or use `--file`")).into()
-            );
+            return Err(BadArgument::invalid(
+                "stdin",
+                problem,
+                format!("pass the {what} as an argument, or use `--file`"),
+            )
+            .into());
         }
     };
     let content = content.map_err(|source| InputUnreadable { argument, what, origin, source })?;
@@ -197,7 +201,11 @@ struct PutNotResumable {
 
 impl PutNotResumable {
     fn reason(&self) -> &'static str {
-        if self.source.is_some() { "the value is not stored in the journal" } else { "the key has been modified in the meantime" }
+        if self.source.is_some() {
+            "the value is not stored in the journal"
+        } else {
+            "the key has been modified in the meantime"
+        }
     }
 }
 

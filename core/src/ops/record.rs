@@ -83,9 +83,12 @@ impl Operation for RecordOperation {
         let (profile, sample) = (ctx.require_cluster()?.profile(), check_sample(sample)?);
         if path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0) && Recording::read(&path).is_err() {
             let help = "pass another path, or delete the file first";
-            return Err(
-                BadArgument::invalid("path", "refers to an existing file that is not a recording this version of etcdsh can read", help).into()
-            );
+            return Err(BadArgument::invalid(
+                "path",
+                "refers to an existing file that is not a recording this version of etcdsh can read",
+                help,
+            )
+            .into());
         }
         let mut file = NewFile::create(&path, true)?;
         let directory = backups.or_else(|| profile.backups.clone());

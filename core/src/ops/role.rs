@@ -343,11 +343,17 @@ impl KeyRangeArgs {
         let all = || (KeyBytes(ZERO_KEY.into()), KeyBytes(ZERO_KEY.into()));
         match (&self.key, &self.range_end) {
             (Some(key), _) if key.0.is_empty() => Err(BadArgument::invalid("key", "is empty", help)),
-            (Some(key), Some(end)) if end <= key => {
-                Err(BadArgument::invalid("range_end", "must sort after the first key of the range", "pass the first key after the range"))
-            }
+            (Some(key), Some(end)) if end <= key => Err(BadArgument::invalid(
+                "range_end",
+                "must sort after the first key of the range",
+                "pass the first key after the range",
+            )),
             (Some(key), end) => Ok((key.clone(), end.clone().unwrap_or_default())),
-            (None, Some(_)) => Err(BadArgument::invalid("range_end", "requires the first key of the range", "also pass the key at which the range starts")),
+            (None, Some(_)) => Err(BadArgument::invalid(
+                "range_end",
+                "requires the first key of the range",
+                "also pass the key at which the range starts",
+            )),
             (None, None) => match (&self.prefix, &self.from) {
                 (Some(prefix), _) => Ok((or_first(prefix), KeyBytes(prefix_end(&prefix.0)))),
                 (_, Some(from)) => Ok((or_first(from), KeyBytes(ZERO_KEY.into()))),

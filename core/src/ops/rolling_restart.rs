@@ -43,7 +43,11 @@ impl ClusterChange for RollingRestart {
         examples: &[
             example!("Show the order of the members and the results of the safety checks", dry_run = true),
             example!("Restart every member with a closure of your own", restart = CLOSURE, wait = "10min"),
-            example!("Restart two members, as configured in the profile", members = &["infra1", "infra2"], settle = "30s"),
+            example!(
+                "Restart two members, as configured in the profile",
+                members = &["infra1", "infra2"],
+                settle = "30s"
+            ),
         ],
         ..changes(Capability::Maintain)
     };
@@ -59,7 +63,11 @@ impl ClusterChange for RollingRestart {
         Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 
-    async fn run_unreachable(ctx: &CallContext<'_>, args: ChangeArgs<Args>, no_response: Error) -> Result<ChangeReport> {
+    async fn run_unreachable(
+        ctx: &CallContext<'_>,
+        args: ChangeArgs<Args>,
+        no_response: Error,
+    ) -> Result<ChangeReport> {
         if args.args.restart.is_some() {
             return Err(no_response);
         }

@@ -72,7 +72,11 @@ impl ClusterChange for SpaceRecover {
         }
         check_quota(args.quota)?;
         if args.at.is_some() {
-            return refuse_argument("at", "cannot be combined with revision".to_owned(), "pass only one of `--at` and `--revision`");
+            return refuse_argument(
+                "at",
+                "cannot be combined with revision".to_owned(),
+                "pass only one of `--at` and `--revision`",
+            );
         }
         match args.revision {
             Some(revision) if revision > newest => {
@@ -102,11 +106,8 @@ impl ClusterChange for SpaceRecover {
                 "keep a copy of the older revisions before the compaction",
             );
         if revision > 1 {
-            let consumer = view
-                .inputs
-                .largest_consumer
-                .clone()
-                .unwrap_or_else(|| "the space usage was not analyzed".to_owned());
+            let consumer =
+                view.inputs.largest_consumer.clone().unwrap_or_else(|| "the space usage was not analyzed".to_owned());
             plan = plan.with_step(CompactHistory { revision: Revision(revision), physical: true }, consumer);
         }
         // Unavailable members cannot be defragmented. The guards then refuse to defragment the others, unless that is
@@ -154,8 +155,10 @@ fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRef
     }
     let is_full = |m: &&MemberView| m.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
     for learner in view.learners().filter(is_full) {
-        let message =
-            format!("the database of learner {} is full, and etcd does not defragment learners", learner.member.display_name());
+        let message = format!(
+            "the database of learner {} is full, and etcd does not defragment learners",
+            learner.member.display_name()
+        );
         refusals.push(refuse(message, "promote the learner first, or remove it and add it again after the recovery"));
     }
     refusals

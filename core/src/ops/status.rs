@@ -13,7 +13,7 @@ use crate::change::observe::compare_statuses;
 use crate::change::observe_servers;
 use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::unreachable_cluster::{
-    add_known_rows, has_running_quorum, is_no_answer, observe_with_hosts, view_of_hosts,
+    add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
 };
 use crate::change::view::{MemberRole, MemberVerdict, shorten_failure};
 use crate::endpoint::Endpoint;
@@ -72,7 +72,7 @@ impl Operation for StatusOperation {
         details: "Members that do not respond are listed first, with an error.\n\n\
                   If the endpoints reach only a learner or a gRPC proxy, only the member behind them is listed, \
                   without a name.",
-        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
         examples: &[example!("Show the status of every member")],
         ..READS
@@ -169,7 +169,7 @@ impl Operation for HealthOperation {
                   All members are queried in parallel, so hanging members delay the result by only one timeout. If \
                   the profile configures `hosts`, the logs of members that are down are searched for the cause.\n\n\
                   Run `quorum` to see what the result means for the cluster as a whole.",
-        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
         examples: &[example!("Check every member"), example!("Check multiple clusters at once", profiles = "prod-*")],
         ..READS
@@ -244,7 +244,7 @@ impl Operation for QuorumOperation {
                   cannot reach the other members. In that case, the members connected to that voter count as \
                   healthy.\n\n\
                   A member that was added but has not started counts as a missing voter, unless it is a learner.",
-        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         examples: &[example!("Check the quorum")],
         ..READS
@@ -254,7 +254,7 @@ impl Operation for QuorumOperation {
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<QuorumReport> {
         let mut view = match observe_members(ctx, ObserveDepth::Reads).await {
-            Err(error) if is_no_answer(&error) => {
+            Err(error) if is_no_response(&error) => {
                 view_of_hosts(ctx).await?.filter(|view| !has_running_quorum(view)).ok_or(error)?
             }
             observed => observed?,

@@ -63,7 +63,7 @@ impl Operation for UpgradeCheck {
                   finding names its source. Nothing is changed.\n\n\
                   If the profile configures `hosts`, the command also checks the settings of each member and looks \
                   for leftover data of the v2 API. Otherwise, the findings state what could not be checked.",
-        many: on_multiple_clusters(ClusterPace::AtOnce, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["preflight", "version", "compatible", "minor", "skew", "release"],
         examples: &[
             example!("Check an upgrade to the next minor version"),
@@ -186,8 +186,10 @@ fn check_minor_upgrade(
     for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
-            let message =
-                format!("the member runs {version}, but needs {} or later first: {}", required.minimum, required.reason);
+            let message = format!(
+                "the member runs {version}, but needs {} or later first: {}",
+                required.minimum, required.reason
+            );
             let remedy = format!("upgrade the member to {} or a later patch release first", required.minimum);
             findings.push(
                 VersionFinding::new(Error, "patch_too_old", message, remedy)
@@ -203,11 +205,11 @@ fn check_minor_upgrade(
     findings.extend(inspection.auth.as_ref().and_then(check_auth));
     check_leftovers(view, to, inspection, findings);
     check_settings(view, to, inspection, findings);
-    let rollback =
-        if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };
-    let message =
-        format!("members can be rolled back to the old version until the last one is upgraded; after that, a \
-                 rollback requires {rollback}");
+    let rollback = if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };
+    let message = format!(
+        "members can be rolled back to the old version until the last one is upgraded; after that, a \
+                 rollback requires {rollback}"
+    );
     findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));
 }
 
@@ -222,8 +224,10 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
         ),
         Err(why) => (
             ReleaseSeverity::Warning,
-            format!("cannot check whether authentication is enabled, which would prevent a rolling upgrade from 3.4 \
-                     to 3.5: {why}"),
+            format!(
+                "cannot check whether authentication is enabled, which would prevent a rolling upgrade from 3.4 \
+                     to 3.5: {why}"
+            ),
         ),
     };
     let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
@@ -454,7 +458,8 @@ pub(crate) fn check_settings(
     for row in removed_settings(from, to) {
         let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
         let (line, names, unread) = (format_minor_version(to), names.join(", "), unread.join(", "));
-        let message = format!("etcd {line} does not start with any of {names}; these members could not be checked: {unread}");
+        let message =
+            format!("etcd {line} does not start with any of {names}; these members could not be checked: {unread}");
         findings.push(
             VersionFinding::new(ReleaseSeverity::Info, "flags_removed", message, row.remedy).with_source(row.source),
         );
@@ -591,7 +596,10 @@ const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/et
 fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
     let (message, remedy) = match left {
         V2Leftovers { requests: 1.., .. } => (
-            format!("the member's WAL contains {} requests of the v2 API, on which etcd {FIRST_WITHOUT_V2_API} panics", left.requests),
+            format!(
+                "the member's WAL contains {} requests of the v2 API, on which etcd {FIRST_WITHOUT_V2_API} panics",
+                left.requests
+            ),
             "run the member with 3.5 and --snapshot-count=1 until member/snap has a new .snap file, restart it \
              without that flag, and check again",
         ),
@@ -611,9 +619,11 @@ fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
 
 /// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
 fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
-    let message = format!("the member's WAL contains {} entries written by 3.5, on which etcd {FIRST_WITHOUT_V2_ENTRIES} panics", left.entries);
-    let remedy =
-        "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
+    let message = format!(
+        "the member's WAL contains {} entries written by 3.5, on which etcd {FIRST_WITHOUT_V2_ENTRIES} panics",
+        left.entries
+    );
+    let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
          again";
     (left.entries > 0).then(|| {
         VersionFinding::new(ReleaseSeverity::Error, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)

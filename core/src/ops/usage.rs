@@ -68,7 +68,7 @@ impl Operation for UsageOperation {
                   since an earlier run, whose sizes are saved on this host. The columns for older revisions are \
                   filled only with `--db`, because a running cluster does not return those revisions.\n\n\
                   The command uses about one kilobyte of memory per prefix, for at most 100,000 prefixes.",
-        many: on_multiple_clusters(ClusterPace::FewAtOnce, &[]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Limited, &[]),
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],

@@ -125,7 +125,12 @@ impl ClusterChange for UserAdd {
         check_new_name("name", &name)?;
         if no_password && new_password_file.is_some() {
             let problem = "cannot be combined with a password file";
-            return Err(BadArgument::invalid("no_password", problem, "pass only one of `--no-password` and `--new-password-file`").into());
+            return Err(BadArgument::invalid(
+                "no_password",
+                problem,
+                "pass only one of `--no-password` and `--new-password-file`",
+            )
+            .into());
         }
         if view.require_access_view()?.users.contains_key(&name) {
             return Err(UserExists { user: name }.into());
@@ -374,7 +379,10 @@ pub(crate) mod tests {
             let new_password_file = file.map(|file| SecretFile(file.into()));
             approve(&view, UserAdd::plan(&view, UserAddArgs { name: name.to_owned(), new_password_file, no_password }))
         };
-        assert_eq!(add("bob", None, false).unwrap(), "add_user: the user has no permissions until you run `user grant bob ROLE`");
+        assert_eq!(
+            add("bob", None, false).unwrap(),
+            "add_user: the user has no permissions until you run `user grant bob ROLE`"
+        );
         assert!(add("bob", None, true).unwrap().contains("certificate"));
         let errors = [add("ann", None, false).unwrap_err(), add("bob", Some("p"), true).unwrap_err()];
         insta::assert_snapshot!(summarize_errors(errors), @r#"

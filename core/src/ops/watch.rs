@@ -135,7 +135,8 @@ fn build_query(args: &Args) -> Result<WatchQuery> {
             Err(BadArgument::invalid("key", "is missing", help).into())
         }
         (Some(_), Some(_)) => {
-            Err(BadArgument::invalid("prefix", "cannot be combined with a key", "pass either a key or `--prefix`").into())
+            Err(BadArgument::invalid("prefix", "cannot be combined with a key", "pass either a key or `--prefix`")
+                .into())
         }
     }
 }

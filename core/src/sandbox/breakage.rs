@@ -135,7 +135,11 @@ impl LockedSandbox<'_> {
             let key = format!("etcdsh-sandbox/{number}");
             other
                 .sandbox_client()
-                .put_key(&key, "written by etcdsh to make a copy of the data outdated", Instant::now() + REQUEST_TIMEOUT)
+                .put_key(
+                    &key,
+                    "written by etcdsh to make a copy of the data outdated",
+                    Instant::now() + REQUEST_TIMEOUT,
+                )
                 .await?;
         }
         let wanted = other.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;

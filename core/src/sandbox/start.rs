@@ -31,7 +31,9 @@ const ATTEMPTS: usize = 3;
 impl Sandbox {
     pub(crate) async fn start_cluster(&self, options: &SandboxOptions) -> Result<()> {
         if !(1..=9).contains(&options.members) {
-            return Err(BadArgument::invalid("members", "should be from 1 to 9", "a typical cluster has 3 members").into());
+            return Err(
+                BadArgument::invalid("members", "should be from 1 to 9", "a typical cluster has 3 members").into()
+            );
         }
         make_dir(&self.dirs.sandbox_dir())?;
         for attempt in 1.. {
@@ -254,7 +256,11 @@ impl LockedSandbox<'_> {
         let expected = self.state.local_url(2380);
         let invalid = || {
             let problem = format!("has the peer URL {url:?}, but a sandbox member needs one such as {expected}");
-            BadArgument::invalid(argument, problem, "add the member with a peer URL on 127.0.0.1 that uses the sandbox's scheme")
+            BadArgument::invalid(
+                argument,
+                problem,
+                "add the member with a peer URL on 127.0.0.1 that uses the sandbox's scheme",
+            )
         };
         let endpoint = Endpoint::parse(url, self.state.tls).map_err(|_| invalid())?;
         if endpoint.uses_tls() != self.state.tls || endpoint.host() != "127.0.0.1" {
@@ -325,7 +331,8 @@ impl Sandbox {
                 (false, _) => Err(self.exited_error(member).into()),
             }
         };
-        let stayed = poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await;
+        let stayed =
+            poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await;
         self.save_exit_codes_after(stayed, &[name.to_owned()]).await
     }
 }

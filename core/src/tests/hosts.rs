@@ -234,20 +234,20 @@ fn errors_of_hosts_have_codes() {
     let errors = [
         HostError::Unreachable {
             host: place.clone(),
-            said: "connect to host 10.0.0.1 port 22: Connection refused".to_owned(),
+            output: "connect to host 10.0.0.1 port 22: Connection refused".to_owned(),
         },
         HostError::ProgramNotFound { program: "ssh".to_owned() },
         HostError::CommandFailed {
             place: place.clone(),
             command: command.clone(),
             code: 4,
-            said: "Access denied".to_owned(),
+            output: "Access denied".to_owned(),
         },
         HostError::CommandFailed {
             place: place.clone(),
             command: "tee -- /run/x.env.part".to_owned(),
             code: 1,
-            said: "tee: /run/x.env.part: No space left on device".to_owned(),
+            output: "tee: /run/x.env.part: No space left on device".to_owned(),
         },
         HostError::CommandTimedOut {
             place: place.clone(),
@@ -305,9 +305,9 @@ fn errors_of_hosts_have_codes() {
         HostError::MoveFailed {
             path: "/var/lib/etcd/member".to_owned(),
             place: place.clone(),
-            said: "mv: cannot move /var/lib/etcd/member to /aside\n".to_owned(),
+            output: "mv: cannot move /var/lib/etcd/member to /aside\n".to_owned(),
         },
-        HostError::MoveFailed { path: "/var/lib/etcd/member".to_owned(), place, said: String::new() },
+        HostError::MoveFailed { path: "/var/lib/etcd/member".to_owned(), place, output: String::new() },
         HostError::Interrupted { left: "it was told to stop".to_owned() },
         HostError::StillPending { left: format!("{by} was told to stop"), source: late.into() },
     ];

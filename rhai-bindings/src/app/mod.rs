@@ -128,15 +128,18 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
         let help = format!("put the option after the command: etcdsh {} --allow CODE", call.entry.spec.name);
-        let error =
-            BadArgument::invalid("allow", "comes before the command, where it applies only to scripts", help);
+        let error = BadArgument::invalid("allow", "comes before the command, where it applies only to scripts", help);
         return Err(CommandLineError::Argument(error));
     }
     let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
     call.connection = merge_settings(before.0, call.connection);
     if let Some(at) = matches.get_one::<String>("db-at") {
         if call.args.get("at").is_some() {
-            return Err(CommandLineError::Argument(BadArgument::invalid("at", "is given twice", "pass `--at` only once")));
+            return Err(CommandLineError::Argument(BadArgument::invalid(
+                "at",
+                "is given twice",
+                "pass `--at` only once",
+            )));
         }
         call.args.insert("at", at.clone());
     }
@@ -162,7 +165,12 @@ fn completion_session() -> Arc<ScriptSession> {
     ScriptSession::new(setup, Arc::default())
 }
 
-fn run_command(command: ParsedCommand, dumb: bool, output: &Arc<OutputStreams>, exit_process: ExitFn) -> Result<i32, String> {
+fn run_command(
+    command: ParsedCommand,
+    dumb: bool,
+    output: &Arc<OutputStreams>,
+    exit_process: ExitFn,
+) -> Result<i32, String> {
     etcdsh_core::logging::start_logging(read_env)?;
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
@@ -216,7 +224,8 @@ impl CommandRunner {
             });
         match loaded {
             Ok(replay) => {
-                let recording = (SimulatedCluster::Recording(replay, given.clone()), Arc::new(create_private_temp_dir()?));
+                let recording =
+                    (SimulatedCluster::Recording(replay, given.clone()), Arc::new(create_private_temp_dir()?));
                 work(&CommandRunner { recording: Some(recording), ..self.clone() })
             }
             Err(error) => {

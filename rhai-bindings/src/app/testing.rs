@@ -66,9 +66,7 @@ impl CommandRunner {
         let filter = options.filter.as_deref().unwrap_or_default();
         let (tests, filtered_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
         match (tests.len(), filtered_out.len()) {
-            (0, 0) => {
-                Err("no tests found; a test is a function without parameters: fn test_name() { … }".to_owned())
-            }
+            (0, 0) => Err("no tests found; a test is a function without parameters: fn test_name() { … }".to_owned()),
             (0, all) => Err(format!("none of the {all} tests has {filter:?} in its name")),
             (_, filtered_out) => Ok(self
                 .report_tests(&setting, &tests, filtered_out)
@@ -180,8 +178,9 @@ impl CommandRunner {
         let etcd = setting.options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect();
         let ended = on_sandbox("sandbox start", etcd, self.interrupt.stop_token()).and_then(|()| {
             call_test(&interpreter, test).map_err(|failure| {
-                let exited = FailureReport::from_message("the test called exit before it finished")
-                    .with_help("to test a script that calls exit, use run_script(path) and check the exit_code of the result");
+                let exited = FailureReport::from_message("the test called exit before it finished").with_help(
+                    "to test a script that calls exit, use run_script(path) and check the exit_code of the result",
+                );
                 format(&interpreter.describe_failure(failure).unwrap_or(exited))
             })
         });

@@ -82,7 +82,7 @@ impl CliCall {
     /// # Errors
     /// The operation works on one cluster only, or the result for one cluster lacks a column.
     pub fn check_selection(&self) -> etcdsh_core::Result<()> {
-        if selects_multiple_clusters(&self.connection) && self.entry.spec.many.is_none() {
+        if selects_multiple_clusters(&self.connection) && self.entry.spec.multi_cluster.is_none() {
             return Err(refuse_multiple_clusters(&self.entry.spec));
         }
         let chosen = self.columns.unwrap_or_default().iter().map(|column| (COLUMNS, column.name));

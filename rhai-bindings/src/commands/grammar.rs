@@ -101,7 +101,7 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     // Commands for one cluster take these options too, to explain why they refuse them.
     let selection =
         SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));
-    let source = source.chain(selection.map(|option| option.hide(entry.spec.many.is_none())));
+    let source = source.chain(selection.map(|option| option.hide(entry.spec.multi_cluster.is_none())));
     let fail_on = has_verdict(entry).then(build_verdict_options).into_iter().flatten();
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
     let command = command

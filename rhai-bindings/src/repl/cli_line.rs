@@ -103,7 +103,8 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
     let mut options = words.iter().take_while(|word| word.is_data || word.bytes != b"--");
     if options.any(|word| word.is_data && word.bytes.starts_with(b"-")) {
         return Err(
-            "the value of a variable begins with - and looks like an option; put -- before it, or use --option=$name".into()
+            "the value of a variable begins with - and looks like an option; put -- before it, or use --option=$name"
+                .into(),
         );
     }
     Ok(words.into_iter().map(|word| OsString::from_vec(word.bytes)).collect())
@@ -111,8 +112,7 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
 
 const OPEN_QUOTE: WordsEnd = WordsEnd::Unfinished("a closing quotation mark is missing");
 const OPEN_ESCAPE: &str = "the line ends with a backslash";
-const BAD_JSON: &str =
-    "an argument looks like JSON but is not valid JSON; correct it, or put it in single quotes to keep its double quotes";
+const BAD_JSON: &str = "an argument looks like JSON but is not valid JSON; correct it, or put it in single quotes to keep its double quotes";
 
 struct WordScanner<'l, 's> {
     rest: &'l str,
@@ -233,7 +233,11 @@ impl WordScanner<'_, '_> {
                     other => {
                         let (digits, rest) = self.rest.split_at_checked(2).ok_or(OPEN_QUOTE)?;
                         let byte = u8::from_str_radix(digits, 16).ok().filter(|_| other == 'x');
-                        let problem = || WordsEnd::Invalid(r"$'…' supports only the escapes \n, \r, \t, and bytes such as \xff".to_owned());
+                        let problem = || {
+                            WordsEnd::Invalid(
+                                r"$'…' supports only the escapes \n, \r, \t, and bytes such as \xff".to_owned(),
+                            )
+                        };
                         self.word.bytes.push(byte.ok_or_else(problem)?);
                         self.rest = rest;
                     }

@@ -372,7 +372,11 @@ impl CompletionState {
         }
     }
 
-    pub(super) fn find_shape(&self, text: &str, find: fn(&ShapeFinder<'_>) -> Option<ValueShape>) -> Option<ValueShape> {
+    pub(super) fn find_shape(
+        &self,
+        text: &str,
+        find: fn(&ShapeFinder<'_>) -> Option<ValueShape>,
+    ) -> Option<ValueShape> {
         let snapshot = self.lock_snapshot();
         let find_variable =
             |name: &str| Some(snapshot.variables.iter().find(|variable| variable.name == name)?.shape.clone());

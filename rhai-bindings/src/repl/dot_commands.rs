@@ -123,8 +123,9 @@ impl InteractiveShell<'_> {
                     self.update_editor();
                 }
                 None => {
-                    return self
-                        .fail(&format!("cannot bind the key {first}; use f1 to f12, or a combination such as ctrl-g or alt-h"));
+                    return self.fail(&format!(
+                        "cannot bind the key {first}; use f1 to f12, or a combination such as ctrl-g or alt-h"
+                    ));
                 }
             },
             (".colour", "") => self.list_colours(),
@@ -258,7 +259,8 @@ impl InteractiveShell<'_> {
         let known = "use a name such as red, a number up to 255, or #005f87; put `on` before a background colour; \
             the attributes are bold, dim, italic, underline, reverse and plain";
         role.set_style(
-            parse_style(style).or_else(|word| self.fail(&format!("{word} is not a valid colour\n  = help: {known}")))?,
+            parse_style(style)
+                .or_else(|word| self.fail(&format!("{word} is not a valid colour\n  = help: {known}")))?,
         );
         self.update_editor();
         Ok(())

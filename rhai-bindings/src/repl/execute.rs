@@ -227,7 +227,9 @@ impl InteractiveShell<'_> {
         let words = expand_words(command, &self.scope).or_else(|problem| self.fail(&problem))?;
         if words.first().is_some_and(|word| SCRIPT_COMMANDS.iter().any(|name| word == name)) {
             if destination != Destination::Screen || self.output.is_capturing() {
-                return self.fail("the output of a script cannot be redirected in the interactive shell; use !etcdsh run FILE");
+                return self.fail(
+                    "the output of a script cannot be redirected in the interactive shell; use !etcdsh run FILE",
+                );
             }
             return self.run_script_command(words);
         }
@@ -235,8 +237,8 @@ impl InteractiveShell<'_> {
         let Some(matches) = matches else { return Ok(()) };
         let call = CliCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
         let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else { return Ok(()) };
-        call.is_multi_cluster |=
-            call.entry.spec.many.is_some() && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
+        call.is_multi_cluster |= call.entry.spec.multi_cluster.is_some()
+            && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
         let (session, output) = (self.interpreter.session.clone(), self.output.clone());
@@ -263,8 +265,13 @@ impl InteractiveShell<'_> {
             Err(CliFailure::File(error)) => self.fail_with(&error)?,
             Err(CliFailure::Operation(error)) => {
                 if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
-                    let _ =
-                        self.write_command_result(&runner, &mut call, OperationOutput::Value(known), destination, &mut target);
+                    let _ = self.write_command_result(
+                        &runner,
+                        &mut call,
+                        OperationOutput::Value(known),
+                        destination,
+                        &mut target,
+                    );
                     let _ = self.close_target(target);
                 }
                 runner.report_error(&call, &error);

@@ -207,7 +207,8 @@ mod tests {
     fn fields_are_found_without_evaluation(#[case] text: &str, #[case] expected: Option<&str>) {
         let rows = rhai::Engine::new().eval::<Dynamic>("[#{ inner: #{ deep: 1 }, \"odd\\x1b\": 1 }]").unwrap();
         let find_variable = |name: &str| (name == "ans").then(|| ValueShape::of_value(&rows));
-        let fields = ShapeFinder { text, find_variable: &find_variable }.find_receiver().map(|shape| shape.list_fields());
+        let fields =
+            ShapeFinder { text, find_variable: &find_variable }.find_receiver().map(|shape| shape.list_fields());
         assert_eq!(fields.is_some(), expected.is_some(), "{fields:?}");
         let names: Vec<_> = fields.iter().flatten().map(|(name, _)| name.as_str()).collect();
         assert!(expected.is_none_or(|name| names.contains(&name)) && !names.concat().contains("odd"), "{names:?}");

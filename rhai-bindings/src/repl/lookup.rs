@@ -64,11 +64,7 @@ struct LookupState {
 
 impl ClusterLookup {
     /// Returns the response to a query, or `None` while it is pending.
-    pub(super) fn find_response(
-        self: &Arc<Self>,
-        target: LookupTarget<'_>,
-        query: LookupQuery,
-    ) -> Option<FoundNames> {
+    pub(super) fn find_response(self: &Arc<Self>, target: LookupTarget<'_>, query: LookupQuery) -> Option<FoundNames> {
         let key = (format!("{} {:?}", target.variable, target.options), query);
         let mut state = self.lock_state();
         state.responses.retain(|_, (time, _)| time.elapsed() < RESPONSE_TTL);

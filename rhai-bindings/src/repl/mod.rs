@@ -295,7 +295,10 @@ impl InteractiveShell<'_> {
             return Ok(());
         }
         let help = "the line was not run; enter it again to run it on the new cluster";
-        self.fail(&format!("the settings have changed: `etcd` is now {now} instead of {}\n  = help: {help}", self.prompted))
+        self.fail(&format!(
+            "the settings have changed: `etcd` is now {now} instead of {}\n  = help: {help}",
+            self.prompted
+        ))
     }
 
     /// Returns the name of the cluster for the next input.

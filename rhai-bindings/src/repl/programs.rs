@@ -167,7 +167,8 @@ impl InteractiveShell<'_> {
                 TargetWriter::Pipe { command: Box::new(self.build_command(line)?), running: None }
             }
             Destination::File { path, appends } => {
-                let path = self.read_path(path, "> must be followed by exactly one file name, at the end of the line")?;
+                let path =
+                    self.read_path(path, "> must be followed by exactly one file name, at the end of the line")?;
                 open_file(&path, appends)
                     .or_else(|error| self.fail(&format!("cannot write {}: {error}", path.display())))?
             }

@@ -149,7 +149,7 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     write_section(&mut page, "Options", entry.all_params().filter(|param| !param.positional).map(param_line));
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
-    if entry.spec.many.is_some() {
+    if entry.spec.multi_cluster.is_some() {
         page.push_str("\n\nWith multiple clusters (`connect` with `profiles` or `label`), the result is one array with these additional columns:\n");
         ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
     }

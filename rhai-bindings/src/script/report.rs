@@ -310,7 +310,8 @@ fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
 fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
     let text = |name: &str| map.get(name).and_then(|value| value.clone().into_string().ok());
     let count = |name: &str| map.get(name).and_then(|value| usize::try_from(value.as_int().ok()?).ok());
-    report.headline = text("message").unwrap_or_else(|| format!("the script threw {:?}", Dynamic::from_map(map.clone())));
+    report.headline =
+        text("message").unwrap_or_else(|| format!("the script threw {:?}", Dynamic::from_map(map.clone())));
     if let (Some(source), Some(line)) = (text("source"), count("line")) {
         report.place = Some(SourcePosition { source, line, column: count("position") });
     }

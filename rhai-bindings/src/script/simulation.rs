@@ -153,7 +153,7 @@ impl ScriptIo for Simulation {
     }
 
     fn skip_time(&self, span: Duration) -> bool {
-        self.replay().inspect(|replay| replay.let_time_pass(span)).is_some()
+        self.replay().inspect(|replay| replay.advance_clock(span)).is_some()
     }
 
     fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {

@@ -37,7 +37,8 @@ impl ColumnChoice {
             Err(_) => columns.into_typed_array::<ImmutableString>().ok().filter(|names| !names.is_empty()),
         };
         let help = "pass an array: [\"name\", \"verdict\"]";
-        let names: Arc<[_]> = names.ok_or_else(|| BadArgument::invalid("columns", "contains no column names", help))?.into();
+        let names: Arc<[_]> =
+            names.ok_or_else(|| BadArgument::invalid("columns", "contains no column names", help))?.into();
         let mut orders = COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner);
         let index = orders.iter().position(|known| *known == names).unwrap_or_else(|| {
             orders.push(Arc::clone(&names));
@@ -72,7 +73,11 @@ fn read_cell(row: &Dynamic, column: &str) -> Dynamic {
 /// Checks that the rows are maps, and that one of them has a column.
 fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
     if !rows.iter().all(Dynamic::is_map) {
-        return Err(BadArgument::invalid("rows", "contains an item that is not a map", "pass rows, such as etcd.health()"));
+        return Err(BadArgument::invalid(
+            "rows",
+            "contains an item that is not a map",
+            "pass rows, such as etcd.health()",
+        ));
     }
     let mut maps = rows.iter().filter_map(Dynamic::read_lock::<Map>);
     let Some(first) = maps.clone().next().filter(|_| !maps.any(|row| row.contains_key(column))) else { return Ok(()) };

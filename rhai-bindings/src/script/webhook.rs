@@ -234,7 +234,8 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
         .header(CONTENT_LENGTH, body.len())
         .header(CONNECTION, "close")
         .body(Full::new(Bytes::from(body)));
-    let mut request = request.map_err(|_| BadArgument::invalid("url", "is not a valid URL", "use the form https://HOST/PATH"))?;
+    let mut request =
+        request.map_err(|_| BadArgument::invalid("url", "is not a valid URL", "use the form https://HOST/PATH"))?;
     let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of single-line strings");
     let headers = match args.get("headers") {
         None | Some(Value::Null) => return Ok(request),

@@ -301,7 +301,10 @@ fn operations_need_their_capability() {
 #[case("sleep(-1)", "= code: invalid_argument")]
 #[case("sleep(-0.5)", "= code: invalid_argument")]
 #[case("sleep(1e300)", "= code: invalid_argument")]
-#[case("sleep(true)", "sleep does not accept the argument types (bool)\n --> test:1:1\n  |\n1 | sleep(true)\n  | ^^^^^\n  = help: sleep(")]
+#[case(
+    "sleep(true)",
+    "sleep does not accept the argument types (bool)\n --> test:1:1\n  |\n1 | sleep(true)\n  | ^^^^^\n  = help: sleep("
+)]
 fn limits_and_mistakes_are_explained(#[case] script: &str, #[case] problem: &str) {
     let shown = error_report(script);
     assert!(shown.contains(problem), "{shown}");

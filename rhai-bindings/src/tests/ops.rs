@@ -36,7 +36,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         reads_backup: false,
         read_at: &[],
         runs_until_stopped: false,
-        many: None,
+        multi_cluster: None,
         examples: &[],
         listed_by: &[],
     }

@@ -40,7 +40,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         reads_backup: false,
         read_at: &[],
         runs_until_stopped: false,
-        many: None,
+        multi_cluster: None,
         examples: &[],
         listed_by: &[],
     }

@@ -215,7 +215,8 @@ fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
     let dirs = home.caller_dirs();
     copy_dir(&find_d5d7a3e("plain/state"), &dirs.state);
     copy_dir(&find_d5d7a3e("plain/config"), &dirs.config);
-    let run = |words: &[&str]| ProgramOutput::run(home.command(find_program("etcdsh")).args(words).args(["-o", "json"]));
+    let run =
+        |words: &[&str]| ProgramOutput::run(home.command(find_program("etcdsh")).args(words).args(["-o", "json"]));
     let recording = find_d5d7a3e("plain/recording.json");
     let findings = run(&["doctor", "--replay", recording.to_str().unwrap(), "--fail-on", "never"]).parse_json();
     assert!(get_column(&findings, "code").contains(&json!("changes_gap")), "{findings}");
@@ -228,7 +229,8 @@ fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
     assert_eq!((members.cluster_id.to_string(), members.members.len()), ("f5db40a752155b19".to_owned(), 1));
 
     // The stored problem stays open, because a run without a cluster cannot check it.
-    let (endpoint, backups) = (format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port()), home.path().join("backups"));
+    let (endpoint, backups) =
+        (format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port()), home.path().join("backups"));
     let config = format!("[profiles.prod]\nendpoints = [{endpoint:?}]\nbackups = {backups:?}\n");
     std::fs::write(dirs.config.join("config.toml"), config).unwrap();
     let report = run(&["maintain", "--profile", "prod", "--fail-on", "never"]).parse_json();

@@ -161,7 +161,11 @@ fn check_no_trace(before: &[String], after: &[String]) -> Result<()> {
     let is_own = |path: &&String| !path.ends_with('/') || path.contains("etcdsh");
     let changed = after.iter().filter(is_new).filter(is_own).chain(before.iter().filter(is_lost));
     let traces: Vec<_> = changed.filter(|path| !KEPT_PATHS.iter().any(|kept| path.starts_with(kept))).collect();
-    if traces.is_empty() { Ok(()) } else { Err(Error::new(format!("removing the package left behind or wrongly deleted {traces:?}"))) }
+    if traces.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::new(format!("removing the package left behind or wrongly deleted {traces:?}")))
+    }
 }
 
 fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration> {

@@ -176,8 +176,7 @@ fn report_existing(etcd: &ExistingEtcd) {
 fn find_existing(settings: &TaskSettings) -> Result<Vec<ExistingEtcd>> {
     let mut existing = Vec::new();
     for directory in &settings.etcd_dirs {
-        let entries =
-            fs::read_dir(directory).map_err(Error::io_error("read the ETCDSH_ETCD_DIR entry", directory))?;
+        let entries = fs::read_dir(directory).map_err(Error::io_error("read the ETCDSH_ETCD_DIR entry", directory))?;
         let mut below: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         below.sort();
         let before = existing.len();

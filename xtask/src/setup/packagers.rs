@@ -78,7 +78,9 @@ pub(super) fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) ->
 
 /// Prints a message and returns true if packages cannot be built on this host.
 pub(crate) fn report_unavailable(settings: &TaskSettings) -> bool {
-    find_missing_prerequisite(settings).inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}"))).is_some()
+    find_missing_prerequisite(settings)
+        .inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}")))
+        .is_some()
 }
 
 /// Installs cargo-zigbuild and Zig, and returns the paths of these programs.
@@ -123,7 +125,8 @@ fn install_from_pip(cache: &LockedCache, (name, version): (&str, &str)) -> Resul
 fn find_missing_prerequisite(settings: &TaskSettings) -> Option<String> {
     if ["apt-get", "dpkg-deb"].iter().any(|name| settings.find_on_path(name).is_none()) {
         return Some(
-            "building packages requires Debian or Ubuntu (a container works); on this host, use `cargo xtask install`".to_owned(),
+            "building packages requires Debian or Ubuntu (a container works); on this host, use `cargo xtask install`"
+                .to_owned(),
         );
     }
     let has_no_pip = || process::read_output(Command::new("python3").args(["-c", "import pip"])).is_err();

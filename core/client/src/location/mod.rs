@@ -64,7 +64,9 @@ impl Location {
             return invalid("has no valid bucket name");
         }
         if !s3::is_valid_key(prefix) {
-            return invalid("has a prefix with more than 900 bytes, a control character, or a segment that is empty, . or ..");
+            return invalid(
+                "has a prefix with more than 900 bytes, a control character, or a segment that is empty, . or ..",
+            );
         }
         let settings = find_object_storage_settings(address, profile, dirs)?;
         let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, dirs)?)?;

@@ -141,8 +141,13 @@ impl Bucket {
         if self.link.read_clock().is_none() {
             self.list(&address.join("clock")).await?;
         }
-        let unknown =
-            || self.report("read the server time for", address, S3Problem::Failed("the response has no Date header".to_owned()));
+        let unknown = || {
+            self.report(
+                "read the server time for",
+                address,
+                S3Problem::Failed("the response has no Date header".to_owned()),
+            )
+        };
         self.link.read_clock().map(to_timestamp).ok_or_else(unknown)
     }
 
@@ -311,7 +316,9 @@ impl Bucket {
             }
             quick_xml::de::from_reader(&*body).map_err(|error| failed(error.into()))
         };
-        retry_truncated_response(send).await.map_err(|error| self.explain("list the unfinished uploads of", address, &error))
+        retry_truncated_response(send)
+            .await
+            .map_err(|error| self.explain("list the unfinished uploads of", address, &error))
     }
 
     /// Converts an error of the library. Its own text is never shown: it has the whole response, which may repeat the
@@ -369,7 +376,9 @@ fn encode(text: &str) -> String {
 }
 
 /// Retries a request whose response body was truncated, which the library does not do.
-async fn retry_truncated_response<T, F: Future<Output = Result<T, S3Error>>>(send: impl Fn() -> F) -> Result<T, S3Error> {
+async fn retry_truncated_response<T, F: Future<Output = Result<T, S3Error>>>(
+    send: impl Fn() -> F,
+) -> Result<T, S3Error> {
     let is_truncated = |error: &S3Error| {
         let cause = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
         cause.is_some_and(|cause| cause.kind() == HttpErrorKind::Interrupted)

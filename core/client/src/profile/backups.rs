@@ -125,7 +125,9 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
                 return Err(invalid("contains a private key", "use the public key, which begins with age1"));
             }
             ("identity", Value::Text(path)) if !path.is_empty() && !is_key(path) => absolute(path),
-            ("identity", _) => return Err(invalid("is not a path", "use the path of the file that age-keygen created")),
+            ("identity", _) => {
+                return Err(invalid("is not a path", "use the path of the file that age-keygen created"));
+            }
             _ => Value::List(
                 texts()?.iter().map(|it| if is_key(it) { Value::from(*it) } else { absolute(it) }).collect(),
             ),
@@ -181,8 +183,11 @@ pub fn find_object_storage_settings(
         let (layer, top) = (SettingLayer::File(path), file.get("store"));
         for (covered, table) in file.get(STORES).and_then(Value::as_record).into_iter().flat_map(Record::iter) {
             if find_bucket(covered.as_ref()).is_none() {
-                let invalid =
-                    BadArgument::invalid(STORES, "has an entry that is not a bucket URL", "use [stores.\"s3://BUCKET\"]");
+                let invalid = BadArgument::invalid(
+                    STORES,
+                    "has an entry that is not a bucket URL",
+                    "use [stores.\"s3://BUCKET\"]",
+                );
                 return Err(invalid.in_layer(layer));
             }
             found.extend(address.starts_with(covered).then(|| ((4, covered.len()), table.clone(), layer)));

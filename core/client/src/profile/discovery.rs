@@ -81,7 +81,9 @@ fn merge_lookups(
     for (tls, found) in [(true, with_tls), (false, without)] {
         match found {
             Ok(records) if !tls && !discovery.insecure && !records.is_empty() => {
-                reason = io::Error::other("none of the discovered endpoints uses TLS, and ETCDCTL_INSECURE_DISCOVERY is off");
+                reason = io::Error::other(
+                    "none of the discovered endpoints uses TLS, and ETCDCTL_INSECURE_DISCOVERY is off",
+                );
             }
             Ok(mut records) => {
                 records.sort();

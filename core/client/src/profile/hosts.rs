@@ -237,7 +237,11 @@ fn read_sandbox(common: HostSettings, members: &Value, profile: Option<&str>) ->
         return Err(BadArgument::invalid("members", "cannot be combined with the sandbox driver", help));
     }
     let name = common.sandbox.or_else(|| profile.map(str::to_owned)).ok_or_else(|| {
-        BadArgument::invalid("sandbox", "is missing, and the profile has no name", "set sandbox to the name of the sandbox")
+        BadArgument::invalid(
+            "sandbox",
+            "is missing, and the profile has no name",
+            "set sandbox to the name of the sandbox",
+        )
     })?;
     Ok(HostsConfig::Sandbox { name })
 }
@@ -273,8 +277,8 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
             return Err(BadArgument::invalid("driver", "cannot be sandbox for a single member", help));
         }
         Some(DriverKind::Systemd) => {
-            let unit =
-                unit.ok_or_else(|| missing_setting("unit", "set unit to the systemd unit that runs etcd, such as etcd"))?;
+            let unit = unit
+                .ok_or_else(|| missing_setting("unit", "set unit to the systemd unit that runs etcd, such as etcd"))?;
             let (env_file, drop_ins) =
                 (check_remote_path("env_file", env_file)?, check_remote_path("drop_in_dir", drop_in_dir)?);
             ProcessManager::Unit { unit: check_unit_name(unit)?, env_file, drop_ins }
@@ -303,8 +307,8 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
         },
     };
     let data_dir = check_remote_path("data_dir", data_dir)?;
-    let data_dir =
-        data_dir.ok_or_else(|| missing_setting("data_dir", "set data_dir to etcd's --data-dir, such as /var/lib/etcd"))?;
+    let data_dir = data_dir
+        .ok_or_else(|| missing_setting("data_dir", "set data_dir to etcd's --data-dir, such as /var/lib/etcd"))?;
     // The default WAL directory moves with the data directory, so it is not treated as a separate one.
     let wal_dir = check_remote_path("wal_dir", wal_dir)?.filter(|wal| *wal != format!("{data_dir}/member/wal"));
     if wal_dir.as_ref() == Some(&data_dir) {
@@ -330,10 +334,7 @@ fn read_command(task: &str, text: Option<String>) -> Result<CommandLine, BadArgu
     } else if program.contains('=') || program.starts_with('-') || program == "{start}" {
         (format!("begins with {program}, which is not a command"), "to set variables, start the command with env")
     } else if program.contains('/') && !program.starts_with(['/', '{']) {
-        (
-            format!("begins with {program}, which is not an absolute path"),
-            "use an absolute path on the member's host",
-        )
+        (format!("begins with {program}, which is not an absolute path"), "use an absolute path on the member's host")
     } else if is_ssh(program) {
         (
             "begins with ssh".to_owned(),

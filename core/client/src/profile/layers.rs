@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use unicode_normalization::UnicodeNormalization;
 
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
-use super::summary::{SettingSources, complete_settings, summarize_layer};
+use super::summary::{SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
     ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, SecretText, TlsSettings,
     UserCredentials, hosts,
@@ -137,11 +137,11 @@ fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], di
         sources.add_new(&merged, |name| layer.name_source(name));
     }
     apply_password_variable(&mut merged, (layers.env)(PASSWORD));
-    sources.add_new(&merged, |_| format!("the variable {}", PASSWORD));
+    sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Caller));
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
     profile.settings = complete_settings(settings, &profile);
-    profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles"), dirs);
+    profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles").0, dirs);
     Ok(profile)
 }
 
@@ -198,8 +198,12 @@ pub(super) enum SettingLayer<'a> {
 }
 
 impl SettingLayer<'_> {
-    fn name_source(self, setting: &str) -> String {
-        self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned())
+    fn name_source(self, setting: &str) -> SettingSource {
+        let origin = match self {
+            SettingLayer::Flags | SettingLayer::Environment | SettingLayer::Shell => SettingOrigin::Caller,
+            SettingLayer::File(_) | SettingLayer::Profile(_) => SettingOrigin::Stored,
+        };
+        (self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned()), origin)
     }
 
     /// Describes the source of a setting; `None` for a flag.
@@ -326,7 +330,9 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         match secret {
             None | Some(Value::Null) => {}
             Some(Value::Text(text)) => kept.insert(name, Value::Text(text)),
-            Some(_) => return Err(BadArgument::invalid(name, "should be a string", "put the value in quotes").in_layer(which)),
+            Some(_) => {
+                return Err(BadArgument::invalid(name, "should be a string", "put the value in quotes").in_layer(which));
+            }
         }
     }
     keep_one_password(&mut kept);
@@ -652,7 +658,11 @@ const METRICS: &str = "metrics";
 pub(super) fn read_backups(value: &Value, absolute: &dyn Fn(&str) -> PathBuf) -> Result<PathBuf, BadArgument> {
     match value.as_text() {
         Some(path) if !path.is_empty() => Ok(absolute(path)),
-        _ => Err(BadArgument::invalid(BACKUPS, "is not a backup location", "set backups to a path, such as \"/backup/etcd\"")),
+        _ => Err(BadArgument::invalid(
+            BACKUPS,
+            "is not a backup location",
+            "set backups to a path, such as \"/backup/etcd\"",
+        )),
     }
 }
 

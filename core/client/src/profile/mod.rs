@@ -20,7 +20,7 @@ pub use layers::{
     KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
     profile_names, read_config_files, resolve_profile,
 };
-pub use summary::{EffectiveSetting, ProfileSummary, describe_profiles};
+pub use summary::{EffectiveSetting, ProfileSummary, SettingOrigin, describe_profiles};
 
 use crate::args::BadArgument;
 use crate::endpoint::Endpoint;

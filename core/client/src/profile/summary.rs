@@ -85,15 +85,30 @@ pub struct EffectiveSetting {
     pub value: String,
     /// Source: a flag, a variable, a file or a profile.
     pub source: String,
+    pub origin: SettingOrigin,
 }
+
+/// The kind of source of a setting.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SettingOrigin {
+    /// A flag, a variable or the configuration of Nushell, none of which another process sees.
+    Caller,
+    /// A configuration file or a profile.
+    Stored,
+    #[default]
+    Default,
+}
+
+/// The description of a setting's source, and its kind.
+pub(super) type SettingSource = (String, SettingOrigin);
 
 /// Sources of the merged settings.
 #[derive(Debug, Default)]
-pub(super) struct SettingSources(Vec<(String, String)>);
+pub(super) struct SettingSources(Vec<(String, SettingSource)>);
 
 impl SettingSources {
     /// Records the source of all settings that have none yet.
-    pub(super) fn add_new(&mut self, merged: &Record, describe: impl Fn(&str) -> String) {
+    pub(super) fn add_new(&mut self, merged: &Record, describe: impl Fn(&str) -> SettingSource) {
         for (name, _) in merged.iter() {
             if !self.0.iter().any(|(known, _)| known == name) {
                 self.0.push((name.to_owned(), describe(name)));
@@ -105,7 +120,8 @@ impl SettingSources {
         let source = |name: &str| self.0.iter().find(|(known, _)| known == name).map(|(_, source)| source.clone());
         let setting = |(name, value): (&str, &Value)| {
             let value = if ["password", TOKEN].contains(&name) { "(hidden)".to_owned() } else { to_text(value) };
-            EffectiveSetting { name: name.to_owned(), value, source: source(name).unwrap_or_default() }
+            let (source, origin) = source(name).unwrap_or_default();
+            EffectiveSetting { name: name.to_owned(), value, source, origin }
         };
         merged.iter().map(setting).collect()
     }
@@ -129,7 +145,12 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
     ];
     for (name, value, applies) in defaults {
         if applies && !settings.iter().any(|setting| setting.name == name) {
-            settings.push(EffectiveSetting { name: name.to_owned(), value, source: "the default".to_owned() });
+            settings.push(EffectiveSetting {
+                name: name.to_owned(),
+                value,
+                source: "the default".to_owned(),
+                origin: SettingOrigin::Default,
+            });
         }
     }
     let params = super::ConnectionSettings::PARAMS;

@@ -71,7 +71,10 @@ impl Node {
     ) -> Result<(T, OpenStream), RpcError> {
         let send = || send().map_ok(|answer| Box::new(answer) as BoxedResponse).boxed();
         let (answer, opened) = self.run_call(method, kind, deadline, &send).await?;
-        Ok((*answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?, opened))
+        Ok((
+            *answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?,
+            opened,
+        ))
     }
 
     /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.

@@ -174,7 +174,8 @@ impl Cluster {
         };
         let (meant, known) = (lists.cluster_id, identity.current_cluster());
         // If only a stray server responds, but the previous cluster responded recently, that cluster is still the intended one.
-        let mut unresponsive = endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
+        let mut unresponsive =
+            endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
         if let Some(known) = known.filter(|known| known.id != meant && known.is_recent())
             && unresponsive.any(|endpoint| !lists.has_address(endpoint))
         {

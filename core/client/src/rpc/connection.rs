@@ -60,7 +60,8 @@ impl EndpointChannel {
             Some(_) => "http://localhost".to_owned(),
             None => endpoint.to_string(),
         };
-        let origin = origin.parse().map_err(|_| RpcError::invalid_response(&endpoint, "the endpoint is not a valid URL"))?;
+        let origin =
+            origin.parse().map_err(|_| RpcError::invalid_response(&endpoint, "the endpoint is not a valid URL"))?;
         Ok(EndpointChannel {
             endpoint,
             origin,

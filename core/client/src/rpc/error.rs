@@ -149,7 +149,11 @@ impl RpcError {
     pub(super) fn before_sending(self) -> Self {
         let RpcErrorDetails { endpoint, sent, failure } = &*self.0;
         let has_no_response = matches!(failure, RpcFailure::Timeout { .. } | RpcFailure::ConnectionLost { .. });
-        if *sent == SendState::Maybe && has_no_response { RpcError::never_sent(endpoint, failure.clone()) } else { self }
+        if *sent == SendState::Maybe && has_no_response {
+            RpcError::never_sent(endpoint, failure.clone())
+        } else {
+            self
+        }
     }
 
     /// Converts a timeout or a missing leader into an authentication failure of the endpoint that needed the token. Another one may have

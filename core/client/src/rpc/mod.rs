@@ -438,7 +438,9 @@ const UNSPECIFIC_CODES: &[&str] = &[
 fn rank_error_code(code: &str) -> usize {
     let position = |list: &[&str]| list.iter().position(|known| *known == code);
     let unnamed = SPECIFIC_CODES.len();
-    position(SPECIFIC_CODES).or_else(|| position(UNSPECIFIC_CODES).map(|position| unnamed + 1 + position)).unwrap_or(unnamed)
+    position(SPECIFIC_CODES)
+        .or_else(|| position(UNSPECIFIC_CODES).map(|position| unnamed + 1 + position))
+        .unwrap_or(unnamed)
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

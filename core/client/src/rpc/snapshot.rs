@@ -90,7 +90,9 @@ impl SnapshotProgress {
             SnapshotProgress::Data { remaining: 0 } if remaining == 0 && blob.len() == SHA256 => {
                 SnapshotProgress::Whole
             }
-            SnapshotProgress::Data { remaining: 0 } => return Err(format!("received {length} bytes instead of the SHA-256")),
+            SnapshotProgress::Data { remaining: 0 } => {
+                return Err(format!("received {length} bytes instead of the SHA-256"));
+            }
             SnapshotProgress::Whole => return Err("the snapshot continues after its SHA-256".to_owned()),
             SnapshotProgress::Start | SnapshotProgress::Data { .. } if blob.is_empty() => {
                 return Err(format!(
@@ -98,7 +100,9 @@ impl SnapshotProgress {
                 ));
             }
             SnapshotProgress::Data { remaining: before } if remaining.checked_add(length) != Some(before) => {
-                return Err(format!("the remaining size went from {before} to {remaining} bytes after a chunk of {length}"));
+                return Err(format!(
+                    "the remaining size went from {before} to {remaining} bytes after a chunk of {length}"
+                ));
             }
             SnapshotProgress::Start | SnapshotProgress::Data { .. } => SnapshotProgress::Data { remaining },
         };

@@ -432,7 +432,9 @@ pub(super) enum TlsFailure {
     Pin { found: String },
     #[error("the server's certificate is not accepted: {why}")]
     #[info(code = "tls_certificate")]
-    #[help("compare the certificate's SHA-256 with that of the file on the server; if they match, pass `--tls-pin {found}`")]
+    #[help(
+        "compare the certificate's SHA-256 with that of the file on the server; if they match, pass `--tls-pin {found}`"
+    )]
     Certificate { why: String, found: String },
     #[error("the server requires a client certificate")]
     #[info(code = "tls_client_certificate_required")]
@@ -516,7 +518,9 @@ impl TlsFailure {
 
 fn describe_alert(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::BadCertificate => "the certificate is invalid or not intended for client authentication".to_owned(),
+        AlertDescription::BadCertificate => {
+            "the certificate is invalid or not intended for client authentication".to_owned()
+        }
         AlertDescription::CertificateExpired => "the certificate has expired".to_owned(),
         AlertDescription::CertificateRevoked => "the certificate has been revoked".to_owned(),
         AlertDescription::UnknownCA => "the server does not trust the issuing CA".to_owned(),

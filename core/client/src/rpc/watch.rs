@@ -320,8 +320,8 @@ impl KeyChangeStream {
         }
         let mut changes = Vec::with_capacity(answer.events.len());
         for event in answer.events {
-            let change =
-                to_key_change(event).ok_or_else(|| node.invalid_response("a watch event is neither a put nor a delete"))?;
+            let change = to_key_change(event)
+                .ok_or_else(|| node.invalid_response("a watch event is neither a put nor a delete"))?;
             if change.revision.0 < self.from {
                 return Err(node.invalid_response("the watch events are not in order").into());
             }

@@ -263,7 +263,10 @@ impl ClusterWriter<'_> {
         let existing: Vec<bool> = existing.collect();
         // Otherwise the caller would try the same keys endlessly.
         if existing.len() != items.len() || !existing.contains(&true) {
-            return Err(self.node.invalid_response("the transaction to create the keys failed, although none of them exists").into());
+            return Err(self
+                .node
+                .invalid_response("the transaction to create the keys failed, although none of them exists")
+                .into());
         }
         Ok(CreatedKeys::Existing(existing))
     }

@@ -94,7 +94,9 @@ impl AccessView {
             }
             AccessChange::DeleteUser { user } if !self.users.contains_key(user) => "the user does not exist",
             AccessChange::GrantUserRole { user, role } if self.has_role(user, role) => "the user already has the role",
-            AccessChange::RevokeUserRole { user, role } if !self.has_role(user, role) => "the user does not have the role",
+            AccessChange::RevokeUserRole { user, role } if !self.has_role(user, role) => {
+                "the user does not have the role"
+            }
             AccessChange::AddRole { role } if self.roles.contains_key(role) => "the role already exists",
             AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "the role does not exist",
             AccessChange::GrantPermission { role, access, key, range_end }
@@ -199,7 +201,9 @@ impl PasswordRequest {
             Some(problem) => Err(InvalidPassword { problem, file: self.file.clone() }.into()),
             None => {
                 if secret.expose_secret().trim() != secret.expose_secret() {
-                    let message = "the new password begins or ends with whitespace, which is kept as part of the password".to_owned();
+                    let message =
+                        "the new password begins or ends with whitespace, which is kept as part of the password"
+                            .to_owned();
                     ctx.send_event(&OperationEvent::Warning { message });
                 }
                 Ok(secret)

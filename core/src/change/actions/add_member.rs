@@ -12,7 +12,7 @@ use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, re
 use crate::change::report::ChangeReport;
 use crate::change::view::{ClusterView, MemberView, quorum_of};
 use crate::codes;
-use crate::error::{Error, ErrorInfo, Result};
+use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::MemberId;
 use crate::member::{Member, find_local_only};
 use crate::units::escape_word;
@@ -209,10 +209,14 @@ pub(super) fn check_local_urls(
         Some(existing) => {
             let label = existing.member.display_name();
             let message = format!("{label} has the peer URL {urls}, which members on other hosts cannot reach");
-            (message, format!("correct the peer URL with `member update {} --peer-urls URL`", existing.member.command_name()))
+            (
+                message,
+                format!("correct the peer URL with `member update {} --peer-urls URL`", existing.member.command_name()),
+            )
         }
         None => {
-            let message = format!("{urls} is reachable only from the member's own host, but other members run on other hosts");
+            let message =
+                format!("{urls} is reachable only from the member's own host, but other members run on other hosts");
             (message, "pass `--peer-urls` that the other members can reach".to_owned())
         }
     };

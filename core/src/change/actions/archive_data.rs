@@ -58,8 +58,10 @@ impl Action for ArchiveData {
         }
         let (message, remedy) = match &host.data {
             DataOwner::Member { member, .. } if view.get(*member).is_some() => {
-                let message =
-                    format!("the data directory of {name} belongs to {}, which is still a member of the cluster", view.member_label(*member));
+                let message = format!(
+                    "the data directory of {name} belongs to {}, which is still a member of the cluster",
+                    view.member_label(*member)
+                );
                 let own = view.get(*member).is_some_and(|m| m.member.name == name || !m.member.has_started());
                 let remedy = if own {
                     "remove the member that owns the data first; a member that has started cannot rejoin without its \
@@ -70,9 +72,10 @@ impl Action for ArchiveData {
                 (message, remedy)
             }
             // The data of a removed member can always be archived.
-            DataOwner::Unknown(why) if host.process == HostProcessState::Unknown || is_still_listed(view, name) => {
-                (format!("cannot determine which member owns the data directory of {name}: {why}"), "check the member's data directory")
-            }
+            DataOwner::Unknown(why) if host.process == HostProcessState::Unknown || is_still_listed(view, name) => (
+                format!("cannot determine which member owns the data directory of {name}: {why}"),
+                "check the member's data directory",
+            ),
             _ => return,
         };
         refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
@@ -85,8 +88,10 @@ impl Action for ArchiveData {
         let archived = require_driver(step.ctx, &self.name)?.archive_data(step.ctx, None).await?;
         let archived = archived.map(|paths| paths.to_string());
         let path = archived.clone().map_or(Value::Null, Value::from);
-        let detail =
-            archived.map_or_else(|| "there was no data to archive".to_owned(), |path| format!("the old data was archived in {path}"));
+        let detail = archived.map_or_else(
+            || "there was no data to archive".to_owned(),
+            |path| format!("the old data was archived in {path}"),
+        );
         Ok(StepEffect::with_fields(detail, [("data_dir_aside", path)]))
     }
 

@@ -85,7 +85,8 @@ pub(crate) fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Op
     let unlimited = view.join_names(|m| m.member.has_started() && m.size_and_quota(quota).is_none());
     let (cause, remedy) = if !unresponsive.is_empty() {
         let is_not_reached = unresponsive == view.list_not_reached().join(", ");
-        let remedy = if is_not_reached { REACH_ALL } else { "bring the members back online first; `health` shows the cause" };
+        let remedy =
+            if is_not_reached { REACH_ALL } else { "bring the members back online first; `health` shows the cause" };
         (format!("no response from {unresponsive}"), remedy)
     } else if !unlimited.is_empty() {
         let remedy = "pass `--quota` with the value of the members' --quota-backend-bytes, which is 2 GiB by default";

@@ -88,8 +88,12 @@ impl CompactHistory {
             };
             (!is_done).then(|| m.member.display_name())
         });
-        let answers =
-            await_response(step.ctx, "every member has freed the space", "members are freeing the space", join_all(asked));
+        let answers = await_response(
+            step.ctx,
+            "every member has freed the space",
+            "members are freeing the space",
+            join_all(asked),
+        );
         let late = match step.ctx.run_cancellable(async { Ok(answers.await) }).await {
             Ok(answers) => answers.into_iter().flatten().collect::<Vec<_>>().join(", "),
             Err(_) => "every member".to_owned(),

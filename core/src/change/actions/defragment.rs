@@ -75,11 +75,19 @@ impl Action for DefragmentMember {
         check_others_available(view, self.id, refusals);
         let Some(target) = view.get(self.id) else { return };
         if view.is_not_reached(target) {
-            let message = format!("{} cannot be defragmented, because it is not reachable from this host", target.member.display_name());
+            let message = format!(
+                "{} cannot be defragmented, because it is not reachable from this host",
+                target.member.display_name()
+            );
             refusals.push(refusal(RefusalCode::NotServing, message, REACH_ALL));
         } else if !target.is_serving() {
-            let message = format!("{} is not serving requests, so it cannot be defragmented", target.member.display_name());
-            refusals.push(refusal(RefusalCode::NotServing, message, "make the member healthy first; `health` shows the cause"));
+            let message =
+                format!("{} is not serving requests, so it cannot be defragmented", target.member.display_name());
+            refusals.push(refusal(
+                RefusalCode::NotServing,
+                message,
+                "make the member healthy first; `health` shows the cause",
+            ));
         }
         let Some(version) = target.etcd_version().filter(|version| *version >= Version::new(3, 5, 0)) else { return };
         if !version.has_backport(DEFRAG_KEEPS_INDEX) {
@@ -146,8 +154,9 @@ pub(crate) fn find_skip_reason(member: &MemberView) -> Option<String> {
     let status = member.known_status().filter(|status| status.db_size >= MIN_SKIPPED_SIZE)?;
     let free = (status.db_size - status.db_in_use).max(0);
     let (free_size, size) = (ByteSize(free), ByteSize(status.db_size));
-    (free < status.db_size / 100)
-        .then(|| format!("only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`"))
+    (free < status.db_size / 100).then(|| {
+        format!("only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`")
+    })
 }
 
 /// Checks that a member's disk has room for the copy of its database. A defragmentation needs no host access, so an
@@ -193,7 +202,10 @@ pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, to
         ("freed", Value::Size(before - after)),
         ("stalled", Value::Elapsed(ElapsedTime::from(took).0)),
     ];
-    StepEffect::with_fields(format!("{} freed; the database size is now {}", ByteSize(before - after), ByteSize(after)), fields)
+    StepEffect::with_fields(
+        format!("{} freed; the database size is now {}", ByteSize(before - after), ByteSize(after)),
+        fields,
+    )
 }
 
 #[cfg(test)]

@@ -48,7 +48,8 @@ impl Action for EnableDowngrade {
         let (Some(oldest), Some(wanted)) = (view.oldest_version(), Version::parse(&self.version)) else { return };
         let unreachable = view.join_names(|m| m.member.has_started() && m.etcd_version().is_none());
         if !unreachable.is_empty() {
-            let message = format!("the version of {unreachable} is unknown, and all members must be downgraded together");
+            let message =
+                format!("the version of {unreachable} is unknown, and all members must be downgraded together");
             let remedy = "make all members healthy first; `health` shows the cause";
             refusals.push(refusal(RefusalCode::OthersUnhealthy, message, remedy));
         }
@@ -183,12 +184,16 @@ fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeS
     }
     let (left, all) = (view.join_names(|m| !is_older(m)), view.members.len());
     let reason = match view.members.iter().filter(|m| is_older(m)).count() {
-        0 => format!("the data of all members is ready for etcd {target}; restart the members with that version, one \
-             at a time"),
+        0 => format!(
+            "the data of all members is ready for etcd {target}; restart the members with that version, one \
+             at a time"
+        ),
         _ if left.is_empty() => {
             format!("all members run {target}; the cluster will complete the downgrade automatically within seconds")
         }
-        done => format!("{done} of {all} members run {target}; restart the remaining members with that version: {left}"),
+        done => {
+            format!("{done} of {all} members run {target}; restart the remaining members with that version: {left}")
+        }
     };
     (DowngradeStage::Ready, reason)
 }
@@ -237,7 +242,7 @@ const DOWNGRADE_3_5_HELP: &str = "restore a snapshot that was saved by the older
 #[cfg(test)]
 mod tests {
     use super::{DowngradeProgress, DowngradeStage, derive_progress, *};
-    use crate::change::exhaustive::{TestMemberState, build_member, build_view};
+    use crate::change::exhaustive::{ActionSamples, TestMemberState, build_member, build_view};
     use crate::change::view::ClusterView;
     use crate::tests::extract_data;
     use std::collections::BTreeSet;

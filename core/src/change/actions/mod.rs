@@ -33,17 +33,15 @@ use self::restore_cluster::RestoreStep;
 use self::start_without_quorum::StartWithoutQuorum;
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
-use crate::change::actions::ChangeAction;
-use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect, assess_serving, describe_health};
+use crate::change::engine::{Executor, RunningStep, StepEffect};
 use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::report::ChangeReport;
-use crate::change::view::{ClusterView, MemberView, PeerEvidence, quorum_of};
+use crate::change::view::{ClusterView, MemberView, PeerEvidence};
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
-use crate::host::HostWork;
 use crate::id::MemberId;
 use crate::rpc::{AccessChange, Cluster};
-use crate::units::{ByteSize, escape_word};
+use crate::units::escape_word;
 
 /// Declares [`ChangeAction`]. Journals store the words, so these never change.
 macro_rules! list_actions {

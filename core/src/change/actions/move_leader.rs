@@ -64,7 +64,11 @@ impl Action for MoveLeader {
         if view.has_different_data(self.to) {
             refuse("the target member's data differs from the majority");
         } else if view.is_unfit_to_lead(self.to) {
-            refusals.push(refusal(RefusalCode::BadTransferee, "the target member has an active alarm", "run `alarm list` to see the alarm"));
+            refusals.push(refusal(
+                RefusalCode::BadTransferee,
+                "the target member has an active alarm",
+                "run `alarm list` to see the alarm",
+            ));
         }
     }
 

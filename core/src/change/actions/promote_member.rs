@@ -23,7 +23,11 @@ pub struct PromoteMember {
 #[async_trait(?Send)]
 impl Action for PromoteMember {
     fn traits(&self) -> ActionTraits {
-        ActionTraits { needs_log_entries: true, quorum_risk: ("promoting the learner", None), ..ActionTraits::MEMBERSHIP }
+        ActionTraits {
+            needs_log_entries: true,
+            quorum_risk: ("promoting the learner", None),
+            ..ActionTraits::MEMBERSHIP
+        }
     }
 
     fn target_member(&self) -> Option<MemberId> {
@@ -54,9 +58,10 @@ impl Action for PromoteMember {
                 format!("the learner is {lag} log entries behind; at most {MAX_LAG} are allowed for a promotion"),
                 "wait until the learner has caught up; `status` shows its lag",
             ),
-            None => {
-                ("the learner does not respond, so its lag is unknown".to_owned(), "start the learner, and wait until it has caught up")
-            }
+            None => (
+                "the learner does not respond, so its lag is unknown".to_owned(),
+                "start the learner, and wait until it has caught up",
+            ),
         };
         refusals.push(refusal(RefusalCode::LearnerLagging, message, remedy));
     }

@@ -213,7 +213,11 @@ impl RestartMember {
         };
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
             let went_down = downtime.went_down.load(Ordering::Relaxed);
-            Ok(if went_down { WaitStatus::Ready(()) } else { WaitStatus::NotYet("the member still responds".to_owned()) })
+            Ok(if went_down {
+                WaitStatus::Ready(())
+            } else {
+                WaitStatus::NotYet("the member still responds".to_owned())
+            })
         });
         match waited.await {
             Ok(()) => Ok("the member went down"),

@@ -18,7 +18,7 @@ use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::{RunningStep, StepEffect};
 use crate::change::guard::RefusalCode;
 use crate::change::hash::{DataConsistency, compare_members};
-use crate::change::hosts::{NoHostDriver, check_still_running, run_on_all};
+use crate::change::hosts::{check_still_running, run_on_all};
 use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::view::ClusterView;
 use crate::change::{ChangePlan, revision_samples};
@@ -207,7 +207,10 @@ impl ClusterRestore {
         let pending = || self.list_pending().map(|member| member.spec.name.clone()).collect();
         let (token, replaces) = (self.token.clone(), self.replaces.clone());
         let steps = [
-            (RestoreStep::CreateDataDirs { members: pending(), token }, "the members do not have the snapshot's data yet"),
+            (
+                RestoreStep::CreateDataDirs { members: pending(), token },
+                "the members do not have the snapshot's data yet",
+            ),
             (RestoreStep::CopyDataDirs { members: pending() }, "no member is stopped until all copies are complete"),
             (RestoreStep::StopMembers { members: pending() }, "old members must not connect to restored ones"),
             (RestoreStep::InstallDataDirs { members: pending(), replaces }, "the old data is archived, never deleted"),
@@ -321,7 +324,8 @@ impl ClusterRestore {
         let mut members = ClusterCheck::compare("members", self.members.len(), view.members.len());
         if view.healthy_voters() < self.members.len() {
             members.ok = members.ok.filter(|ok| !ok);
-            members.found = format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
+            members.found =
+                format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
         }
         let (least, newest) = (self.revision, view.newest_revision());
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
@@ -354,8 +358,11 @@ impl ClusterRestore {
             Ok(match observe_cluster(cluster, ObserveDepth::Reads).await {
                 Ok(view) if view.cluster_id == id && view.healthy_voters() == all => WaitStatus::Ready(view),
                 Ok(view) => {
-                    let status =
-                        format!("{} of {all} members are healthy in cluster {}", view.healthy_voters(), view.cluster_id);
+                    let status = format!(
+                        "{} of {all} members are healthy in cluster {}",
+                        view.healthy_voters(),
+                        view.cluster_id
+                    );
                     // A member publishes its client URLs when it joins, which takes a quorum.
                     let have_joined = view.members.iter().all(|member| !member.member.client_urls.is_empty());
                     joined =

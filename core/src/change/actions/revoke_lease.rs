@@ -39,7 +39,8 @@ impl Action for RevokeLease {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None })).then(|| "the lease does not exist".to_owned())
+        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None }))
+            .then(|| "the lease does not exist".to_owned())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -48,7 +49,9 @@ impl Action for RevokeLease {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         match step.send(async |writer, deadline| writer.revoke_lease(self.id, deadline).await).await {
-            Err(error) if error.code() == codes::LEASE_NOT_FOUND => Ok(StepEffect::already("the lease had already expired")),
+            Err(error) if error.code() == codes::LEASE_NOT_FOUND => {
+                Ok(StepEffect::already("the lease had already expired"))
+            }
             revoked => revoked.map(|()| StepEffect::default()),
         }
     }

@@ -324,8 +324,10 @@ struct MemberNotResponding {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("no healthy voter can send a snapshot")]
 #[info(code = "no_quorum")]
-#[help("`snapshot save FILE --member MEMBER` reads from a member that still responds, but that snapshot may lack the \
-     newest writes")]
+#[help(
+    "`snapshot save FILE --member MEMBER` reads from a member that still responds, but that snapshot may lack the \
+     newest writes"
+)]
 struct NoSnapshotSource;
 
 /// The number of snapshots that are kept for each cluster.

@@ -16,7 +16,7 @@ use crate::id::MemberId;
 use crate::member::{StartConfiguration, check_member_name};
 use crate::restore::WAL_SIZE;
 use crate::units::escape_word;
-use crate::value::{Value, to_value};
+use crate::value::Value;
 use crate::wait::WaitTimedOut;
 
 const LOST_HOST_ADVICE: &str = "if the host is permanently lost, replace the member on another host: \
@@ -66,7 +66,8 @@ impl Action for StartMember {
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         let member = view.find_by_peer_urls(&self.peer_urls)?;
-        (member.member.has_started() && member.known_status().is_some()).then(|| "the member is already running".to_owned())
+        (member.member.has_started() && member.known_status().is_some())
+            .then(|| "the member is already running".to_owned())
     }
 
     /// The member counts as caught up, because its promotion waits for that.
@@ -96,8 +97,13 @@ impl Action for StartMember {
         } else if let DataOwner::Member { member, cluster } = &host.data
             && listed.is_some_and(|m| m.member.id != *member)
         {
-            let message = format!("the data directory of {} belongs to member {member} of cluster {cluster}", self.name);
-            refusals.push(refusal(RefusalCode::DataInUse, message, "move the existing data out of the data directory first"));
+            let message =
+                format!("the data directory of {} belongs to member {member} of cluster {cluster}", self.name);
+            refusals.push(refusal(
+                RefusalCode::DataInUse,
+                message,
+                "move the existing data out of the data directory first",
+            ));
         }
     }
 
@@ -144,9 +150,12 @@ impl Action for StartMember {
         let has_failed =
             [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
                 .contains(&code);
-        (has_failed && !run.closures.has_closure())
-            .then(|| format!("if the new member's data is corrupt, for example after a power failure, run \
-                 `member remove {id}` first"))
+        (has_failed && !run.closures.has_closure()).then(|| {
+            format!(
+                "if the new member's data is corrupt, for example after a power failure, run \
+                 `member remove {id}` first"
+            )
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use crate::change::guard::{RefusalCode, StepRefusal, check_action, refusal};
 use crate::change::hosts::{check_still_running, require_driver, to_refusal};
 use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::report::ChangeReport;
-use crate::change::unreachable_cluster::{has_running_quorum, is_no_answer, is_process_running, view_of_hosts};
+use crate::change::unreachable_cluster::{has_running_quorum, is_no_response, is_process_running, view_of_hosts};
 use crate::change::view::{ClusterView, MemberView};
 use crate::change::{ChangeOptions, ChangePlan, complete_plan};
 use crate::codes;
@@ -42,7 +42,7 @@ pub(in crate::change) async fn start_stopped(
     }
     let Some(view) = ctx.run_cancellable(view_of_hosts(ctx)).await? else { return Err(unanswered) };
     // A cluster with users rejects everyone without a quorum. With a quorum, the error has another cause.
-    if has_running_quorum(&view) && !is_no_answer(&unanswered) {
+    if has_running_quorum(&view) && !is_no_response(&unanswered) {
         return Err(unanswered);
     }
     if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
@@ -50,7 +50,9 @@ pub(in crate::change) async fn start_stopped(
     }
     let mut plan = plan_start(ctx, operation, &view, choose(&view)?, is_named);
     if plan.steps.is_empty() {
-        return Err(unanswered.with_help("none of the selected members is stopped; `health` shows the state of their hosts"));
+        return Err(
+            unanswered.with_help("none of the selected members is stopped; `health` shows the state of their hosts")
+        );
     }
     complete_plan(&mut plan, &view, given, &options);
     let hosts = if ctx.replay().is_some() { Vec::new() } else { list_drivers(ctx, &plan)? };
@@ -89,7 +91,8 @@ fn plan_start(
             reasons.is_empty()
         });
     }
-    let add_step = |plan: ChangePlan, action| plan.with_step(action, "the member is stopped, and no other member responds");
+    let add_step =
+        |plan: ChangePlan, action| plan.with_step(action, "the member is stopped, and no other member responds");
     actions.into_iter().fold(ChangePlan::new(operation, view), add_step)
 }
 
@@ -136,9 +139,11 @@ impl Action for StartWithoutQuorum {
         let name = &self.start().name;
         if let Some(DataOwner::Unknown(why)) = view.host_data(name) {
             let message = format!("the data of {name} cannot be read: {why}");
-            let remedy =
-                format!("check the member's data directory, or run `member replace {}` once the other members are \
-                     healthy", quote_argument(name));
+            let remedy = format!(
+                "check the member's data directory, or run `member replace {}` once the other members are \
+                     healthy",
+                quote_argument(name)
+            );
             refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
         }
     }
@@ -168,10 +173,12 @@ impl Action for StartWithoutQuorum {
                 Ok(view) if view.has_quorum() && view.members.iter().filter(is_started).all(MemberView::is_serving) => {
                     WaitStatus::Ready(view)
                 }
-                Ok(view) => {
-                    WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count()))
-                }
-                Err(error) if is_no_answer(&error) || error.is_retryable() => {
+                Ok(view) => WaitStatus::NotYet(format!(
+                    "{} of {} voters are healthy",
+                    view.healthy_voters(),
+                    view.voters().count()
+                )),
+                Err(error) if is_no_response(&error) || error.is_retryable() => {
                     WaitStatus::NotYet(error.to_single_line())
                 }
                 Err(error) => return Err(error),

@@ -52,7 +52,8 @@ impl Action for StopMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.process_state(&self.name)? == HostProcessState::Stopped).then(|| "the member's process is not running".to_owned())
+        (view.process_state(&self.name)? == HostProcessState::Stopped)
+            .then(|| "the member's process is not running".to_owned())
     }
 
     fn is_waived(&self, view: &ClusterView, allow: &[RefusalCode]) -> bool {
@@ -72,8 +73,13 @@ impl Action for StopMember {
         if let Some(last) = view.get(self.id).filter(|m| view.is_waiting_for_quorum(m))
             && view.voters().all(|m| m.member.id == self.id || m.known_status().is_none())
         {
-            let message = format!("{} is the last running member that has the cluster's data", last.member.display_name());
-            refusals.push(refusal(RefusalCode::LastVoter, message, "keep this member running, and start the other members"));
+            let message =
+                format!("{} is the last running member that has the cluster's data", last.member.display_name());
+            refusals.push(refusal(
+                RefusalCode::LastVoter,
+                message,
+                "keep this member running, and start the other members",
+            ));
         }
         check_quorum_not_corrupt(view, self.id, refusals);
         check_host_identity(view, self.id, &self.name, refusals);

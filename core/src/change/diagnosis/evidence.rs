@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::metrics::MemberMetrics;
-use crate::change::unreachable_cluster::NO_ANSWER_CODES;
+use crate::change::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::codes;
 use crate::endpoint::Endpoint;
@@ -46,7 +46,7 @@ impl ClusterView {
     /// Returns whether a member does not respond, although nothing shows that it has failed.
     pub(crate) fn is_not_reached(&self, member: &MemberView) -> bool {
         self.find_evidence(member) != PeerEvidence::None
-            && (member.has_failed_with(&NO_ROUTE_CODES) || member.has_failed_with(&NO_ANSWER_CODES))
+            && (member.has_failed_with(&NO_ROUTE_CODES) || member.has_failed_with(&NO_RESPONSE_CODES))
     }
 
     /// Returns whether a member's host neither accepts nor refuses connections, as after a power failure. ssh would

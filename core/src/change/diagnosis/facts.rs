@@ -12,7 +12,7 @@ use super::metrics::MemberMetrics;
 use super::samples::{DoctorSample, read_doctor_samples};
 use crate::change::engine::journal::{StepRecord, list_runs};
 use crate::change::revision_samples::{find_last_sample, list_terms};
-use crate::change::unreachable_cluster::{NO_ANSWER_CODES, observe_with_hosts};
+use crate::change::unreachable_cluster::{NO_RESPONSE_CODES, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
 use crate::change::{ChangeAction, ObserveDepth, observe_cluster, observe_hosts};
 use crate::codes;
@@ -55,7 +55,7 @@ pub(crate) struct ClusterFacts {
     pub(crate) is_auth_enabled: Option<bool>,
     /// The samples of earlier runs on this host, the oldest first.
     #[serde(rename = "visits")]
-    pub(crate) visits: Vec<DoctorSample>,
+    pub(crate) earlier_runs: Vec<DoctorSample>,
     /// The times of the leader changes that were caused from this host.
     pub(crate) own_elections: Vec<i64>,
     /// Raft terms that this host has seen, with their times, the oldest first.
@@ -257,14 +257,18 @@ impl ClusterFacts {
             view: view.clone(),
             later: None,
             window: Duration::ZERO,
-            members: view.members.iter().map(|m| MemberFacts::unknown(m.member.id, "the member was not queried")).collect(),
+            members: view
+                .members
+                .iter()
+                .map(|m| MemberFacts::unknown(m.member.id, "the member was not queried"))
+                .collect(),
             now: UtcTimestamp::now(),
             own_certificates: Vec::new(),
             authorities: Vec::new(),
             has_server_name: false,
             has_hosts: false,
             is_auth_enabled: None,
-            visits: Vec::new(),
+            earlier_runs: Vec::new(),
             own_elections: Vec::new(),
             terms: Vec::new(),
             backups: BackupFacts::NoLocation,
@@ -415,7 +419,8 @@ pub(crate) async fn gather_facts(
     let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
-    let (backups, last_seen_revision) = (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
+    let (backups, last_seen_revision) =
+        (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
     let (mut samplings, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;
@@ -446,7 +451,7 @@ pub(crate) async fn gather_facts(
         has_server_name: profile.tls.server_name.is_some(),
         has_hosts: profile.hosts.is_some(),
         is_auth_enabled,
-        visits: read_doctor_samples(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
+        earlier_runs: read_doctor_samples(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
         own_elections: list_own_elections(state, &view),
         terms: list_terms(ctx.caller_dirs(), newest),
         backups,
@@ -467,9 +472,10 @@ async fn ask_seed(cluster: &Cluster, endpoint: &Endpoint) -> (Endpoint, Result<C
 fn find_seed_failure(view: &ClusterView, answer: Result<ClusterId>) -> Option<MemberFailure> {
     match answer {
         Ok(id) if id == view.cluster_id => None,
-        Ok(id) => {
-            Some(MemberFailure::without_request(codes::CLUSTER_MISMATCH, &format!("the endpoint belongs to another cluster, {id}")))
-        }
+        Ok(id) => Some(MemberFailure::without_request(
+            codes::CLUSTER_MISMATCH,
+            &format!("the endpoint belongs to another cluster, {id}"),
+        )),
         Err(error) => Some(error.into()),
     }
 }
@@ -572,7 +578,9 @@ async fn read_metrics(node: &Node, member: &MemberView, deadline: Instant) -> Fa
     let metrics = MemberMetrics::parse(&page.text);
     // A load balancer may route each connection to a different member.
     match metrics.samples("etcd_server_id").first().and_then(|id| id.label("server_id").parse::<MemberId>().ok()) {
-        Some(id) if id != member.member.id => Err(format!("{} returns the metrics of another member, {id}", node.endpoint())),
+        Some(id) if id != member.member.id => {
+            Err(format!("{} returns the metrics of another member, {id}", node.endpoint()))
+        }
         _ if metrics.value("etcd_server_proposals_pending").is_none() => {
             Err(format!("{} returns no etcd metrics", node.endpoint()))
         }
@@ -654,7 +662,7 @@ async fn read_peer_port(
     known: &MemberFacts,
 ) -> Option<PeerPort> {
     let urls = parse_peer_urls(member, &member.member.peer_urls);
-    let is_unresponsive = matches!(member.status.as_ref()?, Err(failure) if NO_ANSWER_CODES.contains(&failure.code));
+    let is_unresponsive = matches!(member.status.as_ref()?, Err(failure) if NO_RESPONSE_CODES.contains(&failure.code));
     let answers = join_all(urls.iter().map(|url| probe_peer_url(cluster, url, is_unresponsive))).await;
     let rank = |port: &PeerPort| (matches!(port, PeerPort::Failed(_)), matches!(port, PeerPort::OtherScheme(_)));
     let best = answers.into_iter().min_by_key(rank)?;

@@ -221,9 +221,7 @@ impl LatencyHistogram {
         let count_before = |bound: f64| {
             earlier.buckets.iter().find(|(known, _)| known.to_bits() == bound.to_bits()).map_or(0.0, |(_, n)| *n)
         };
-        LatencyHistogram {
-            buckets: self.buckets.iter().map(|(bound, n)| (*bound, n - count_before(*bound))).collect(),
-        }
+        LatencyHistogram { buckets: self.buckets.iter().map(|(bound, n)| (*bound, n - count_before(*bound))).collect() }
     }
 
     /// Returns the bound that half of the observations do not exceed, in seconds.

@@ -84,11 +84,11 @@ pub(crate) fn read_doctor_samples(dirs: &CallerDirs, cluster: ClusterId, now: (i
 /// Stores the counters of this run, unless the last sample is recent. Write errors are ignored, because the findings do
 /// not depend on it.
 pub(crate) fn record_doctor_sample(dirs: &CallerDirs, facts: &ClusterFacts) {
-    let is_recent = facts.visits.last().is_some_and(|last| facts.now.0 - last.time < SAMPLE_INTERVAL_NS);
+    let is_recent = facts.earlier_runs.last().is_some_and(|last| facts.now.0 - last.time < SAMPLE_INTERVAL_NS);
     let Some(sample) = build_doctor_sample(facts).filter(|_| !is_recent) else { return };
     let Ok(line) = serde_json::to_string(&sample) else { return };
     let file = locate_samples_file(dirs, facts.view.cluster_id);
-    if facts.visits.len() >= MAX_SAMPLES {
+    if facts.earlier_runs.len() >= MAX_SAMPLES {
         file.keep_last(MAX_SAMPLES / 2);
     }
     file.append_line(&line);

@@ -114,7 +114,7 @@ fn healthy() -> ClusterFacts {
         has_server_name: false,
         has_hosts: true,
         is_auth_enabled: Some(true),
-        visits: Vec::new(),
+        earlier_runs: Vec::new(),
         own_elections: Vec::new(),
         terms: Vec::new(),
         upgrade_obstacles: Vec::new(),
@@ -193,7 +193,7 @@ fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
     let member =
         SampledMember { db_in_use, started: None, fsync: Vec::new(), commit: Vec::new(), round_trips: BTreeMap::new() };
     let members = [("2".to_owned(), member)].into();
-    facts.visits.push(DoctorSample { form: 1, time: now().0 - hours * HOUR, revision: 1, term: 1, members });
+    facts.earlier_runs.push(DoctorSample { form: 1, time: now().0 - hours * HOUR, revision: 1, term: 1, members });
 }
 
 type Fault = fn(&mut ClusterFacts);
@@ -402,9 +402,10 @@ fn every_code_is_documented() {
 fn samples_of_10ea7a7_are_read() {
     let mut dirs = crate::caller_dirs::CallerDirs::from_env("/".into(), |_| None);
     dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/10ea7a7/state").into();
-    let visits = super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
-    let member = &visits[0].members["299c956c570afa7"];
-    assert_eq!((visits[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
+    let earlier_runs =
+        super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
+    let member = &earlier_runs[0].members["299c956c570afa7"];
+    assert_eq!((earlier_runs[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
 }
 
 /// Issues a certificate for a test.

@@ -144,8 +144,10 @@ pub(in crate::change) fn format_file_time() -> String {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot write the journal {}", path.display())]
 #[info(code = "journal_failed")]
-#[help("every change requires a journal; free disk space in the state directory, or set XDG_STATE_HOME to another \
-     directory")]
+#[help(
+    "every change requires a journal; free disk space in the state directory, or set XDG_STATE_HOME to another \
+     directory"
+)]
 struct JournalFailed {
     path: PathBuf,
     source: std::io::Error,
@@ -408,8 +410,10 @@ enum RunLookupError {
     Several { wanted: String },
     #[error("cannot read the journal of run {id}")]
     #[info(code = "run_unreadable")]
-    #[help("the first line of the journal is corrupt; run the operation again, which skips steps that are already \
-         done")]
+    #[help(
+        "the first line of the journal is corrupt; run the operation again, which skips steps that are already \
+         done"
+    )]
     Unreadable { id: String },
 }
 

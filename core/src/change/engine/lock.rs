@@ -264,30 +264,30 @@ async fn renew_maintenance_lease(voters: LockEndpoints) {
 
 /// The lock on this host, held until it is dropped. A run never waits for it, because the plan could become stale
 /// without a cluster to check it against.
-pub(crate) struct MachineLock(Vec<LockedFile>);
+pub(crate) struct LocalLock(Vec<LockedFile>);
 
-impl MachineLock {
+impl LocalLock {
     /// Excludes all other runs that lock this host. The cluster that a restore replaces may be unknown.
     pub(crate) fn for_restore(state: &Path) -> Result<Self> {
-        MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
+        LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
     }
 
     /// Excludes restores, and other changes of the same cluster. After a power failure, many clusters may be started at
     /// once.
     pub(super) fn for_change(state: &Path, cluster: ClusterId) -> Result<Self> {
         let lock =
-            MachineLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
+            LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
         let busy = ChangeInProgress { holder: "a run on this host".to_owned() };
         lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
     }
 
     /// Excludes other runs of `maintain` with this name. Returns none if there is one.
     pub(crate) fn for_maintenance(state: &Path, name: &str) -> Option<Self> {
-        match MachineLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
+        match LocalLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
             Ok(lock) => Some(lock),
             Err(error) if error.code() == RestoreInProgress::CODE => None,
             // A state directory that cannot be written must not prevent the backup.
-            Err(_) => Some(MachineLock(Vec::new())),
+            Err(_) => Some(LocalLock(Vec::new())),
         }
     }
 
@@ -447,7 +447,10 @@ pub(crate) async fn write_while<T>(
 
 /// Returns the warning for a change without a lock.
 fn explain_missing_lock(error: &Error) -> String {
-    format!("continuing without the cluster lock, so changes from other hosts are not blocked: {}", error.to_single_line())
+    format!(
+        "continuing without the cluster lock, so changes from other hosts are not blocked: {}",
+        error.to_single_line()
+    )
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -487,8 +490,8 @@ mod tests {
     fn local_lock_separates_restores_and_changes_of_one_cluster() {
         let home = tempfile::tempdir().unwrap();
         let state = home.path().join("state");
-        let lock_restore = || MachineLock::for_restore(&state).map_err(|error| error.code());
-        let lock_change = |id| MachineLock::for_change(&state, ClusterId(id)).map_err(|error| error.code());
+        let lock_restore = || LocalLock::for_restore(&state).map_err(|error| error.code());
+        let lock_change = |id| LocalLock::for_change(&state, ClusterId(id)).map_err(|error| error.code());
         let restore = lock_restore().unwrap();
         assert_eq!([lock_restore().err(), lock_change(1).err()], [Some("restore_in_progress"); 2]);
         drop(restore);

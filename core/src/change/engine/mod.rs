@@ -18,7 +18,7 @@ use tracing::Instrument;
 use crate::change::actions::restore_cluster::ClusterRestore;
 use crate::change::actions::{ChangeAction, MemberDowntime, MoveLeader};
 use crate::change::engine::journal::{JournalEntry, RunJournal, RunRecord, list_runs};
-use crate::change::engine::lock::{ChangeLock, MachineLock, write_while};
+use crate::change::engine::lock::{ChangeLock, LocalLock, write_while};
 use crate::change::guard::{ApprovedPlan, PlanRefused, RefusalCode};
 use crate::change::hosts::HostClosures;
 use crate::change::observe::{ObserveDepth, observe_cluster};
@@ -152,7 +152,7 @@ async fn acquire_lock(
     plan: &ChangePlan,
     run: &str,
     timeout: Duration,
-) -> Result<(Option<ChangeLock>, Option<MachineLock>)> {
+) -> Result<(Option<ChangeLock>, Option<LocalLock>)> {
     if !plan.actions().any(|action| action.traits().needs_lock && view.find_reason_to_skip(action).is_none()) {
         return Ok((None, None));
     }
@@ -166,7 +166,7 @@ async fn acquire_lock(
     if lock.as_ref().is_some_and(ChangeLock::is_held) {
         return Ok((lock, None));
     }
-    Ok((lock, Some(MachineLock::for_change(&ctx.caller_dirs().state, plan.cluster_id)?)))
+    Ok((lock, Some(LocalLock::for_change(&ctx.caller_dirs().state, plan.cluster_id)?)))
 }
 
 /// Returns why the lock cannot be written, if the cluster accepts no writes.

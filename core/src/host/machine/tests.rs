@@ -48,10 +48,10 @@ async fn commands_are_limited_in_time_and_output() {
         [
             HostError::CommandTimedOut { .. },
             HostError::OutputTooLarge { limit: MAX_OUTPUT_BYTES, .. },
-            HostError::CommandFailed { code: 2, said, .. },
-            HostError::CommandFailed { code: 1, said: no_output, .. },
+            HostError::CommandFailed { code: 2, output, .. },
+            HostError::CommandFailed { code: 1, output: no_output, .. },
             HostError::ProgramNotFound { program },
-        ] if said.contains("/none") && !no_output.is_empty() && program == "no-such-program"
+        ] if output.contains("/none") && !no_output.is_empty() && program == "no-such-program"
     );
     assert!(is_expected, "{errors:?}");
 }
@@ -116,7 +116,7 @@ async fn only_the_output_between_the_marks_counts() {
     let done = there.run(&["sh", "-c", "cat; echo own >&2; exit 255"], b"\xff\0\n1").await.unwrap();
     assert_eq!((done.code, &*done.stdout, &*done.stderr), (255, &b"\xff\0\n1"[..], "own\n"));
     let error = there.run_action(&["forced"]).await.unwrap_err();
-    assert!(matches!(&error, HostError::Unreachable { said, .. } if said == "log in as ubuntu"), "{error}");
+    assert!(matches!(&error, HostError::Unreachable { output, .. } if output == "log in as ubuntu"), "{error}");
 }
 
 #[tokio::test]

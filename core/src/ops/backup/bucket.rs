@@ -135,7 +135,7 @@ pub(super) async fn find_snapshot_objects(ctx: &CallContext<'_>, address: &Path)
     let location = ctx.open_location(address)?;
     let listing = location.list().await?;
     let mut all: Vec<_> = listing.files.into_iter().map(|file| (address.join(&file.name), file)).collect();
-    for folder in &listing.folders {
+    for folder in &listing.directories {
         let files = location.join(folder).list().await?.files;
         all.extend(files.into_iter().map(|file| (address.join(folder).join(&file.name), file)));
     }

@@ -92,7 +92,7 @@ impl Operation for BackupList {
                   backups are listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other tools \
                   are listed too, from the folder and its direct subfolders. Without its key, an encrypted backup is checked by its \
                   SHA-256. If `backup follow` writes there, a line shows the times that can be restored, and their gaps.",
-        many: on_multiple_clusters(ClusterPace::FewAtOnceIf("check"), &["folder"]),
+        multi_cluster: on_multiple_clusters(ClusterPace::LimitedIf("check"), &["folder"]),
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
@@ -279,12 +279,11 @@ async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupF
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
-    let matches_note = |figures: &crate::format::snapshot_stats::SnapshotStats| {
-        (figures.hash, figures.keys) == (note.hash, note.total_keys)
-    };
-    let wrong = match &checked.figures {
+    let matches_note =
+        |stats: &crate::format::snapshot_stats::SnapshotStats| (stats.hash, stats.keys) == (note.hash, note.total_keys);
+    let wrong = match &checked.stats {
         _ if !checked.is_valid() => Some("it is damaged; run `snapshot verify` for details"),
-        Some(figures) if matches_note(figures) => None,
+        Some(stats) if matches_note(stats) => None,
         _ => Some("it is valid, but does not match its note"),
     };
     Ok(wrong.map(str::to_owned))
@@ -409,10 +408,10 @@ async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Ba
         revision: Some(Revision(checked.span.newest_revision())),
         verified: is_valid,
         error: (!is_valid).then(|| "it is damaged; run `snapshot verify` for details".to_owned()),
-        total_keys: checked.figures.as_ref().and_then(|figures| figures.keys.try_into().ok()),
+        total_keys: checked.stats.as_ref().and_then(|stats| stats.keys.try_into().ok()),
         raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
         version: Some(escape_word(applied.detect_storage_version())),
-        hash: checked.figures.as_ref().map(|figures| figures.hash),
+        hash: checked.stats.as_ref().map(|stats| stats.hash),
         sha256: Some(checked.file_sha256),
         ..unread
     })

@@ -97,7 +97,7 @@ impl Operation for BackupRun {
                   backup counts when its JSON file is there; none is deleted under object lock, or while the clocks differ by over five \
                   minutes. If one place of several fails, the others get the backup, and the command fails.",
         search: &["snapshot", "retention", "prune", "rotate", "schedule", "cron", "s3", "bucket", "encrypt", "age"],
-        many: on_multiple_clusters(ClusterPace::FewAtOnce, &["folder", "also"]),
+        multi_cluster: on_multiple_clusters(ClusterPace::Limited, &["folder", "also"]),
         examples: &[
             example!(
                 "Save a backup, and keep one for each of the last 7 days",

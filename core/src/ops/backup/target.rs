@@ -116,9 +116,9 @@ impl CheckedSnapshot {
     pub(crate) async fn check(ctx: &CallContext<'_>, path: &Path, origin: BackupMetadata) -> Result<Self> {
         let checked = read_in_little_memory(ctx, path, |image| Ok(check_file(image)?)).await?;
         let size = path.metadata().map_err(|source| BackupFolderError::from_io("read", path, source))?.len();
-        let (revision, hash, total_keys) = match &checked.figures {
+        let (revision, hash, total_keys) = match &checked.stats {
             // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
-            Some(figures) => (Revision(checked.span.newest_revision()), figures.hash, figures.keys),
+            Some(stats) => (Revision(checked.span.newest_revision()), stats.hash, stats.keys),
             None => (origin.revision, 0, 0),
         };
         let note = BackupMetadata {
@@ -128,7 +128,7 @@ impl CheckedSnapshot {
             size: ByteSize::new(size).0,
             hash,
             total_keys,
-            verified: checked.is_valid() && checked.figures.is_some(),
+            verified: checked.is_valid() && checked.stats.is_some(),
             sha256: checked.file_sha256,
             plain_sha256: None,
             history: None,

@@ -302,8 +302,10 @@ struct SpaceStillExhausted {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("run {id} used the operation {operation:?}, which this version of etcdsh does not support")]
 #[info(code = "run_foreign")]
-#[help("resume the run with the version of etcdsh that started it, or check the cluster with `health` and \
-        `member list`")]
+#[help(
+    "resume the run with the version of etcdsh that started it, or check the cluster with `health` and \
+        `member list`"
+)]
 struct UnknownRunOperation {
     id: String,
     operation: String,

@@ -149,7 +149,9 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
         && revision < *planned
     {
         let file = path.display();
-        let message = format!("the snapshot {file} is at revision {revision}, so writes up to revision {planned} may be missing from it");
+        let message = format!(
+            "the snapshot {file} is at revision {revision}, so writes up to revision {planned} may be missing from it"
+        );
         ctx.send_event(&OperationEvent::Warning { message });
     }
     Ok(ValueSource::Snapshot(path))

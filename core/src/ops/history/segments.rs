@@ -62,7 +62,9 @@ impl StoredHistory {
             let mut needed = route.segments;
             let reached = needed.last().map_or(span.first_revision, |last| last.name.last_revision);
             if reached < span.last_revision {
-                let message = format!("a segment of the change log is missing, so the events after revision {reached} cannot be read");
+                let message = format!(
+                    "a segment of the change log is missing, so the events after revision {reached} cannot be read"
+                );
                 ctx.send_event(&OperationEvent::Warning { message });
             }
             needed.retain(|segment| segment.name.to >= since && segment.name.from <= until);

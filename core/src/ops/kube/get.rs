@@ -87,9 +87,13 @@ impl Operation for KubeGet {
         let mut object = match read_object(&value, mod_revision) {
             Err(StoredObjectError::Encrypted { provider }) => {
                 let name = escape_word(find_encryption_key(&value).unwrap_or_default());
-                return Err(
-                    ObjectEncrypted { keys: KeySelection::Key(KeyBytes(key)), provider, name, read_from: source }.into()
-                );
+                return Err(ObjectEncrypted {
+                    keys: KeySelection::Key(KeyBytes(key)),
+                    provider,
+                    name,
+                    read_from: source,
+                }
+                .into());
             }
             object => object?,
         };
@@ -177,7 +181,9 @@ fn check_path_part(argument: &str, word: &str) -> Result<(), BadArgument> {
 
 fn describe_omission(omission: &OmittedFields) -> String {
     match omission {
-        OmittedFields::Newer(1) => "one field of the object is unknown to this version of etcdsh and was omitted".to_owned(),
+        OmittedFields::Newer(1) => {
+            "one field of the object is unknown to this version of etcdsh and was omitted".to_owned()
+        }
         OmittedFields::Newer(count) => {
             format!("{count} fields of the object are unknown to this version of etcdsh and were omitted")
         }

@@ -10,7 +10,7 @@ use crate::format::view;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{KubernetesKey, ObjectKey};
 use crate::kube::stored_value::{
-    ObjectMetadata, StoredValue, convert_rare_form, find_encryption_key, name_stored_form,
+    ObjectMetadata, StoredValue, convert_alternate_encoding, describe_storage_format, find_encryption_key,
 };
 use crate::ops::keys::check_limit;
 use crate::ops::prelude::*;
@@ -87,9 +87,9 @@ impl KubernetesObjectRow {
         let value = StoredValue::parse(&item.value);
         let (metadata, stored) = match ObjectMetadata::read(&value) {
             Some(metadata) => (Some(metadata), value.format_name().into_owned()),
-            None => match convert_rare_form(&item.value) {
+            None => match convert_alternate_encoding(&item.value) {
                 Some((name, usual)) => (ObjectMetadata::read(&StoredValue::parse(&usual)), name.to_owned()),
-                None => (None, name_stored_form(&item.value)),
+                None => (None, describe_storage_format(&item.value)),
             },
         };
         let metadata = metadata.unwrap_or_else(|| ObjectMetadata {

@@ -7,7 +7,7 @@ use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
 use crate::codes;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
-use crate::kube::stored_value::{is_corrupt, name_stored_form};
+use crate::kube::stored_value::{describe_storage_format, is_corrupt};
 use crate::ops::prelude::*;
 
 args! {
@@ -56,7 +56,7 @@ impl ClusterChange for KubeRepair {
             }
             // The interrupted run has repaired it.
             Some(current) if ctx.resume_state().is_none() => {
-                let format = name_stored_form(&current.value);
+                let format = describe_storage_format(&current.value);
                 return Err(ObjectReadable { keys, format }.into());
             }
             _ => view.inputs.keys = Some(ObservedKeys { count: 0, ..observed }),
@@ -140,8 +140,10 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
 #[error("{} is not corrupt: it is stored as {format}", keys.label())]
 #[info(code = "object_readable", argument = "key", sent = SendState::Never)]
 #[help(if format.starts_with("encrypted"), suggest_for_encrypted(keys, None))]
-#[help("change or delete the object through the API server; if the API server cannot read the object, its log shows \
-        why")]
+#[help(
+    "change or delete the object through the API server; if the API server cannot read the object, its log shows \
+        why"
+)]
 struct ObjectReadable {
     keys: KeySelection,
     format: String,

@@ -15,6 +15,7 @@ use crate::endpoint::Endpoint;
 use crate::event::StepOutcome::Skipped;
 use crate::file::{FileWriteError, StagingDir};
 use crate::ops::prelude::*;
+use crate::profile::SettingOrigin;
 use crate::profile::{ConnectionSettings, ObjectStorageSettings, Profile, read_config_files};
 use crate::units::escape_json;
 
@@ -123,7 +124,8 @@ impl PodProfile {
             return Err(refuse_install("a password or token would be readable in the ConfigMap", remedy));
         }
         let mut pod = PodProfile::default();
-        for setting in profile.settings.iter().filter(|it| it.name != "profile" && it.source != "the default") {
+        for setting in profile.settings.iter().filter(|it| it.name != "profile" && it.origin != SettingOrigin::Default)
+        {
             match ConnectionSettings::PARAMS.iter().find(|param| param.name == setting.name).map(|param| param.kind) {
                 Some(Kind::Path) => pod.add_file(&setting.name, setting.value.as_ref()),
                 Some(Kind::Bool) => pod.add_setting(&setting.name, setting.value == "true"),

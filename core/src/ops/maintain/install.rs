@@ -11,6 +11,7 @@ use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::event::StepOutcome::{Done, Skipped};
 use crate::file::{FileWriteError, NewFile, StagingDir};
 use crate::ops::prelude::*;
+use crate::profile::SettingOrigin;
 use crate::profile::{ConnectionSettings, Profile};
 
 const SERVICE: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.service");
@@ -162,7 +163,7 @@ fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
     }
     let mut flags = Vec::new();
     for setting in &profile.settings {
-        let is_transient = ["a flag", "the variable", "$env"].iter().any(|source| setting.source.starts_with(source));
+        let is_transient = setting.origin == SettingOrigin::Caller;
         if !(if setting.name == "profile" { profile.name.is_some() } else { is_transient }) {
             continue;
         }

@@ -8,7 +8,7 @@ mod problems;
 use crate::args::{Args as _, complete_args};
 use crate::caller_dirs::CallerDirs;
 use crate::change::diagnosis::FindingCode;
-use crate::change::engine::lock::{MachineLock, MaintenanceLock};
+use crate::change::engine::lock::{LocalLock, MaintenanceLock};
 use crate::change::guard::RefusalCode;
 use crate::change::unreachable_cluster::find_other_members;
 use crate::event::StepOutcome;
@@ -139,8 +139,8 @@ impl Operation for MaintainOperation {
                   A problem is reported in the news column when it appears, gets worse or is resolved, and affects \
                   the verdict as long as it is open. If two runs overlap, even on different hosts, one does the work \
                   and the other returns the verdict busy.",
-        many: Some(MultiCluster {
-            pace: ClusterPace::FewAtOnce,
+        multi_cluster: Some(MultiCluster {
+            pace: ClusterPace::Limited,
             directories: &["backups"],
             single_switch: Some("install"),
         }),
@@ -176,8 +176,7 @@ impl Operation for MaintainOperation {
         }
         let (name, dirs) = (profile.display_name(), ctx.caller_dirs());
         let file = StateFile::new(dirs, &name);
-        let machine_lock =
-            if args.dry_run { None } else { MachineLock::for_maintenance(&dirs.state, &file.lock_name()) };
+        let machine_lock = if args.dry_run { None } else { LocalLock::for_maintenance(&dirs.state, &file.lock_name()) };
         if machine_lock.is_none() && !args.dry_run {
             return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress on this host"));
         }
@@ -220,7 +219,7 @@ fn read_rules(profile: &Profile) -> Result<MaintainRules> {
     };
     read().map_err(|source| {
         let place = format!("the maintain table of {}", escape_word(&profile.display_name()));
-        ProfileError::InvalidLayer { place, source }.into()
+        ProfileError::InvalidLayer { origin: place, source }.into()
     })
 }
 

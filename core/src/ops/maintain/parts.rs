@@ -16,7 +16,7 @@ use crate::ops::backup::attempts::record_attempt;
 use crate::ops::backup::list::BackupList;
 use crate::ops::backup::run::{BackupRun, BackupVerdict};
 use crate::ops::defrag::DefragOperation;
-use crate::ops::doctor::{ClusterExam, examine_cluster};
+use crate::ops::doctor::{ClusterExamination, examine_cluster};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::SnapshotDrill;
 use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
@@ -222,13 +222,13 @@ impl<'r> MaintenanceRun<'r> {
         ((Done, format!("saved {}; {kept} kept, {removed} deleted{rule}", saved.path)), backup)
     }
 
-    async fn examine_cluster(&self) -> Result<ClusterExam> {
+    async fn examine_cluster(&self) -> Result<ClusterExamination> {
         let ctx = CallContext { events: &|event| self.keep_event(event), ..self.ctx.for_part() };
         ctx.run_cancellable(Box::pin(examine_cluster(&ctx, self.rules.sample.to_duration(), None))).await
     }
 
-    fn add_findings(&mut self, exam: Result<ClusterExam>, is_backup_planned: bool) -> PartOutcome {
-        let ClusterExam { mut findings, facts, reading } = match exam {
+    fn add_findings(&mut self, exam: Result<ClusterExamination>, is_backup_planned: bool) -> PartOutcome {
+        let ClusterExamination { mut findings, facts, reading } = match exam {
             Ok(exam) => exam,
             Err(error) => {
                 return self.fail_part(ReleaseSeverity::Error, DOCTOR_FAILED, "the cluster was not checked", &error);
@@ -251,14 +251,14 @@ impl<'r> MaintenanceRun<'r> {
     async fn defragment(
         &mut self,
         cluster: Option<Arc<Cluster>>,
-        exam: &Result<ClusterExam>,
+        exam: &Result<ClusterExamination>,
         has_backup: bool,
     ) -> PartOutcome {
         let Some(rule) = &self.rules.defrag else {
             self.found.checked.push(DEFRAG_FAILED);
             return (Skipped, "the profile has no defrag rule".to_owned());
         };
-        let (Some(cluster), Ok(ClusterExam { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
+        let (Some(cluster), Ok(ClusterExamination { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
             return (Skipped, "the cluster could not be checked".to_owned());
         };
         let blocks_defrag = |found: &&ClusterFinding| {

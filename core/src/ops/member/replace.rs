@@ -157,7 +157,8 @@ impl<'v> MemberReplacement<'v> {
                 let name = args.name.clone().unwrap_or_else(|| args.member.0.trim().to_owned());
                 let known = if given.is_empty() { find_urls_on_host(&name) } else { Some(given) };
                 let Some(peer_urls) = known else {
-                    let advice = "if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`";
+                    let advice =
+                        "if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`";
                     return Err(missing.with_help(advice));
                 };
                 let at_urls = view.find_by_peer_urls(&peer_urls);

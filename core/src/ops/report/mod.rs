@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::backup::list::{BackupList, BackupRow};
 use super::change::{ChangeList, ChangeRunRow};
-use super::doctor::{ClusterExam, check_sample, examine_cluster};
+use super::doctor::{ClusterExamination, check_sample, examine_cluster};
 use super::prelude::*;
 use super::status::{HealthOperation, HealthRow, StatusOperation, StatusRow};
 use super::usage::{UsageOperation, UsageRow, build_grouping};
@@ -197,10 +197,10 @@ fn keep_rows<T>(rows: Fact<Vec<T>>, is_wanted: impl Fn(&T) -> bool) -> Fact<Vec<
 }
 
 /// Returns the rows of `doctor`, and its facts.
-fn split_exam(exam: Result<ClusterExam>) -> (Fact<Vec<DoctorRow>>, Fact<ClusterFacts>) {
+fn split_exam(exam: Result<ClusterExamination>) -> (Fact<Vec<DoctorRow>>, Fact<ClusterFacts>) {
     let no_facts = || "no member could be queried".to_owned();
     match exam {
-        Ok(ClusterExam { mut findings, facts, .. }) => {
+        Ok(ClusterExamination { mut findings, facts, .. }) => {
             findings.retain(|finding| finding.code != FindingCode::CORRUPTION_CHECKS_OFF);
             (
                 Ok(build_rows(findings, facts.as_ref().map_or(0, |facts| facts.members.len()))),

@@ -4,7 +4,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
 use crate::change::diagnosis::DoctorRow;
-use crate::change::diagnosis::checks::list_used_authorities;
+use crate::change::diagnosis::checks::list_used_cas;
 use crate::change::diagnosis::facts::{ClusterFacts, Fact};
 use crate::ops::backup::list::BackupRow;
 use crate::ops::change::ChangeRunRow;
@@ -255,7 +255,8 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
 }
 
 fn render_growth(facts: &ClusterFacts) -> Markup {
-    let samples = facts.visits.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
+    let samples =
+        facts.earlier_runs.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
     let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
     let points: Vec<(i64, i64)> = samples.chain(current.map(|size| (facts.now.0, size))).collect();
     let [(start, first), .., (end, last)] = points.as_slice() else {
@@ -302,7 +303,7 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
         facts
             .authorities
             .iter()
-            .filter(|it| list_used_authorities(facts).contains(it))
+            .filter(|it| list_used_cas(facts).contains(it))
             .map(|authority| (html! { "CA" }, authority)),
     );
     all.sort_by_key(|(_, certificate)| certificate.not_after);

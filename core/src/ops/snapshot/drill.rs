@@ -111,7 +111,7 @@ impl Operation for SnapshotDrill {
         check_wait(args.wait)?;
         let named_version =
             args.etcd.as_deref().map(|etcd| Sandbox::version_of(ctx.caller_dirs(), Some(etcd))).transpose()?;
-        let (figures, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
+        let (stats, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
         let version = match named_version {
             Some(version) => version,
@@ -121,12 +121,12 @@ impl Operation for SnapshotDrill {
         let (file, stopping) = (file_source::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let image = Arc::new(open_store(file, stopping.read_control())?);
-        let sha256 = image.hash_offset().map(|_| figures.sha256.clone());
+        let sha256 = image.hash_offset().map(|_| stats.sha256.clone());
         if sha256.is_none() {
             ctx.send_event(&warn_missing_hash(&args.file));
             file_source::warn_of_unapplied(ctx, &args.file).await;
         }
-        if figures.keys == 0 {
+        if stats.keys == 0 {
             ctx.send_event(&warn_no_keys(&args.file));
         }
         let seeding = DrillSeeder::new(&image, target);
@@ -146,10 +146,10 @@ impl Operation for SnapshotDrill {
         }
         let result = run_on_sandbox(&ctx.with_dirs(&dirs), ephemeral.name(), async |sandbox| {
             let started_at = Instant::now();
-            let start_result = seeding.report_progress(ctx, figures.size, sandbox.start_cluster(&options)).await;
+            let start_result = seeding.report_progress(ctx, stats.size, sandbox.start_cluster(&options)).await;
             let recovery = started_at.elapsed();
             start_result.map_err(|error| DrillFailed::from_start_error(&version, error))?;
-            let file = DrillSource { image: &image, figures: &figures, records: &records };
+            let file = DrillSource { image: &image, stats: &stats, records: &records };
             let members = args.members.unsigned_abs();
             let checks = ctx.run_cancellable(compare_with_snapshot(ctx, &sandbox, file, members, started_at)).await?;
             Ok((checks, recovery))
@@ -172,9 +172,9 @@ impl Operation for SnapshotDrill {
         Ok(DrillReport {
             ok: checks.iter().all(|check| check.ok == Some(true)),
             path: args.file.to_string_lossy().into_owned(),
-            size: ByteSize::new(figures.size),
+            size: ByteSize::new(stats.size),
             sha256,
-            revision: Revision(figures.revision),
+            revision: Revision(stats.revision),
             etcd: version,
             target_version: target.map(|target| target.to_string()),
             members: args.members,
@@ -324,7 +324,7 @@ const TEST_KEY: &str = "etcdsh/drill";
 #[derive(Clone, Copy)]
 struct DrillSource<'f> {
     image: &'f Arc<BoltFile>,
-    figures: &'f SnapshotStats,
+    stats: &'f SnapshotStats,
     records: &'f ClusterRecords,
 }
 
@@ -332,7 +332,7 @@ impl DrillSource<'_> {
     /// Returns the revision of the snapshot, even if its newest row is already compacted. The cluster's own revision may be higher: expired
     /// leases delete keys.
     fn revision(&self) -> i64 {
-        self.figures.revision_range(self.records).newest_revision()
+        self.stats.revision_range(self.records).newest_revision()
     }
 }
 
@@ -423,7 +423,7 @@ async fn compare_contents(cluster: &Arc<Cluster>, file: DrillSource<'_>) -> Resu
 async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<ClusterCheck> {
     let query = RangeQuery { count_only: true, ..build_prefix_query(&[], file.revision()) };
     let found = node.read_range(&query, Instant::now() + REQUEST_TIMEOUT).await?.count.unsigned_abs();
-    let all = file.figures.keys;
+    let all = file.stats.keys;
     if found + 1 != all {
         return Ok(ClusterCheck::compare("keys", all, found));
     }

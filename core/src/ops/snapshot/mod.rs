@@ -119,15 +119,15 @@ impl Operation for SnapshotStatus {
 
     async fn run(ctx: &CallContext<'_>, StatusArgs { file }: StatusArgs) -> Result<SnapshotSummary> {
         file_source::warn_of_unapplied(ctx, &file).await;
-        let (figures, records) = file_source::read_file(ctx, "file", &file, read_snapshot_stats).await?;
+        let (stats, records) = file_source::read_file(ctx, "file", &file, read_snapshot_stats).await?;
         Ok(SnapshotSummary {
             path: file.to_string_lossy().into_owned(),
-            size: ByteSize::new(figures.size),
-            hash: figures.hash,
-            revision: Revision(figures.revision),
-            total_keys: figures.keys.try_into().unwrap_or(i64::MAX),
-            total_revisions: figures.changes.try_into().unwrap_or(i64::MAX),
-            total_rows: figures.rows.try_into().unwrap_or(i64::MAX),
+            size: ByteSize::new(stats.size),
+            hash: stats.hash,
+            revision: Revision(stats.revision),
+            total_keys: stats.keys.try_into().unwrap_or(i64::MAX),
+            total_revisions: stats.changes.try_into().unwrap_or(i64::MAX),
+            total_rows: stats.rows.try_into().unwrap_or(i64::MAX),
             version: crate::units::escape_word(records.applied.detect_storage_version()),
         })
     }

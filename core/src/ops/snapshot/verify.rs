@@ -162,7 +162,7 @@ impl Operation for SnapshotVerify {
             let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
             findings.extend(record_findings);
             let is_valid = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
-            if is_valid && checked.figures.as_ref().is_some_and(|figures| figures.leased > 0) {
+            if is_valid && checked.stats.as_ref().is_some_and(|stats| stats.leased > 0) {
                 findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
             }
             match directory {
@@ -178,7 +178,7 @@ impl Operation for SnapshotVerify {
         })
         .await?;
         let is_corrupt = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
-        let is_corrupt = is_corrupt || checked.figures.is_none();
+        let is_corrupt = is_corrupt || checked.stats.is_none();
         let own = VerifiedFile { span: &checked.span, records: &checked.records };
         if let Some(other) = &against {
             findings.push(match is_corrupt {
@@ -223,20 +223,20 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
         Some(VerifySeverity::Info) | None => SnapshotVerdict::Sound,
     };
     let has_failed_comparison = findings.iter().any(is_failed_comparison);
-    let FileCheckReport { figures, file_sha256, records, span, .. } = checked;
+    let FileCheckReport { stats, file_sha256, records, span, .. } = checked;
     let members = records.members.iter();
     VerifyReport {
         ok: matches!(verdict, SnapshotVerdict::Sound | SnapshotVerdict::Usable) && !has_failed_comparison,
         verdict,
         path: file.to_string_lossy().into_owned(),
-        size: figures.as_ref().map(|figures| ByteSize::new(figures.size)),
-        hash: figures.as_ref().map(|figures| figures.hash),
-        revision: figures.as_ref().map(|figures| Revision(figures.revision)),
+        size: stats.as_ref().map(|stats| ByteSize::new(stats.size)),
+        hash: stats.as_ref().map(|stats| stats.hash),
+        revision: stats.as_ref().map(|stats| Revision(stats.revision)),
         compact_revision: span.compacted_revision().map(Revision),
-        total_keys: figures.as_ref().and_then(|figures| figures.keys.try_into().ok()),
+        total_keys: stats.as_ref().and_then(|stats| stats.keys.try_into().ok()),
         file_sha256,
-        data_sha256: figures.as_ref().map(|figures| figures.sha256.clone()),
-        sha256: figures.map(|figures| figures.sha256),
+        data_sha256: stats.as_ref().map(|stats| stats.sha256.clone()),
+        sha256: stats.map(|stats| stats.sha256),
         version: escape_word(records.applied.detect_storage_version()),
         members: members.map(Member::display_name).collect(),
         findings,
@@ -709,8 +709,8 @@ async fn compare_with_file(
     other: &Path,
 ) -> Result<SnapshotFinding> {
     let (theirs, records) = file_source::read_file(ctx, "against", other, |image| {
-        let (figures, records) = read_snapshot_stats(image)?;
-        Ok((figures.revision_range(&records), records))
+        let (stats, records) = read_snapshot_stats(image)?;
+        Ok((stats.revision_range(&records), records))
     })
     .await?;
     let replaced = own.records.members.iter().any(|member| records.removed.contains(&member.id));

@@ -108,7 +108,10 @@ impl ArchiveKind {
                     CompressionMethod::DEFLATE => {
                         pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))).map(drop)
                     }
-                    other => Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported"))).into()),
+                    other => {
+                        Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported")))
+                            .into())
+                    }
                 }
             }
         }
@@ -346,7 +349,8 @@ impl LocalFile {
         let file = rustix::fs::memfd_create("etcdsh", rustix::fs::MemfdFlags::CLOEXEC).map(File::from);
         #[cfg(not(target_os = "linux"))]
         let file = Err::<File, _>(rustix::io::Errno::NOSYS);
-        let file = file.map_err(|error| FileWriteError::from_io("create an in-memory copy of", shown_path, error.into()))?;
+        let file =
+            file.map_err(|error| FileWriteError::from_io("create an in-memory copy of", shown_path, error.into()))?;
         Ok(LocalFile {
             path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             file,

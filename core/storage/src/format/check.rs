@@ -43,7 +43,7 @@ pub struct FileFinding {
 #[derive(Debug, Default)]
 pub struct FileCheckReport {
     /// Statistics of the file. If rows are missing, they cover the remaining rows. `None` if those cannot be counted.
-    pub figures: Option<SnapshotStats>,
+    pub stats: Option<SnapshotStats>,
     /// SHA-256 of the whole file, in hex.
     pub file_sha256: String,
     /// Readable records of the file.
@@ -95,7 +95,7 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     let FileChecker { tally, findings, counts, buckets } = checker;
     let beyond_limit = counts.into_iter().map(|(kind, count)| (kind, count.saturating_sub(MAX_FINDINGS_PER_KIND)));
     let mut checked = FileCheckReport {
-        figures: None,
+        stats: None,
         file_sha256,
         records: ClusterRecords::default(),
         span: StoreRevisionRange::default(),
@@ -105,8 +105,8 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
         used_pages: used.count(),
     };
     match tally.finish(image, &sum) {
-        Ok((figures, records, span)) => {
-            (checked.figures, checked.records, checked.span) = (Some(figures), records, span);
+        Ok((stats, records, span)) => {
+            (checked.stats, checked.records, checked.span) = (Some(stats), records, span);
         }
         // Keys were to be counted in several reads, and a corrupt page prevents that. The page is already among the
         // findings.

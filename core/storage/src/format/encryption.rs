@@ -86,7 +86,11 @@ impl Recipients {
                     return Err(invalid("is a private key, which should not be stored on the host that takes backups"));
                 }
                 _ if key.starts_with("ssh-") => return Err(invalid("is an SSH key, which is not supported")),
-                _ => return Err(invalid("is not a valid age public key: it is mistyped or truncated, or requires a plugin")),
+                _ => {
+                    return Err(invalid(
+                        "is not a valid age public key: it is mistyped or truncated, or requires a plugin",
+                    ));
+                }
             };
         if self.0.iter().all(|(known, _)| known != key) {
             self.0.push((key.to_owned(), parsed));
@@ -159,7 +163,8 @@ impl Identities {
         let mut identities = Identities::default();
         for path in paths {
             let invalid = |problem: String| DecryptionError::InvalidIdentity { path: path.clone(), problem };
-            let text = Zeroizing::new(read_text(path).map_err(|error| invalid(format!("the file cannot be read: {error}")))?);
+            let text =
+                Zeroizing::new(read_text(path).map_err(|error| invalid(format!("the file cannot be read: {error}")))?);
             list_key_lines(&text).next().ok_or_else(|| invalid("the file contains no key".to_owned()))?;
             for (line, key) in list_key_lines(&text) {
                 identities.0.push(match (key.parse::<age::x25519::Identity>(), key.parse::<age::pq::Identity>()) {
@@ -262,7 +267,9 @@ enum RecipientError {
     Unreadable { path: PathBuf, source: io::Error },
     #[error("{} contains no public key", path.display())]
     Empty { path: PathBuf },
-    #[error("post-quantum keys cannot be mixed with classic keys, because the backup would lose its post-quantum protection")]
+    #[error(
+        "post-quantum keys cannot be mixed with classic keys, because the backup would lose its post-quantum protection"
+    )]
     Mixed,
     #[error("too many encryption keys: the limit is {MAX_RECIPIENTS}")]
     TooMany,
@@ -301,7 +308,7 @@ mod tests {
             DatabaseFile::from(&path).unwrap_content(identities, &directory.join("unpacked"), &ReadControl::default());
         let image = open_store(file.map_err(|error| error.code())?, Arc::default()).map_err(|error| error.code())?;
         assert!(!directory.join("unpacked").exists());
-        read_snapshot_stats(&image).map(|(figures, _)| figures.sha256).map_err(|error| error.code())
+        read_snapshot_stats(&image).map(|(stats, _)| stats.sha256).map_err(|error| error.code())
     }
 
     fn create_snapshot() -> Vec<u8> {

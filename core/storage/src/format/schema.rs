@@ -245,8 +245,12 @@ impl AppliedState {
             b"consistent_index" => self.consistent_index = Some(parse_u64("the consistent index", value)?),
             b"term" => self.term = Some(parse_u64("the term", value)?),
             b"confState" => self.conf_state = Some(parse_json("the list of voters", value)?),
-            b"scheduledCompactRev" => self.scheduled_compact = Some(parse_revision("the scheduled compaction revision", value)?),
-            b"finishedCompactRev" => self.finished_compact = Some(parse_revision("the finished compaction revision", value)?),
+            b"scheduledCompactRev" => {
+                self.scheduled_compact = Some(parse_revision("the scheduled compaction revision", value)?)
+            }
+            b"finishedCompactRev" => {
+                self.finished_compact = Some(parse_revision("the finished compaction revision", value)?)
+            }
             b"storageVersion" => self.storage_version = Some(parse_text("the storage version", value)?),
             _ => {}
         }

@@ -9,7 +9,6 @@ use super::mvcc::{self, ExistingKeyCounter, MvccRevision, RevisionGaps, RowKey, 
 use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
 use super::storage_error::{Result, StorageError};
-use super::trailer;
 use crate::file::to_hex;
 
 /// Statistics of a database file.
@@ -52,9 +51,9 @@ pub fn read_snapshot_stats(image: &BoltFile) -> Result<(SnapshotStats, ClusterRe
         tally.check_complete(image, &used).or_else(StorageError::ignore_harmless)?;
         Ok(tally)
     })?;
-    let (figures, records, _) = tally.finish(image, &sum)?;
+    let (stats, records, _) = tally.finish(image, &sum)?;
     image.check_unchanged()?;
-    Ok((figures, records))
+    Ok((stats, records))
 }
 
 /// Strictness with which the rows of keys are checked.

@@ -23,7 +23,9 @@ const SHA256_LENGTH: usize = 32;
 pub enum SnapshotHashError {
     #[error("the file has no SHA-256 checksum at its end, so its data cannot be verified")]
     #[info(code = "sha256_missing")]
-    #[help("a member's database file and copies of it have no checksum; `snapshot save` writes a file with a SHA-256 checksum")]
+    #[help(
+        "a member's database file and copies of it have no checksum; `snapshot save` writes a file with a SHA-256 checksum"
+    )]
     Missing,
     #[error(
         "the file was truncated or extended: its size of {length} bytes is neither a multiple of the page size \

@@ -131,8 +131,12 @@ fn remove_addresses(service: &mut Record) -> Option<String> {
             remove(port, "nodePort");
         }
     }
-    (!removed.is_empty())
-        .then(|| format!("the service gets new values for {}; add any values that clients depend on to the manifest", removed.join(", ")))
+    (!removed.is_empty()).then(|| {
+        format!(
+            "the service gets new values for {}; add any values that clients depend on to the manifest",
+            removed.join(", ")
+        )
+    })
 }
 
 /// Returns whether the author of a service has set a node port, as the records of kubectl or of the API server show.

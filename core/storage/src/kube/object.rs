@@ -3,7 +3,7 @@
 use super::decode::{DecodeError, MessageDecoder, find_bytes};
 use super::json_value::{parse_json, sort_fields};
 use super::schema::load_schema;
-use super::stored_value::{StoredValue, convert_rare_form, is_corrupt};
+use super::stored_value::{StoredValue, convert_alternate_encoding, is_corrupt};
 use crate::error::ErrorInfo;
 use crate::value::{Record, Value};
 
@@ -74,7 +74,7 @@ pub enum StoredObjectError {
 /// # Errors
 /// The value is encrypted, in CBOR, corrupt, or not an object.
 pub fn read_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, StoredObjectError> {
-    let converted = convert_rare_form(value);
+    let converted = convert_alternate_encoding(value);
     let value = converted.as_ref().map_or(value, |(_, usual)| usual);
     decode_object(value, mod_revision).map_err(|error| match error {
         StoredObjectError::Corrupt(reason) if !is_corrupt(value) => StoredObjectError::NotDecoded(reason),

@@ -87,11 +87,11 @@ impl<'v> StoredValue<'v> {
 /// Returns whether no API server can read a value. A value that etcdsh cannot decode, such as one of a new kind, may
 /// still be valid. But all kinds have metadata, and fields of the same form.
 pub fn is_corrupt(value: &[u8]) -> bool {
-    lacks_usual_form(value) && convert_rare_form(value).is_none()
+    lacks_usual_form(value) && convert_alternate_encoding(value).is_none()
 }
 
 /// Converts an object in YAML or base64 to JSON or protobuf. Also returns the name of its storage format.
-pub fn convert_rare_form(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
+pub fn convert_alternate_encoding(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
     if !lacks_usual_form(value) {
         return None;
     }
@@ -105,9 +105,9 @@ pub fn convert_rare_form(value: &[u8]) -> Option<(&'static str, Vec<u8>)> {
 }
 
 /// Returns the name of the storage format of any value.
-pub fn name_stored_form(value: &[u8]) -> String {
+pub fn describe_storage_format(value: &[u8]) -> String {
     match lacks_usual_form(value) {
-        true => convert_rare_form(value).map_or(UNREADABLE, |(name, _)| name).to_owned(),
+        true => convert_alternate_encoding(value).map_or(UNREADABLE, |(name, _)| name).to_owned(),
         false => StoredValue::parse(value).format_name().into_owned(),
     }
 }

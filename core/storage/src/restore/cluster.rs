@@ -128,7 +128,8 @@ fn check_ids(members: &[Member]) -> Result<(), BadArgument> {
     }
     for (one, other) in members.iter().zip(members.iter().skip(1)) {
         if one.id == other.id {
-            let problem = format!("results in the same member ID {} for both {:?} and {:?}", one.id, one.name, other.name);
+            let problem =
+                format!("results in the same member ID {} for both {:?} and {:?}", one.id, one.name, other.name);
             return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, another));
         }
     }

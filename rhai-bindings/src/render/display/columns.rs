@@ -20,7 +20,7 @@ static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
 pub(crate) fn record_types(entry: &CatalogueEntry) -> Vec<&'static [Column]> {
     let mut forms = Vec::new();
     collect_record_types(entry.shape.columns(), &mut forms);
-    forms.extend(entry.spec.many.map(|_| entry.choose_shape(true).columns()));
+    forms.extend(entry.spec.multi_cluster.map(|_| entry.choose_shape(true).columns()));
     forms
 }
 

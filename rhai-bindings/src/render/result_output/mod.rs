@@ -165,9 +165,9 @@ impl ResultWriter {
             OutputFormat::Csv => csv_output::write_csv(out, self.fixed_columns(), rows, is_live),
             OutputFormat::Md => markdown::write_markdown(out, self.fixed_columns(), rows),
             OutputFormat::Raw => raw::write_raw(out, rows),
-            OutputFormat::Prometheus | OutputFormat::Nagios => {
-                Err(WriteResultError::Unsuitable("this output format requires a check command, such as `etcdsh doctor`"))
-            }
+            OutputFormat::Prometheus | OutputFormat::Nagios => Err(WriteResultError::Unsuitable(
+                "this output format requires a check command, such as `etcdsh doctor`",
+            )),
         }
     }
 

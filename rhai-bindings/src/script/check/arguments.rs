@@ -36,7 +36,7 @@ impl<'a> FlowChecker<'a> {
         let given = self.inspect_arguments(entry.spec.name, entry.param_list, args, site.pos);
         let is_multi_cluster = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
         if is_multi_cluster
-            && entry.spec.many.is_none()
+            && entry.spec.multi_cluster.is_none()
             && matches!(entry.spec.target, OperationTarget::Cluster | OperationTarget::ClusterOrFile)
         {
             self.report_error(refuse_multiple_clusters(&entry.spec), site.pos);
@@ -116,20 +116,13 @@ impl<'a> FlowChecker<'a> {
         match url.map(WebhookUrl::parse) {
             Some(Err(bad)) => self.report_error(bad, site.pos),
             _ if !self.is_running => {}
-            Some(Ok(url)) => capabilities
-                .check_webhook(&url)
-                .err()
-                .into_iter()
-                .for_each(|error| self.report_error(error, site.pos)),
+            Some(Ok(url)) => {
+                capabilities.check_webhook(&url).err().into_iter().for_each(|error| self.report_error(error, site.pos))
+            }
             None if capabilities.has_webhooks() => {}
             None => {
                 let help = "run the script with --allow webhook=HOST".to_owned();
-                self.report(
-                    NOT_ALLOWED,
-                    "this script is not allowed to use webhook".to_owned(),
-                    Some(help),
-                    site.pos,
-                );
+                self.report(NOT_ALLOWED, "this script is not allowed to use webhook".to_owned(), Some(help), site.pos);
             }
         }
     }
@@ -143,7 +136,8 @@ impl<'a> FlowChecker<'a> {
         pos: Position,
     ) -> Vec<NamedArgument<'a>> {
         let declared: Vec<_> = params.positional_params().collect();
-        let takes_map = |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+        let takes_map =
+            |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
         let mut positional: Vec<_> = args.iter().collect();
         let (mut named, mut may_have) = (Vec::new(), Some(Vec::new()));
         // The map may come before or after a closure.

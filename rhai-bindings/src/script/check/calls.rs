@@ -206,12 +206,7 @@ impl<'a> FlowChecker<'a> {
             ("type_of", [value]) => return Some((TEXT, value.name().map(|_| ScriptType::Any))),
             ("Fn", [name]) => match name.as_literal() {
                 Some(name) if self.script.find_functions(name).next().is_none() && !self.functions.has_name(name) => {
-                    self.report_unknown_function(&CallSite {
-                        name,
-                        args: Vec::new(),
-                        is_method: false,
-                        pos: site.pos,
-                    })
+                    self.report_unknown_function(&CallSite { name, args: Vec::new(), is_method: false, pos: site.pos })
                 }
                 name => name.map_or(ScriptType::Any, |name| self.point_to_function(name)),
             },
@@ -486,7 +481,12 @@ impl FlowChecker<'_> {
         };
         if arities.contains(&types.len()) {
             let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();
-            self.report(TYPE_MISMATCH, format!("{name} does not accept the argument types ({})", names.join(", ")), Some(help), site.pos);
+            self.report(
+                TYPE_MISMATCH,
+                format!("{name} does not accept the argument types ({})", names.join(", ")),
+                Some(help),
+                site.pos,
+            );
         } else {
             self.report("wrong_number_of_arguments", describe_count(name, site.count()), Some(help), site.pos);
         }

@@ -205,7 +205,9 @@ impl<'a> FlowChecker<'a> {
             (ScriptType::Cluster | ScriptType::Clusters, Some(entry)) => {
                 Some(format!("{name} is a function: {}", call_usage(entry)))
             }
-            _ if self.functions.find_result(name, &[value]).is_some() => Some(format!("{name} is a function: {name}()")),
+            _ if self.functions.find_result(name, &[value]).is_some() => {
+                Some(format!("{name} is a function: {name}()"))
+            }
             _ if name.starts_with("len") || name == "count" => Some("did you mean len?".to_owned()),
             (ScriptType::List(item) | ScriptType::Rows(item), _) if matches!(**item, ScriptType::Map(_)) => {
                 Some(format!("use a loop, and read .{name} of each item"))

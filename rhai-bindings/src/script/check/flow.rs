@@ -227,9 +227,9 @@ impl<'a> FlowChecker<'a> {
                     Some(Stmt::Var(_, flags, _)) if flags.intersects(ASTFlags::CONSTANT) && self.function.is_some() => {
                         Some(format!("a function sees only its parameters; write global::{name}"))
                     }
-                    _ if self.script.variables.contains(name) => {
-                        Some("the variable is defined outside this scope; a function sees only its parameters".to_owned())
-                    }
+                    _ if self.script.variables.contains(name) => Some(
+                        "the variable is defined outside this scope; a function sees only its parameters".to_owned(),
+                    ),
                     _ => suggest_name(name, &known),
                 };
                 self.report("unknown_variable", format!("there is no variable named {name}"), help, pos);

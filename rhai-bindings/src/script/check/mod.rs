@@ -65,9 +65,8 @@ pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<S
     loader.load_script(source, text);
     let mut findings = loader.findings;
     findings.extend(flow::find_mistakes(interpreter, &loader.scripts));
-    findings.sort_by_key(|found| {
-        (found.source != source, found.source.clone(), found.pos.line(), found.pos.position())
-    });
+    findings
+        .sort_by_key(|found| (found.source != source, found.source.clone(), found.pos.line(), found.pos.position()));
     findings.dedup();
     findings
 }
@@ -148,14 +147,7 @@ impl ScriptLoader<'_> {
         }
     }
 
-    fn add_finding(
-        &mut self,
-        source: &str,
-        code: &'static str,
-        problem: String,
-        help: Option<String>,
-        pos: Position,
-    ) {
+    fn add_finding(&mut self, source: &str, code: &'static str, problem: String, help: Option<String>, pos: Position) {
         self.findings.push(ScriptFinding { source: source.to_owned(), code, problem, help, pos });
     }
 }

@@ -79,9 +79,7 @@ impl<'a> FlowChecker<'a> {
                 _ => ScriptType::Float(None),
             },
             (".." | "..=", [from, to]) => {
-                [from, to]
-                    .into_iter()
-                    .for_each(|end| self.expect_type(&end.value, &INTEGER, "a range bound", pos));
+                [from, to].into_iter().for_each(|end| self.expect_type(&end.value, &INTEGER, "a range bound", pos));
                 ScriptType::Range
             }
             ("==" | "!=", [left, right]) => {
@@ -155,7 +153,9 @@ impl<'a> FlowChecker<'a> {
                 .into_iter()
                 .find(|value| matches!(value, ScriptType::Text(text) if !matches!(text, TextType::Literals(_))));
             let problem = match text {
-                _ if problem.is_empty() => format!("the operator {operator} does not accept the types ({}, {})", names.0, names.1),
+                _ if problem.is_empty() => {
+                    format!("the operator {operator} does not accept the types ({}, {})", names.0, names.1)
+                }
                 // The message would quote the sample.
                 Some(ScriptType::Text(TextType::Time)) if problem.contains("2026-01-01") => {
                     "cannot compare or combine a time with a number that is not a time".to_owned()
@@ -209,9 +209,9 @@ impl<'a> FlowChecker<'a> {
         let (left, right) = (left.value.name().unwrap_or_default(), right.value.name().unwrap_or_default());
         let has = |names: &[&str]| names.contains(&left) || names.contains(&right);
         let help = match (has(&["int", "float"]), has(&["string"])) {
-            (true, true) => {
-                Some("== does not convert types: use < or >, or convert the string with to_int, parse_size or parse_duration")
-            }
+            (true, true) => Some(
+                "== does not convert types: use < or >, or convert the string with to_int, parse_size or parse_duration",
+            ),
             (true, false) if has(&["array", "Rows"]) => Some("compare the number of items with .len()"),
             (false, true) if has(&["bool"]) => Some("write true or false without quotes"),
             _ => None,

@@ -142,13 +142,7 @@ impl ParsedScript {
                     _ => None,
                 };
                 let pos = if import.0.position().is_none() { *pos } else { import.0.position() };
-                self.imports.push(ScriptImport {
-                    path,
-                    alias: import.1.name.to_string(),
-                    pos,
-                    at_once,
-                    module: None,
-                });
+                self.imports.push(ScriptImport { path, alias: import.1.name.to_string(), pos, at_once, module: None });
             }
             _ => {}
         }

@@ -49,7 +49,8 @@ fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluster
         "heartbeats sent late within {:.0} s: {late}; frequent delays can trigger a leader election",
         facts.window.as_secs_f64()
     );
-    let remedy = "check the other findings for a slow disk or high CPU usage, and give the member a faster disk or more CPUs";
+    let remedy =
+        "check the other findings for a slow disk or high CPU usage, and give the member a faster disk or more CPUs";
     Some(ClusterFinding::new(severity, FindingCode::HEARTBEATS_LATE, message, remedy).with_evidence("late", late))
 }
 
@@ -66,7 +67,8 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
     let remedy = "find the clients that read large ranges, and check the disk of this member";
     if let Some(least) = least.filter(|least| *least >= warning) {
         let severity = if least >= error { Error } else { Warning };
-        let message = format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
+        let message =
+            format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
         return Some(
             ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
         );
@@ -152,7 +154,8 @@ fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
         _ => return None,
     };
     let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
-    let message = format!("the member uses {open} of {limit} file descriptors; at about {usable}, new client connections hang");
+    let message =
+        format!("the member uses {open} of {limit} file descriptors; at about {usable}, new client connections hang");
     let remedy = "raise the open file limit (LimitNOFILE in a systemd unit), then run `rolling-restart`";
     let finding = ClusterFinding::new(severity, FindingCode::CLIENTS_NEAR_LIMIT, message, remedy);
     Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
@@ -182,7 +185,9 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
     let message = match mean {
         Some(mean) if mean > 102_400.0 => format!("the average write size is {} kB", to_integer(mean / 1000.0)),
         _ if refused > 0 => {
-            format!("writes rejected as invalid since the member started, usually because a value is too large: {refused}")
+            format!(
+                "writes rejected as invalid since the member started, usually because a value is too large: {refused}"
+            )
         }
         _ => return None,
     };

@@ -71,7 +71,9 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         finding.with_evidence("voters", count(voters)).with_evidence("healthy", count(healthy))
     };
     if !has_quorum(view) && !has_quorum(&facts.view) {
-        let message = format!("{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes");
+        let message = format!(
+            "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
+        );
         let stopped: Vec<_> =
             facts.view.voters().filter(|m| facts.view.assess_member(m) == MemberVerdict::Down).collect();
         let remedy = if stopped.is_empty() {
@@ -84,8 +86,9 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         };
         found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
     } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
-        let message =
-            format!("{healthy} of {voters} voters are healthy, and a quorum needs {quorum}; one more failure would stop all writes");
+        let message = format!(
+            "{healthy} of {voters} voters are healthy, and a quorum needs {quorum}; one more failure would stop all writes"
+        );
         let remedy = if healthy < voters {
             "repair the unhealthy voters; `health` shows the cause"
         } else {
@@ -147,8 +150,10 @@ fn check_health(
 
 fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     if let Some(path) = &known.parked_manifest {
-        let message =
-            format!("the static pod manifest is parked at {}, so the kubelet does not keep the member running", escape_text(path));
+        let message = format!(
+            "the static pod manifest is parked at {}, so the kubelet does not keep the member running",
+            escape_text(path)
+        );
         let remedy = format!(
             "unless an interrupted change or restore still has to be resumed, move the manifest back with `rolling-restart --members {}`",
             member.member.command_name()
@@ -157,7 +162,12 @@ fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<Cluster
     }
     known.machine.as_ref()?.as_ref().ok()?.is_unit_changed.then(|| {
         let message = "the systemd unit was edited but not reloaded, so a restart would use the old settings";
-        ClusterFinding::new(Warning, FindingCode::UNIT_CHANGED, message, "run `systemctl daemon-reload` on the member's host")
+        ClusterFinding::new(
+            Warning,
+            FindingCode::UNIT_CHANGED,
+            message,
+            "run `systemctl daemon-reload` on the member's host",
+        )
     })
 }
 
@@ -174,7 +184,9 @@ fn suggest_start(members: &[&MemberView], has_hosts: bool) -> String {
 fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
     if let Some(cause) = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks)))) {
         let (code, name) = (cause.code, cause.member.as_deref().unwrap_or_default());
-        return format!("resolve the finding {code} on {name} first; until then, neither a restart nor a replacement will help");
+        return format!(
+            "resolve the finding {code} on {name} first; until then, neither a restart nor a replacement will help"
+        );
     }
     let first = match (facts.view.assess_member(member), &member.status) {
         (MemberVerdict::Down, _) => suggest_start(&[member], facts.has_hosts),
@@ -187,7 +199,10 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
                 .clone()
                 .unwrap_or_else(|| "check the member's log and its --advertise-client-urls".to_owned());
         }
-        _ => return "check the member's log, and its network connection to the peer ports of the other members".to_owned(),
+        _ => {
+            return "check the member's log, and its network connection to the peer ports of the other members"
+                .to_owned();
+        }
     };
     let name = member.member.command_name();
     match (facts.view.has_quorum(), member.member.is_learner) {
@@ -240,7 +255,9 @@ fn check_number_of_voters(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let message = match voters {
         0..=2 => return None,
         8.. => format!("{voters} voters slow down every write; 5 voters tolerate two failures, and 7 tolerate three"),
-        _ if voters.is_multiple_of(2) => format!("{voters} voters tolerate no more failures than {} voters", voters - 1),
+        _ if voters.is_multiple_of(2) => {
+            format!("{voters} voters tolerate no more failures than {} voters", voters - 1)
+        }
         _ => return None,
     };
     let remedy = "add a voter with `member add`, or remove one with `member remove MEMBER`";

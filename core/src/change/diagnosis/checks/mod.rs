@@ -7,7 +7,7 @@ mod network;
 mod settings;
 mod storage;
 
-pub(crate) use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_authorities};
+pub(crate) use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_cas};
 
 use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
 use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};
@@ -45,7 +45,10 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     };
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     if facts.later.is_none() || facts.members.iter().any(is_incomplete) {
-        add("transient problems could not be ruled out: the second sample timed out".to_owned(), "run the command again");
+        add(
+            "transient problems could not be ruled out: the second sample timed out".to_owned(),
+            "run the command again",
+        );
     }
     // A member that does not respond has a finding of its own.
     let responding: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
@@ -104,7 +107,8 @@ fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         }
         if let Some(Err(why)) = &known.machine {
             let message = format!("cannot inspect the member's host: {why}");
-            let remedy = "check that you can log in to the host, and that its entry under `hosts` in the profile is correct";
+            let remedy =
+                "check that you can log in to the host, and that its entry under `hosts` in the profile is correct";
             found.push(ClusterFinding::new(Warning, FindingCode::HOST_UNREADABLE, message, remedy).for_member(member));
         }
     }

@@ -4,7 +4,7 @@ use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_in
 use crate::change::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::change::diagnosis::metrics::ROUND_TRIP;
 use crate::change::guard::RefusalCode;
-use crate::change::unreachable_cluster::NO_ANSWER_CODES;
+use crate::change::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::change::view::MemberView;
 use crate::codes;
 use crate::endpoint::Endpoint;
@@ -49,13 +49,14 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 /// Diagnoses a cluster in which no endpoint responds. That implies a lost quorum only if all members were queried.
-pub(crate) fn diagnose_no_response(why: &str, has_asked_all: bool) -> ClusterFinding {
-    if has_asked_all {
+pub(crate) fn diagnose_no_response(why: &str, has_queried_all: bool) -> ClusterFinding {
+    if has_queried_all {
         let remedy = "start the members; `profile show` lists the endpoints that were tried";
         return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
     }
     let message = format!("the endpoint does not respond, and the state of the other members is unknown: {why}");
-    let remedy = "check that etcd is running at the endpoint, and pass the client URLs of all members with `--endpoints`";
+    let remedy =
+        "check that etcd is running at the endpoint, and pass the client URLs of all members with `--endpoints`";
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
 }
 
@@ -72,7 +73,7 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             let message = format!("writes to {endpoint} do not reach this cluster: {}", failure.message);
             let remedy = "stop etcd at that endpoint, or remove the endpoint from all clients; `change list` shows whether a replacement was interrupted";
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
-        } else if NO_ANSWER_CODES.contains(&failure.code) && has_response && !is_reported {
+        } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
             let message = format!("a configured endpoint does not respond: {}", failure.message);
             let remedy = "use the client URLs of all members as endpoints; `member list` shows them";
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
@@ -98,8 +99,9 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
     let (severity, url) = match known.peer_port.as_ref()? {
         PeerPort::OtherScheme(url) => {
             let scheme = if url.uses_tls() { "https" } else { "http" };
-            let message =
-                format!("the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it");
+            let message = format!(
+                "the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it"
+            );
             let remedy = if facts.view.accepts_writes() {
                 format!(
                     "advertise the scheme that the port uses with `member update {name} --peer-urls {url}{}`",
@@ -112,12 +114,16 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
             return Some(finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks));
         }
         PeerPort::Moved(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
-        PeerPort::Failed(failure) if failure.code == codes::UNREACHABLE && should_be_reachable(facts, member, known) => {
+        PeerPort::Failed(failure)
+            if failure.code == codes::UNREACHABLE && should_be_reachable(facts, member, known) =>
+        {
             (Warning, "URL".to_owned())
         }
         _ => return None,
     };
-    let message = format!("the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to");
+    let message = format!(
+        "the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to"
+    );
     let remedy = format!("advertise the URL that the member listens on with `member update {name} --peer-urls {url}`");
     let finding = ClusterFinding::new(severity, FindingCode::PEER_URL_UNREACHABLE, message, remedy);
     Some(finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins))
@@ -168,8 +174,7 @@ pub(crate) fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -
     presented.iter().filter_map(assess).collect()
 }
 
-const RENEW_SERVER: &str =
-    "replace the certificate file with a renewed one; etcd reloads it for the next connection";
+const RENEW_SERVER: &str = "replace the certificate file with a renewed one; etcd reloads it for the next connection";
 
 /// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
 /// before they expire.
@@ -271,7 +276,7 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 /// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used.
-pub(crate) fn list_used_authorities(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
+pub(crate) fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     let ports = facts
         .members
         .iter()
@@ -284,7 +289,7 @@ pub(crate) fn list_used_authorities(facts: &ClusterFacts) -> Vec<&CertificateFac
 
 fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let mut seen: Vec<&str> = Vec::new();
-    for authority in list_used_authorities(facts) {
+    for authority in list_used_cas(facts) {
         let left = authority.not_after.0.saturating_sub(facts.now.0);
         // The CA may have been renewed under the same name.
         let is_renewed = facts.authorities.iter().any(|other| {
@@ -298,7 +303,10 @@ fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
         let message = format!("the CA {subject}, which signed certificates that are in use, expires on {end}");
         let remedy = "add the new CA to the trusted CA file of every member, then run `rolling-restart`; etcd reads this file only at startup";
-        found.push(add_expiry(ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy), authority));
+        found.push(add_expiry(
+            ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy),
+            authority,
+        ));
     }
 }
 
@@ -354,7 +362,10 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
                 format!("; the peer certificate of {name} is not valid"),
                 "renew the peer certificate; see the finding about that certificate",
             ),
-            None => (String::new(), "make sure that the members can reach each other's peer ports; their logs show the cause"),
+            None => (
+                String::new(),
+                "make sure that the members can reach each other's peer ports; their logs show the cause",
+            ),
         };
         let message = format!("the member has no peer connection to {names}{cause}");
         found.push(ClusterFinding::new(severity, FindingCode::PEER_LINK_DOWN, message, remedy).for_member(member));
@@ -393,7 +404,7 @@ const MIN_PROBES: f64 = 60.0;
 pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
     let metrics = known.newest_metrics()?;
     metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
-    let previous = facts.visits.last().and_then(|run| run.members.get(&known.id.to_string()));
+    let previous = facts.earlier_runs.last().and_then(|run| run.members.get(&known.id.to_string()));
     let previous = previous.filter(|previous| previous.started == metrics.value("process_start_time_seconds"));
     let measure_mean = |(to, (sum, count)): (String, (f64, f64))| {
         let other = facts.view.get(to.parse().ok()?).filter(|other| count >= MIN_PROBES && facts.is_running(other))?;
@@ -458,7 +469,8 @@ fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let direction = if by > 0.0 { "ahead of" } else { "behind" };
         (if by.abs() > 60.0 { Warning } else { Info }, ElapsedTime(to_integer(by.abs() * 1e9)).to_words(), direction)
     };
-    let remedy = "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
+    let remedy =
+        "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
     if !off.is_empty() && off.len() == known.len() && known.len() > 1 {
         let Some((_, by)) = off.first() else { return };
         let (severity, span, direction) = describe(-by);

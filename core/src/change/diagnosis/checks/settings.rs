@@ -124,7 +124,8 @@ fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
 
 fn check_new_cluster(known: &MemberFacts) -> Option<ClusterFinding> {
     known.has_switch(&["force-new-cluster"]).then(|| {
-        let message = "the member runs with --force-new-cluster; at its next start, it will form a new single-member cluster";
+        let message =
+            "the member runs with --force-new-cluster; at its next start, it will form a new single-member cluster";
         let remedy = "remove --force-new-cluster before the member restarts; this finding remains until that restart";
         ClusterFinding::new(Error, FindingCode::FORCE_NEW_CLUSTER, message, remedy)
             .refuse_plans(RefusalCode::ForceNewCluster, RefusedPlans::OwnRestart)
@@ -193,9 +194,9 @@ fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFa
 fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
     let urls: Vec<String> = member.member.client_urls.iter().chain(&member.member.peer_urls).cloned().collect();
     let url = remote_url(&urls, |endpoint| !endpoint.uses_tls())?;
-    let message = format!("the member uses {} without TLS, so others on the network can read the data", escape_word(url));
-    let remedy =
-        "enable TLS listeners on all members first, then change their URLs; see \"From http to https\" in docs/changes.md";
+    let message =
+        format!("the member uses {} without TLS, so others on the network can read the data", escape_word(url));
+    let remedy = "enable TLS listeners on all members first, then change their URLs; see \"From http to https\" in docs/changes.md";
     Some(ClusterFinding::new(Warning, FindingCode::TRAFFIC_UNENCRYPTED, message, remedy))
 }
 
@@ -228,8 +229,10 @@ fn describe_bugs(version: Version, bugs: &[&'static ReleaseBug]) -> Option<Clust
     let target = relevant.iter().filter_map(|bug| bug.first_fix_for(version)).max();
     let remedy = match target {
         Some(target) => format!("upgrade the member to {target} or a later release of the same minor version"),
-        None => "upgrade the cluster to the next minor version; `cluster upgrade-check VERSION` shows the prerequisites"
-            .to_owned(),
+        None => {
+            "upgrade the cluster to the next minor version; `cluster upgrade-check VERSION` shows the prerequisites"
+                .to_owned()
+        }
     };
     let codes: Vec<Value> = relevant.iter().map(|bug| bug.code.into()).collect();
     let finding = ClusterFinding::new(most_severe.severity, FindingCode::VERSION_FAULTY, message, remedy);
@@ -239,8 +242,10 @@ fn describe_bugs(version: Version, bugs: &[&'static ReleaseBug]) -> Option<Clust
 
 fn check_support(version: Version) -> Option<ClusterFinding> {
     let end = find_end_of_support(version)?;
-    let message =
-        format!("the member runs etcd {version}; support for etcd {}.{} ended in {}", version.major, version.minor, end.since);
+    let message = format!(
+        "the member runs etcd {version}; support for etcd {}.{} ended in {}",
+        version.major, version.minor, end.since
+    );
     let remedy = format!("plan the upgrade with `cluster upgrade-check {}.{}`", version.major, version.minor + 1);
     let finding = ClusterFinding::new(Warning, FindingCode::VERSION_UNSUPPORTED, message, remedy);
     Some(ClusterFinding { source: Some(end.source), ..finding })
@@ -256,7 +261,10 @@ fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let severity = if is_minor { Warning } else { Info };
     let message = format!("{} runs {}, and {} runs {}", oldest.1, oldest.0, newest.1, newest.0);
     let remedy = if is_minor {
-        format!("finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites", newest.0.major, newest.0.minor)
+        format!(
+            "finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites",
+            newest.0.major, newest.0.minor
+        )
     } else {
         "upgrade the other members to the same release".to_owned()
     };
@@ -265,7 +273,8 @@ fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
 
 fn check_downgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let message = format!("a downgrade to {} is not finished", escape_word(facts.view.downgrade_target()?));
-    let remedy = "finish the downgrade (`downgrade status` shows the remaining steps), or cancel it with `downgrade cancel`";
+    let remedy =
+        "finish the downgrade (`downgrade status` shows the remaining steps), or cancel it with `downgrade cancel`";
     Some(ClusterFinding::new(Warning, FindingCode::DOWNGRADE_IN_PROGRESS, message, remedy))
 }
 
@@ -286,8 +295,7 @@ fn check_next_upgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let oldest = facts.view.oldest_version()?;
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
     let (count, first) = (facts.upgrade_obstacles.len(), facts.upgrade_obstacles.first()?);
-    let message =
-        format!("an upgrade to {}.{} is blocked (finding 1 of {count}): {}", next.major, next.minor, first);
+    let message = format!("an upgrade to {}.{} is blocked (finding 1 of {count}): {}", next.major, next.minor, first);
     let remedy = format!("`cluster upgrade-check {}.{}` lists all blocking findings", next.major, next.minor);
     Some(ClusterFinding::new(Info, FindingCode::UPGRADE_BLOCKED, message, remedy))
 }

@@ -54,8 +54,7 @@ fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_corruption_checks(facts));
 }
 
-const REPLACE_MINORITY: &str =
-    "find the member that differs from the majority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
+const REPLACE_MINORITY: &str = "find the member that differs from the majority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
 
 fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
@@ -106,7 +105,8 @@ fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
     };
     let off: Vec<&str> = ["CompactHashCheck", "InitialCorruptCheck"].into_iter().filter(|gate| is_off(gate)).collect();
     (!off.is_empty()).then(|| {
-        let message = format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
+        let message =
+            format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
         let gates = off.iter().map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
         let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
         ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy)
@@ -119,7 +119,8 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_lost_revisions(facts));
     if let BackupFacts::Unreadable(why) = &facts.backups {
         let message = format!("cannot read the backup location: {why}");
-        let remedy = "check that the disk is mounted and the backup location is readable, or correct `backups` in the profile";
+        let remedy =
+            "check that the disk is mounted and the backup location is readable, or correct `backups` in the profile";
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
     }
     let BackupFacts::Listed { location: directory, valid, .. } = &facts.backups else { return };
@@ -150,7 +151,8 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if !times.is_current() {
         let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
         let message = format!("continuous backup {cause}; {times}");
-        let remedy = format!("run `backup follow {}`, or check its log if it is already running", quote_argument(directory));
+        let remedy =
+            format!("run `backup follow {}`, or check its log if it is already running", quote_argument(directory));
         let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
         found.push(
             ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
@@ -175,8 +177,9 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
         && highest.revision > current.min(newest.revision)
     {
         let (path, had, later) = (quote_argument(&highest.path), highest.revision, current.min(newest.revision));
-        let message =
-            format!("the cluster has lost data: {path} has revision {had}, but the cluster was later at revision {later}");
+        let message = format!(
+            "the cluster has lost data: {path} has revision {had}, but the cluster was later at revision {later}"
+        );
         let remedy = if facts.has_hosts {
             format!(
                 "check that the members use their original data directories; if those are lost, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
@@ -197,7 +200,8 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
     let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
     let time = format_minutes(time.0);
-    let message = format!("a cluster with this ID was at revision {had} on {time}, but the current revision is only {current}");
+    let message =
+        format!("a cluster with this ID was at revision {had} on {time}, but the current revision is only {current}");
     let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after the next change that etcdsh makes";
     let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
@@ -233,8 +237,7 @@ fn quota_option(facts: &ClusterFacts) -> String {
 /// Suggests how to free space. Compaction does not help if the current values fill the database.
 fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
     if facts.view.inputs.live.is_some_and(|live| live >= quota / 10 * 7) {
-        return "delete keys (`usage` shows the largest), or raise --quota-backend-bytes on all members"
-            .to_owned();
+        return "delete keys (`usage` shows the largest), or raise --quota-backend-bytes on all members".to_owned();
     }
     format!(
         "free space with `space recover --keep 0{}`, which saves a snapshot and removes the old revisions",
@@ -275,11 +278,15 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
             ("a NOSPACE alarm blocks all writes".to_owned(), "free space with `space recover`".to_owned())
         }
         _ => (
-            format!("a {} alarm blocks all writes: the member's data differs from that of the other members", kind.to_uppercase()),
+            format!(
+                "a {} alarm blocks all writes: the member's data differs from that of the other members",
+                kind.to_uppercase()
+            ),
             if facts.view.voters().any(|other| other.member.id != alarm.member_id && other.known_status().is_some()) {
                 format!("confirm the difference with `hash`, then run `member replace {name}`")
             } else {
-                "keep the member's data, because no other voter responds; `backup list` shows what can be restored".to_owned()
+                "keep the member's data, because no other voter responds; `backup list` shows what can be restored"
+                    .to_owned()
             },
         ),
     };
@@ -326,9 +333,9 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     let has_member = |run: &&DoctorSample| run.members.contains_key(&id);
     let is_older = |run: &DoctorSample, hours: i64| facts.now.0 - run.time >= hours * HOUR;
     // Over a day, compactions and busy hours even out. Over weeks, recent growth would be averaged away too.
-    let mut visits = facts.visits.iter().filter(has_member);
-    let of_yesterday = visits.clone().rfind(|run| is_older(run, 23));
-    let earlier = of_yesterday.or_else(|| visits.find(|run| is_older(run, 1)))?;
+    let mut earlier_runs = facts.earlier_runs.iter().filter(has_member);
+    let of_yesterday = earlier_runs.clone().rfind(|run| is_older(run, 23));
+    let earlier = of_yesterday.or_else(|| earlier_runs.find(|run| is_older(run, 1)))?;
     let (time, before) = (earlier.time, earlier.members.get(&id)?);
     let (grown, took) = (in_use - before.db_in_use, facts.now.0 - time);
     // A hundredth of the quota is within the variation that compactions cause.
@@ -345,9 +352,12 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
         return None;
     };
     let (grown_size, took) = (ByteSize(grown), ElapsedTime(took).to_words());
-    let message =
-        format!("the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}", ElapsedTime(left).to_words());
-    let remedy = format!("`usage` shows which keys take up the space; free space with `space recover{}`", quota_option(facts));
+    let message = format!(
+        "the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}",
+        ElapsedTime(left).to_words()
+    );
+    let remedy =
+        format!("`usage` shows which keys take up the space; free space with `space recover{}`", quota_option(facts));
     let finding = ClusterFinding::new(severity, FindingCode::DB_FULL_SOON, message, remedy);
     Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
 }
@@ -361,7 +371,8 @@ fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFac
     if !is_fragmented || check_quota(facts, member, known).is_some() {
         return None;
     }
-    let message = format!("the database is fragmented: {} of {} is free space", ByteSize(free), ByteSize(status.db_size));
+    let message =
+        format!("the database is fragmented: {} of {} is free space", ByteSize(free), ByteSize(status.db_size));
     let remedy = "reclaim the free space with `defrag`";
     Some(
         ClusterFinding::new(Info, FindingCode::DB_FRAGMENTED, message, remedy)
@@ -435,7 +446,7 @@ fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
     let metrics = known.newest_metrics()?;
     let total = metrics.histogram(name)?;
     let id = known.id.to_string();
-    for run in facts.visits.iter().rev() {
+    for run in facts.earlier_runs.iter().rev() {
         let before = run.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
         let Some(durations) = before.map(|before| total.since(&before)) else { continue };
         if durations.count() >= MIN_WRITES_IN_TOTAL {
@@ -444,8 +455,10 @@ fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
         }
     }
     let uptime = metrics.uptime(facts.now_seconds())?;
-    let period =
-        format!("since the member started {} ago", ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words());
+    let period = format!(
+        "since the member started {} ago",
+        ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words()
+    );
     (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_total: true })
 }
 
@@ -539,8 +552,10 @@ fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
         Some(&known.machine.as_ref()?.as_ref().ok()?.old_data).filter(|directories| !directories.is_empty())?;
     let size = directories.iter().fold(0_i64, |sum, (_, size)| sum.saturating_add(*size));
     let paths: Vec<_> = directories.iter().map(|(path, _)| quote_argument(path)).collect();
-    let message = format!("data archived by earlier replacements and restores takes up {} on the member's host", ByteSize(size));
-    let remedy = format!("if the archived data is no longer needed, run `rm -r -- {}` as root on that host", paths.join(" "));
+    let message =
+        format!("data archived by earlier replacements and restores takes up {} on the member's host", ByteSize(size));
+    let remedy =
+        format!("if the archived data is no longer needed, run `rm -r -- {}` as root on that host", paths.join(" "));
     Some(ClusterFinding::new(Warning, FindingCode::OLD_DATA, message, remedy).with_evidence("size", Value::Size(size)))
 }
 

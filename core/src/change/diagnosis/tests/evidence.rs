@@ -104,7 +104,7 @@ fn slow_network_needs_many_and_recent_probes(
         ["sum", "count"].map(|part| format!("etcd_network_peer_round_trip_time_seconds_{part}{{To=\"3\"}}"));
     set_metrics(&mut facts, &[], &[(&sum, 20.0), (&number, count)]);
     add_earlier_run(&mut facts, 1, 40 << 20);
-    let before = facts.visits[0].members.get_mut("2").unwrap();
+    let before = facts.earlier_runs[0].members.get_mut("2").unwrap();
     before.started = Some((NOW - 864_000) as f64);
     before.round_trips.extend(previous.map(|probes| ("3".to_owned(), probes)));
     assert_eq!(codes(&facts).contains(&(Warning, FindingCode::PEER_SLOW)), is_slow);

@@ -250,7 +250,7 @@ impl SpoolFolder {
     pub(super) fn seal_segment(&self, before: &ChainPosition, time: UtcTimestamp) -> Result<ChainPosition> {
         let open = self.open_segment_path(before);
         let file = open_private(&open, OpenOptions::new().truncate(false)).map_err(|source| self.explain(source))?;
-        let length = SegmentFile::new(&open).summarize()?.whole_length;
+        let length = SegmentFile::new(&open).summarize()?.complete_length;
         let mut after = scan_segment(&SegmentFile { length: Some(length), ..SegmentFile::new(&open) }, before)?;
         after.time = after.time.max(time);
         let keys: Vec<&str> = before.recipients.iter().map(String::as_str).collect();

@@ -19,7 +19,7 @@ use super::spool::{ChainPosition, EventDigest, SpoolFolder};
 use crate::change::actions::save_snapshot::choose_member;
 use crate::codes;
 use crate::context::CancelToken;
-use crate::format::changes::{ChangeEvent, ChangeWriter, LeaseAnswer};
+use crate::format::changes::{ChangeEvent, ChangeWriter, LeaseLookup};
 use crate::ops::prelude::*;
 use crate::profile::Profile;
 use crate::rpc::{EncodedEvent, EventBatch, EventStream};
@@ -299,12 +299,12 @@ async fn probe_after(cluster: &Cluster, pause: Duration) -> Result<ProbeAnswer> 
 }
 
 /// Asks for the TTL of a lease until the cluster answers.
-async fn ask_lease(cluster: &Cluster, (id, revision): (LeaseId, Revision)) -> LeaseAnswer {
+async fn ask_lease(cluster: &Cluster, (id, revision): (LeaseId, Revision)) -> LeaseLookup {
     loop {
         let deadline = cluster.call_deadline();
         let ask = |node: Arc<Node>| async move { node.read_granted_ttl(id, deadline).await };
         match cluster.read_any(deadline, ask).await {
-            Ok(ttl) => return LeaseAnswer { id: id.0.cast_signed(), ttl, revision: revision.0 },
+            Ok(ttl) => return LeaseLookup { id: id.0.cast_signed(), ttl, revision: revision.0 },
             Err(_) => sleep(Duration::from_millis(200)).await,
         }
     }
@@ -324,7 +324,7 @@ struct KnownLeases {
 
 impl KnownLeases {
     /// Notes a change of a key, and returns the answer that applies to it, if that is known. A deletion has the lease 0.
-    fn add_change(&mut self, key: &[u8], lease: i64, revision: i64) -> Option<LeaseAnswer> {
+    fn add_change(&mut self, key: &[u8], lease: i64, revision: i64) -> Option<LeaseLookup> {
         let key = self.hasher.hash_one(key);
         if let Some(left) = self.witnesses.get(&key).copied().filter(|known| *known != lease) {
             self.witnesses.remove(&key);
@@ -334,7 +334,7 @@ impl KnownLeases {
             return None;
         }
         if let Some((revision, ttl)) = self.answers.get(&lease) {
-            return ttl.map(|ttl| LeaseAnswer { id: lease, ttl, revision: *revision });
+            return ttl.map(|ttl| LeaseLookup { id: lease, ttl, revision: *revision });
         }
         if self.answers.len() >= MAX_KNOWN_LEASES {
             self.answers.clear();
@@ -346,7 +346,7 @@ impl KnownLeases {
         None
     }
 
-    fn add_answer(&mut self, answer: LeaseAnswer) {
+    fn add_answer(&mut self, answer: LeaseLookup) {
         if let Some((_, ttl)) = self.answers.get_mut(&answer.id).filter(|(revision, _)| *revision == answer.revision) {
             *ttl = Some(answer.ttl);
         }
@@ -525,7 +525,7 @@ impl<'r> ChangeRecorder<'r> {
         Ok((compacted < Some(self.sealed.revision)).then_some(WatchEnd::Gap(reason)))
     }
 
-    fn add_lease(&mut self, answer: LeaseAnswer) -> Result<()> {
+    fn add_lease(&mut self, answer: LeaseLookup) -> Result<()> {
         self.leases.add_answer(answer);
         self.opened.get_or_insert_with(Instant::now);
         self.writer.write_lease(self.time, answer).map_err(|source| self.shared.spool.explain(source))
@@ -570,7 +570,7 @@ impl<'r> ChangeRecorder<'r> {
     }
 
     fn flush_segment(&mut self) -> Result<()> {
-        let length = self.writer.whole_length();
+        let length = self.writer.complete_length();
         if self.synced.1 != length {
             let file = self.writer.get_mut();
             let flushed = file.flush().and_then(|()| file.get_ref().sync_data());
@@ -581,7 +581,7 @@ impl<'r> ChangeRecorder<'r> {
     }
 
     fn save_if_due(&mut self) -> Result<()> {
-        let length = self.writer.whole_length();
+        let length = self.writer.complete_length();
         let is_old = self.opened.is_some_and(|opened| opened.elapsed() >= SEAL_AGE)
             || ElapsedTime(self.time.0 - self.sealed.time.0).to_duration() >= IDLE_SEAL_AGE;
         if !self.is_within && (is_old || length >= SEAL_SIZE) {
@@ -607,7 +607,7 @@ mod tests {
     #[test]
     fn lease_is_asked_again_after_its_key_has_left() {
         let mut leases = KnownLeases::default();
-        let answer = LeaseAnswer { id: 77, ttl: 5, revision: 2 };
+        let answer = LeaseLookup { id: 77, ttl: 5, revision: 2 };
         assert_eq!([leases.add_change(b"a", 77, 2), leases.add_change(b"b", 77, 3)], [None, None]);
         leases.add_answer(answer);
         assert_eq!([leases.add_change(b"b", 0, 4), leases.add_change(b"a", 77, 5)], [None, Some(answer)]);

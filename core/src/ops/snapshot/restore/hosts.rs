@@ -11,7 +11,7 @@ use crate::change::actions::restore_cluster::{
     RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
 };
 use crate::change::engine::journal::list_runs;
-use crate::change::engine::lock::MachineLock;
+use crate::change::engine::lock::LocalLock;
 use crate::change::engine::run_on_hosts;
 use crate::change::guard::RefusalCode;
 use crate::change::hosts::run_on_all;
@@ -47,7 +47,7 @@ impl PlannedRestore {
     ) -> Result<ChangeReport> {
         self.check_old_cluster(ctx).await?;
         // Another restore would change the hosts while they are checked.
-        let _lock = MachineLock::for_restore(&ctx.caller_dirs().state)?;
+        let _lock = LocalLock::for_restore(&ctx.caller_dirs().state)?;
         self.check_hosts(ctx).await?;
         let file = file_source::locate_database(ctx, "file", &self.args.file).await?;
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;

@@ -165,7 +165,9 @@ fn read_freelist_head(
     let size = u64::from(image.active_meta().page_size);
     let mut bytes = [0; PAGE_HEADER_SIZE + ENTRY_SIZE];
     image.read_at(&mut bytes, page * size)?;
-    let Some(header) = PageHeader::read(&bytes) else { return Ok(Err(BoltError::Freelist("its page header is missing"))) };
+    let Some(header) = PageHeader::read(&bytes) else {
+        return Ok(Err(BoltError::Freelist("its page header is missing")));
+    };
     let last = page + u64::from(header.overflow);
     if header.id != page || header.flags != FREELIST_FLAG || last >= image.active_meta().pages {
         return Ok(Err(BoltError::Freelist("its page header is invalid")));

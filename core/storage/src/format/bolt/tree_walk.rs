@@ -193,7 +193,8 @@ impl<'w> TreeWalk<'w> {
                 Some(leaf) if leaf.next < leaf.count => {
                     let (page, element) = (leaf.page, leaf.next);
                     leaf.next += 1;
-                    let found = self.read_element(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
+                    let found =
+                        self.read_element(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
                     let bytes = found.value.end - found.key.start;
                     if let Some(leaf) = &mut self.leaf {
                         let fits = leaf.room.take_bytes(bytes);

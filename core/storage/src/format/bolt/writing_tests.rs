@@ -102,8 +102,7 @@ fn written_rows_and_changes_are_read_back() {
         let file = write_buckets(page, &buckets);
         assert_holds(&file, &buckets);
 
-        let (name, replaced) =
-            (format!("bucket {:02}", rng.next_below(14)).into_bytes(), random_rows(&mut rng, page));
+        let (name, replaced) = (format!("bucket {:02}", rng.next_below(14)).into_bytes(), random_rows(&mut rng, page));
         let last = format!("bucket {:02}", rng.next_below(14)).into_bytes();
         buckets.insert(name.clone(), replaced.clone());
         let rows = buckets.entry(last.clone()).or_default();

@@ -62,7 +62,7 @@ impl<'e> ChangeEvent<'e> {
 
 /// The result of a lease lookup in the cluster. Events do not contain the TTL of a lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LeaseAnswer {
+pub struct LeaseLookup {
     pub id: i64,
     /// Granted TTL in seconds; 0 or less if the lease had expired or was revoked.
     pub ttl: i64,
@@ -125,15 +125,15 @@ struct OpenRevision {
 pub struct ChangeWriter<W> {
     to: W,
     length: u64,
-    whole_length: u64,
+    complete_length: u64,
     open: Option<OpenRevision>,
     /// Lease lookups that arrived in the middle of a revision.
-    held: Vec<(UtcTimestamp, LeaseAnswer)>,
+    held: Vec<(UtcTimestamp, LeaseLookup)>,
 }
 
 impl<W: Write> ChangeWriter<W> {
     pub fn new(to: W) -> Self {
-        ChangeWriter { to, length: 0, whole_length: 0, open: None, held: Vec::new() }
+        ChangeWriter { to, length: 0, complete_length: 0, open: None, held: Vec::new() }
     }
 
     /// Adds an event. A new revision ends the one before it. A revision has the time of its first event.
@@ -162,8 +162,8 @@ impl<W: Write> ChangeWriter<W> {
     /// The output cannot be written.
     pub fn end_revision(&mut self) -> io::Result<()> {
         self.write_events(false)?;
-        (self.open, self.whole_length) = (None, self.length);
-        while let Some((time, LeaseAnswer { id, ttl, revision })) = self.held.first().copied() {
+        (self.open, self.complete_length) = (None, self.length);
+        while let Some((time, LeaseLookup { id, ttl, revision })) = self.held.first().copied() {
             let numbers = [(1, id), (2, ttl.max(0)), (3, revision)].into_iter();
             let lookup = numbers.fold(MessageWriter::default(), |message, (field, number)| {
                 message.with_number(field, number.cast_unsigned())
@@ -178,7 +178,7 @@ impl<W: Write> ChangeWriter<W> {
     ///
     /// # Errors
     /// The output cannot be written.
-    pub fn write_lease(&mut self, time: UtcTimestamp, lookup: LeaseAnswer) -> io::Result<()> {
+    pub fn write_lease(&mut self, time: UtcTimestamp, lookup: LeaseLookup) -> io::Result<()> {
         self.held.push((time, lookup));
         if self.open.is_some() { Ok(()) } else { self.end_revision() }
     }
@@ -192,15 +192,15 @@ impl<W: Write> ChangeWriter<W> {
     }
 
     /// Returns the number of bytes written up to the end of the last complete revision, lease lookup or time mark.
-    pub fn whole_length(&self) -> u64 {
-        self.whole_length
+    pub fn complete_length(&self) -> u64 {
+        self.complete_length
     }
 
-    /// Discards the unfinished revision, and returns [`ChangeWriter::whole_length`]. The caller truncates the output to
+    /// Discards the unfinished revision, and returns [`ChangeWriter::complete_length`]. The caller truncates the output to
     /// that length.
     pub fn abandon_revision(&mut self) -> u64 {
-        (self.open, self.length) = (None, self.whole_length);
-        self.whole_length
+        (self.open, self.length) = (None, self.complete_length);
+        self.complete_length
     }
 
     pub fn get_mut(&mut self) -> &mut W {
@@ -227,7 +227,7 @@ impl<W: Write> ChangeWriter<W> {
 
     fn write_whole_record(&mut self, fields: &[u8]) -> io::Result<()> {
         self.write_record(fields, &[])?;
-        self.whole_length = self.length;
+        self.complete_length = self.length;
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 
-use super::{ChangeRecord, LeaseAnswer, SegmentError, SegmentFile};
+use super::{ChangeRecord, LeaseLookup, SegmentError, SegmentFile};
 use crate::codes;
 use crate::error::{Error, Result};
 use crate::file::to_hex;
@@ -90,7 +90,7 @@ struct ChangeCursor<'c> {
     /// The rest of the pass is not needed.
     is_stopped: bool,
     take: RowTaker<'c>,
-    take_lookup: &'c mut dyn FnMut(LeaseAnswer),
+    take_lookup: &'c mut dyn FnMut(LeaseLookup),
 }
 
 impl PastStore<'_> {
@@ -172,7 +172,7 @@ impl PastStore<'_> {
     }
 
     /// Passes all rows up to the limit to `take`, until it returns `false`.
-    fn walk_rows(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+    fn walk_rows(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseLookup)) -> Result<PastSnapshot> {
         let mut continues = true;
         run_with_read_ahead(self.base, |gate| {
             for_each_row(self.base, Some(gate), |row, change, pair| {
@@ -183,7 +183,7 @@ impl PastStore<'_> {
         if continues { self.walk_changes(take, take_lookup) } else { Ok(PastSnapshot::default()) }
     }
 
-    fn walk_changes(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseAnswer)) -> Result<PastSnapshot> {
+    fn walk_changes(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseLookup)) -> Result<PastSnapshot> {
         let (base, until) = (self.read_base_revision()?, self.until);
         let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
         let is_done = until == PastLimit::Revision(base);
@@ -257,7 +257,11 @@ impl PastStore<'_> {
 }
 
 impl ChangeCursor<'_> {
-    fn add_record(&mut self, record: &ChangeRecord<'_>, location: &dyn Fn() -> FileLocation) -> storage_error::Result<()> {
+    fn add_record(
+        &mut self,
+        record: &ChangeRecord<'_>,
+        location: &dyn Fn() -> FileLocation,
+    ) -> storage_error::Result<()> {
         record.lease.into_iter().for_each(&mut self.take_lookup);
         let (Some(main), last) = (record.revision, self.reached.revision) else { return Ok(()) };
         if main == last {
@@ -318,7 +322,7 @@ fn for_each_record(
 
 /// Collects a lease lookup. When the list is full, lookups that repeat the previous TTL are dropped, so the list only
 /// grows with the number of leases.
-fn add_lookup(lookups: &mut Vec<LeaseAnswer>, lookup: LeaseAnswer) {
+fn add_lookup(lookups: &mut Vec<LeaseLookup>, lookup: LeaseLookup) {
     if lookups.len() == lookups.capacity() {
         lookups.sort_by_key(|lookup| (lookup.id, lookup.revision));
         lookups.dedup_by_key(|lookup| (lookup.id, lookup.ttl));
@@ -391,7 +395,7 @@ impl PastLeases {
         self.keys.select_next_partition()
     }
 
-    fn apply_lookups(&mut self, lookups: &[LeaseAnswer], limit: i64) {
+    fn apply_lookups(&mut self, lookups: &[LeaseLookup], limit: i64) {
         for lookup in lookups {
             let Some(lease) = self.leases.get_mut(&lookup.id.cast_unsigned()) else { continue };
             let is_better = match lease.since {

@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{Context as Digest, SHA256};
 use flate2::bufread::MultiGzDecoder;
 
 use super::{
-    CHECKSUM_TAG, ChangeEvent, EARLIER_EVENTS_FIELD, EVENT_FIELD, FRAGMENT_FIELD, LEASE_FIELD, LeaseAnswer, RECORD_TAG,
+    CHECKSUM_TAG, ChangeEvent, EARLIER_EVENTS_FIELD, EVENT_FIELD, FRAGMENT_FIELD, LEASE_FIELD, LeaseLookup, RECORD_TAG,
     REVISION_FIELD, SegmentError, TIME_FIELD,
 };
 use crate::codes;
@@ -44,7 +44,7 @@ pub struct SegmentFile {
 #[derive(Debug, Default)]
 pub struct SegmentSummary {
     /// Length of the content up to the end of the last complete revision, lease lookup or time mark.
-    pub whole_length: u64,
+    pub complete_length: u64,
     /// The first and the last complete revision.
     pub revisions: Option<(i64, i64)>,
     /// The times of the first and the last record.
@@ -102,7 +102,7 @@ impl SegmentFile {
             }
             summary.times = Some((summary.times.map_or(record.time, |(first, _)| first), record.time));
             summary.events += record.earlier_events + record.event_count;
-            summary.whole_length = reader.offset;
+            summary.complete_length = reader.offset;
         }
     }
 }
@@ -141,7 +141,7 @@ pub struct ChangeRecord<'r> {
     pub is_fragment: bool,
     /// Number of the revision's events in earlier records.
     pub earlier_events: u64,
-    pub lease: Option<LeaseAnswer>,
+    pub lease: Option<LeaseLookup>,
     event_count: u64,
     fields: &'r [u8],
 }
@@ -201,8 +201,8 @@ fn parse_event(message: &[u8]) -> Result<Option<ChangeEvent<'_>>, ProtobufError>
     Ok((kind <= 1).then_some(ChangeEvent { is_deletion: kind == 1, kv }))
 }
 
-fn parse_lease(message: &[u8]) -> Result<LeaseAnswer, ProtobufError> {
-    let mut lookup = LeaseAnswer::default();
+fn parse_lease(message: &[u8]) -> Result<LeaseLookup, ProtobufError> {
+    let mut lookup = LeaseLookup::default();
     for field in read_fields(message) {
         let field = field?;
         match field.number {

@@ -103,7 +103,7 @@ fn base_snapshot_and_events_give_the_rows_and_hashes_of_the_model() {
         let (by_number, image) = chain.extract(PastLimit::Revision(revision), PastCompaction::Keep).unwrap();
         assert_eq!(list_rows(&image), list_rows(&live), "{revision}");
         let checked = check_file(&image).unwrap();
-        assert!(checked.is_valid() && checked.figures.unwrap().sha256 == by_number.sha256);
+        assert!(checked.is_valid() && checked.stats.unwrap().sha256 == by_number.sha256);
         assert_eq!((by_number.revision, by_number.time), (revision, Some(UtcTimestamp(10 * revision))));
         for time in [10 * revision, 10 * revision + 9] {
             assert_eq!(chain.extract(PastLimit::Time(UtcTimestamp(time)), PastCompaction::Keep).unwrap().0, by_number);
@@ -151,16 +151,16 @@ fn truncated_or_modified_segment_is_valid_up_to_the_previous_revision() {
     for main in 2..=model.newest_revision() {
         model.changes.iter().filter(|change| change.rev.main == main).for_each(|it| write_change(&mut writer, it));
         writer.end_revision().unwrap();
-        ends.push((writer.whole_length(), Some((2, main))));
-        writer.write_lease(UtcTimestamp(10 * main), LeaseAnswer { id: -main, ttl: 5, revision: main }).unwrap();
-        ends.push((writer.whole_length(), Some((2, main))));
+        ends.push((writer.complete_length(), Some((2, main))));
+        writer.write_lease(UtcTimestamp(10 * main), LeaseLookup { id: -main, ttl: 5, revision: main }).unwrap();
+        ends.push((writer.complete_length(), Some((2, main))));
         writer.write_mark(UtcTimestamp(10 * main + 1)).unwrap();
-        ends.push((writer.whole_length(), Some((2, main))));
+        ends.push((writer.complete_length(), Some((2, main))));
     }
     let bytes = writer.into_inner();
     let summarize = |bytes: &[u8]| {
         let summary = SegmentFile::new(&write_temp_database(bytes).path).summarize().unwrap();
-        ((summary.whole_length, summary.revisions), summary.corruption.is_some())
+        ((summary.complete_length, summary.revisions), summary.corruption.is_some())
     };
     assert_eq!(summarize(&bytes), (*ends.last().unwrap(), false));
     for _ in 0..600 {
@@ -185,7 +185,7 @@ fn large_revision_has_several_records_and_is_never_half_applied() {
     }
     let mut writer = ChangeWriter::new(Vec::new());
     model.changes[..20].iter().for_each(|change| write_change(&mut writer, change));
-    writer.write_lease(UtcTimestamp(25), LeaseAnswer { id: 9, ttl: 5, revision: 2 }).unwrap();
+    writer.write_lease(UtcTimestamp(25), LeaseLookup { id: 9, ttl: 5, revision: 2 }).unwrap();
     let (torn, whole) = (writer.get_mut().clone(), usize::try_from(writer.abandon_revision()).unwrap());
     assert!(torn.len() > RECORD_SIZE && whole < 100);
     writer.get_mut().truncate(whole);
@@ -212,7 +212,7 @@ fn leases_have_the_ttl_of_their_time() {
     // The lease lookups arrive late, in the next segment.
     let mut late = ChangeWriter::new(Vec::new());
     for (id, ttl, revision) in [(77, 5, 3), (77, 900, 5), (8, -1, 7)] {
-        late.write_lease(UtcTimestamp(99), LeaseAnswer { id, ttl, revision }).unwrap();
+        late.write_lease(UtcTimestamp(99), LeaseLookup { id, ttl, revision }).unwrap();
     }
     let chain = TestChain::new(&cut_model(&model, 2), &[&encode_segment(&model, 3, 7), &late.into_inner()]);
     let list_leases = |revision| {
@@ -243,7 +243,7 @@ fn write_million_changes(path: &Path) {
         let kv = row_value(&StoredKeyValue { key, created: main, modified: main, version: 1, value, lease });
         writer.write_event(UtcTimestamp(main), main, ChangeEvent { is_deletion: false, kv: &kv }).unwrap();
         if lease != 0 {
-            writer.write_lease(UtcTimestamp(main), LeaseAnswer { id: lease, ttl: 3600, revision: main }).unwrap();
+            writer.write_lease(UtcTimestamp(main), LeaseLookup { id: lease, ttl: 3600, revision: main }).unwrap();
         }
     }
     for number in 2..200_002 {

@@ -78,7 +78,8 @@ impl<T: Copy + Default> BoundedKeyMap<T> {
     }
 
     pub(in crate::format) fn with_room(keys: usize, room: usize) -> Self {
-        let (known, partition) = (FingerprintTable::with_key_capacity(keys), FingerprintPartition { bits: 0, number: 0 });
+        let (known, partition) =
+            (FingerprintTable::with_key_capacity(keys), FingerprintPartition { bits: 0, number: 0 });
         BoundedKeyMap { hasher: RandomState::new(), pending: Vec::new(), known, partition, later: Vec::new(), room }
     }
 
@@ -272,7 +273,11 @@ impl<T: Copy + Default> FingerprintTable<T> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, T)> {
-        self.fingerprints.iter().copied().zip(self.values.iter().copied()).filter(|(fingerprint, _)| *fingerprint != FREE)
+        self.fingerprints
+            .iter()
+            .copied()
+            .zip(self.values.iter().copied())
+            .filter(|(fingerprint, _)| *fingerprint != FREE)
     }
 
     /// Returns the position that a fingerprint should have.
@@ -409,7 +414,8 @@ mod tests {
             let (mut table, mut model) = (FingerprintTable::with_key_capacity(0), HashMap::new());
             for step in 0..6_000_u64 {
                 // There are few different high bits. So many fingerprints have the same home position, and some wrap around.
-                let fingerprint = (rng.next_below(range) as u64 % 13 + 3) << 60 | (rng.next_below(range) as u64) << 20 | 7;
+                let fingerprint =
+                    (rng.next_below(range) as u64 % 13 + 3) << 60 | (rng.next_below(range) as u64) << 20 | 7;
                 if rng.next_below(3) == 0 {
                     table.remove(fingerprint);
                     model.remove(&fingerprint);

@@ -67,7 +67,9 @@ pub enum RowError {
     OtherRevision { rev: MvccRevision, found: i64 },
     #[error("the value of revision {rev} has an invalid create revision: {created}")]
     CreateRevision { rev: MvccRevision, created: i64 },
-    #[error("the value of revision {rev} has version {version}, which is inconsistent with its create revision {created}")]
+    #[error(
+        "the value of revision {rev} has version {version}, which is inconsistent with its create revision {created}"
+    )]
     Version { rev: MvccRevision, version: i64, created: i64 },
     #[error("the tombstone of revision {0} contains more than the key")]
     Tombstone(MvccRevision),
@@ -297,8 +299,8 @@ impl StoreRows<'_> {
             let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));
             whole.or_else(|problem| image.read_control().skip_or_fail(problem))?;
         }
-        let row =
-            walk.next_valid_row(|row| if checks_values { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
+        let row = walk
+            .next_valid_row(|row| if checks_values { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
         let row = row.map(|row| StoreRow::parse(image, row)).transpose()?;
         if row.is_none() && self.is_empty {
             image.check_nothing_skipped()?;

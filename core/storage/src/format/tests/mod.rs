@@ -77,16 +77,16 @@ fn list_findings(checked: &FileCheckReport) -> String {
 fn stats_cover_all_rows() {
     let file = write_temp_database(&sample_snapshot());
     let image = BoltFile::open(&file.path).unwrap();
-    let (figures, records) = read_snapshot_stats(&image).unwrap();
+    let (stats, records) = read_snapshot_stats(&image).unwrap();
     // The hash by its definition: all names, keys and values in sequence.
     let parts = |(name, rows): (&str, FixtureRows)| {
         let rows = rows.into_iter().flat_map(|(key, value)| [key, value]);
         std::iter::once(name.as_bytes().to_vec()).chain(rows).collect::<Vec<_>>()
     };
     let all: Vec<u8> = sample_buckets().into_iter().flat_map(parts).flatten().collect();
-    assert_eq!(figures.hash, crc32c::crc32c(&all));
-    assert_eq!((figures.revision, figures.keys, figures.changes, figures.rows), (93, 48, 92, 95));
-    assert_eq!(figures.size + 32, image.file_length());
+    assert_eq!(stats.hash, crc32c::crc32c(&all));
+    assert_eq!((stats.revision, stats.keys, stats.changes, stats.rows), (93, 48, 92, 95));
+    assert_eq!(stats.size + 32, image.file_length());
     assert_eq!((records.members.len(), records.applied.detect_storage_version()), (1, "3.6.0"));
     let stopped = write_temp_database(&sample_snapshot());
     let image = BoltFile::open(&stopped.path).unwrap();
@@ -118,7 +118,7 @@ fn valid_snapshot_has_no_findings_and_database_copy_has_one() {
     let mut copied = fixture::database_file(&sample_buckets());
     copied.extend(vec![0; 4 * PAGE]);
     let copied = check_bytes(&copied).unwrap();
-    assert!(copied.is_valid() && copied.figures.is_some());
+    assert!(copied.is_valid() && copied.stats.is_some());
     assert_eq!(list_findings(&copied), "Warning sha256_missing (None, None, None, None)\n");
 }
 
@@ -222,7 +222,7 @@ fn missing_revisions_are_reported() {
     buckets[1].1.drain(20..50);
     let copied = fixture::database_file(&buckets);
     let sent = check_bytes(&fixture::with_hash(copied.clone())).unwrap();
-    assert_eq!(sent.figures.as_ref().map(|figures| figures.changes), Some(62));
+    assert_eq!(sent.stats.as_ref().map(|stats| stats.changes), Some(62));
     insta::assert_snapshot!([list_findings(&sent), list_findings(&check_bytes(&copied).unwrap())].concat(), @"
     Warning revisions_missing (None, None, None, None)
     Error revisions_missing (None, None, None, None)
