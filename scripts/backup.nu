@@ -1,22 +1,23 @@
 #!/usr/bin/env nu
-# Saves a verified snapshot to a folder and deletes expired backups.
+# Saves a verified snapshot to a directory or to s3://BUCKET/PREFIX, and deletes expired backups.
 #
-# When: on a schedule, for example every hour, and before every manual change of a cluster. Copy the folder to another machine
-#   afterwards, and test a restore regularly (scripts/drill.nu).
-# Needs: the plugin, and a cluster chosen by --profile, ETCDCTL_ENDPOINTS or config.toml.
-# Each backup has a JSON file beside it that describes it. A backup contains every secret of the cluster; only its owner can read it.
-# The last backup of each period is kept. Periods without a backup do not count. The newest verified backup is never deleted.
-# If all --keep options are 0, no backup is deleted.
+# When to use: on a schedule, for example every hour, and before every manual change to a cluster. Afterwards, copy the
+#   directory to another host. Test a restore regularly (scripts/drill.nu).
+# Requires: the plugin, and a cluster selected by --profile, ETCDCTL_ENDPOINTS or config.toml.
+# Each backup has a JSON metadata file next to it. A backup contains every secret in the cluster, so it is readable only
+# by its owner.
+# The last backup in each period is kept; periods without a backup are not counted. The newest verified backup is never
+# deleted. If all --keep options are 0, no backup is deleted.
 
 def main [
-    folder: path # Backup folder, created if missing; or s3://BUCKET/PREFIX.
+    folder: path # Backup location: a directory, which is created if necessary, or s3://BUCKET/PREFIX.
     --keep-last: int = 3 # Keep this many of the newest backups.
     --keep-hourly: int = 24 # Keep one backup per hour, for this many hours.
     --keep-daily: int = 7 # Keep one backup per day, for this many days.
     --keep-weekly: int = 5 # Keep one backup per week, for this many weeks.
     --keep-monthly: int = 12 # Keep one backup per month, for this many months.
     --profile: string # Profile to use.
-    --dry-run # Show which backups would be deleted; save and delete nothing.
+    --dry-run # Show which backups would be deleted, without saving or deleting anything.
 ]: nothing -> nothing {
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     let report = (etcd backup run $folder
@@ -29,7 +30,7 @@ def main [
         print $"sha256 ($saved.sha256)"
     }
     for row in $report.removed { print $"(if $dry_run { 'would be removed' } else { 'removed' }): ($row.path)" }
-    for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) does not count as a backup: ($row.error)" }
-    print $"backups of this cluster in the folder: ($report.kept | where error == null | length)"
+    for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) is not counted as a backup: ($row.error)" }
+    print $"backups of this cluster in the backup location: ($report.kept | where error == null | length)"
     if $dry_run { print "dry run: nothing was saved" }
 }

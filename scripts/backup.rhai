@@ -1,13 +1,14 @@
 #!/usr/bin/env -S etcdsh run --allow snapshot
-//! Saves a verified snapshot to a folder or to s3://BUCKET/PREFIX, and deletes expired backups.
+//! Saves a verified snapshot to a directory or to s3://BUCKET/PREFIX, and deletes expired backups.
 //!
-//! When: on a schedule, for example every hour, and before every manual change of a cluster. Copy the folder to another machine
-//! afterwards, and test a restore regularly (scripts/drill.rhai).
-//! Use: etcdsh run --allow snapshot --profile NAME scripts/backup.rhai FOLDER [--keep-last 3] [--keep-hourly 24] [--keep-daily 7]
-//!      [--keep-weekly 5] [--keep-monthly 12] [--dry-run]
-//! Each backup has a JSON file beside it that describes it. A backup contains every secret of the cluster; only its owner can read it.
-//! The last backup of each period is kept. Periods without a backup do not count. The newest verified backup is never deleted.
-//! If all --keep options are 0, no backup is deleted.
+//! When to use: on a schedule, for example every hour, and before every manual change to a cluster. Afterwards, copy
+//!   the directory to another host. Test a restore regularly (scripts/drill.rhai).
+//! Command: etcdsh run --allow snapshot --profile NAME scripts/backup.rhai LOCATION [--keep-last 3] [--keep-hourly 24]
+//!   [--keep-daily 7] [--keep-weekly 5] [--keep-monthly 12] [--dry-run]
+//! Each backup has a JSON metadata file next to it. A backup contains every secret in the cluster, so it is readable
+//! only by its owner.
+//! The last backup in each period is kept; periods without a backup are not counted. The newest verified backup is
+//! never deleted. If all --keep options are 0, no backup is deleted.
 
 let rules = #{ keep_last: 3, keep_hourly: 24, keep_daily: 7, keep_weekly: 5, keep_monthly: 12, dry_run: false };
 let params = options(["folder"], rules);
@@ -22,9 +23,9 @@ for row in report.removed {
     print(`${if params.dry_run { "would be removed" } else { "removed" }}: ${row.path}`);
 }
 for row in report.kept.filter(|row| row.error != ()) {
-    debug(`warning: ${row.path} does not count as a backup: ${row.error}`);
+    debug(`warning: ${row.path} is not counted as a backup: ${row.error}`);
 }
-print(`backups of this cluster in the folder: ${report.kept.filter(|row| row.error == ()).len}`);
+print(`backups of this cluster in the backup location: ${report.kept.filter(|row| row.error == ()).len}`);
 if params.dry_run {
     print("dry run: nothing was saved");
 }

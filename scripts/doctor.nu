@@ -1,13 +1,13 @@
 #!/usr/bin/env nu
-# The morning check: prints what is wrong, or about to go wrong, in all given clusters. Exits 3 if the gravest finding is a warning, 4
-# if it is an error, and 1 if a cluster could not be checked.
+# Prints current and upcoming problems in all given clusters. Exits with code 3 if the most severe finding is a warning,
+# 4 if it is an error, and 1 if a cluster could not be checked.
 #
-# When: every day, by a timer, and before a change.
-# Needs: the plugin, and a cluster chosen by names of profiles, ETCDCTL_ENDPOINTS or config.toml.
+# When to use: daily from a timer, and before a change.
+# Requires: the plugin, and clusters selected by profile names, ETCDCTL_ENDPOINTS or config.toml.
 
 def main [
-    ...profiles: string # Profiles to check; by default the usual cluster.
-    --ignore: string = "" # Codes to leave out, separated by commas.
+    ...profiles: string # Profiles to check. Without any, the default cluster is checked.
+    --ignore: string = "" # Finding codes to ignore, separated by commas.
 ]: nothing -> nothing {
     let ignore = $ignore | split row "," | where $it != ""
     let found = if ($profiles | is-empty) {
@@ -24,13 +24,13 @@ def main [
         } | flatten
     }
     for row in ($found | where severity != failed) {
-        let place = [$row.cluster $row.member] | where ($it | is-not-empty) | str join "/"
-        print $"([$row.severity $place $row.message] | where ($it | is-not-empty) | str join ' ') [($row.code)]"
+        let subject = [$row.cluster $row.member] | where ($it | is-not-empty) | str join "/"
+        print $"([$row.severity $subject $row.message] | where ($it | is-not-empty) | str join ' ') [($row.code)]"
         print $"    ($row.remedy)"
     }
-    let grave = $found | get severity
-    if error in $grave { exit 4 }
-    if failed in $grave { exit 1 }
-    if warning in $grave { exit 3 }
+    let severities = $found | get severity
+    if error in $severities { exit 4 }
+    if failed in $severities { exit 1 }
+    if warning in $severities { exit 3 }
     print "nothing is wrong"
 }

@@ -1,9 +1,9 @@
 #!/usr/bin/env -S etcdsh run
-//! The morning check: prints what is wrong, or about to go wrong, in all given clusters. Exits 3 if the gravest finding is a warning, 4
-//! if it is an error, and 1 if a cluster could not be checked.
+//! Prints current and upcoming problems in all given clusters. Exits with code 3 if the most severe finding is a
+//! warning, 4 if it is an error, and 1 if a cluster could not be checked.
 //!
-//! When: every day, by a timer, and before a change.
-//! Use: etcdsh run scripts/doctor.rhai [--ignore CODE,CODE] [PROFILE ...]
+//! When to use: daily from a timer, and before a change.
+//! Command: etcdsh run scripts/doctor.rhai [--ignore CODE,CODE] [PROFILE ...]
 
 let opts = options(["profiles..."], #{ ignore: "" });
 let ignore = if opts.ignore == "" { [] } else { opts.ignore.split(",") };
@@ -22,10 +22,10 @@ for name in if opts.profiles.is_empty() { [""] } else { opts.profiles } {
         failed = true;
     }
     for row in rows {
-        let place = name;
-        if row.member != () { place += if place == "" { row.member } else { "/" + row.member }; }
-        if place != "" { place += " "; }
-        print(`${row.severity} ${place}${row.message} [${row.code}]`);
+        let subject = name;
+        if row.member != () { subject += if subject == "" { row.member } else { "/" + row.member }; }
+        if subject != "" { subject += " "; }
+        print(`${row.severity} ${subject}${row.message} [${row.code}]`);
         print(`    ${row.remedy}`);
         code = switch row.severity { "error" => 4, "warning" if code < 3 => 3, _ => code };
     }

@@ -1,13 +1,16 @@
 #!/usr/bin/env -S etcdsh run --allow sandbox
-//! Tests a restore of the newest verified backup in a folder, in a temporary cluster. If the folder has backups of several clusters,
-//! one of each is tested. Exits 0 only if the restored data match the backup.
+//! Tests the newest verified backup in a backup location by restoring it in a temporary cluster. If the location has
+//! backups of several clusters, one backup of each is tested. Exits with code 0 only if the restored data matches the
+//! backup.
 //!
-//! When: on a schedule, for example every night after a backup. Before an upgrade, run it with --etcd and the new version.
-//! Only a restore proves a backup. The printed time is how long a recovery takes on this machine.
-//! Use: etcdsh run --allow sandbox scripts/drill.rhai FOLDER [--etcd 3.6] [--members 1] [--wait 2min] [--dry-run]
-//! FOLDER is a backup folder or s3:// address of scripts/backup.rhai, or a snapshot file.
-//! The script needs the etcd binary on this machine (ETCDSH_ETCD_DIR, or `cargo xtask setup`), and disk space for a copy of the data
-//! for each member. No existing cluster is contacted, so it can run on another machine, on a copy of the folder. The temporary
+//! When to use: on a schedule, for example every night after a backup. Before an upgrade, run the script with --etcd
+//!   and the new version. Only a restore proves that a backup works. The printed time is how long a recovery takes on
+//!   this host.
+//! Command: etcdsh run --allow sandbox scripts/drill.rhai LOCATION [--etcd 3.6] [--members 1] [--wait 2min] [--dry-run]
+//! LOCATION is a directory or s3:// URL that scripts/backup.rhai writes to, or a snapshot file.
+//! Requires: the etcd binary on this host (ETCDSH_ETCD_DIR, or `cargo xtask setup`), and disk space for one copy of the
+//!   data per member.
+//! No existing cluster is contacted, so the script can run on another host, on a copy of the backups. The temporary
 //! cluster is always removed.
 
 let params = options(["folder"], #{ etcd: (), members: 1, wait: "2min", dry_run: false });
@@ -23,7 +26,7 @@ try {
     }
     newest[""] = #{ path: folder };
 }
-// The list begins with the newest.
+// The list is sorted newest first.
 for row in backups {
     if row.verified && row.error == () && !newest.contains(row.cluster_id) {
         newest[row.cluster_id] = row;
@@ -38,7 +41,7 @@ if newest.is_empty() {
 }
 let all_ok = true;
 for backup in newest.values() {
-    print(if "time" in backup { `${backup.path}, of ${backup.time}, revision ${backup.revision}` } else { backup.path });
+    print(if "time" in backup { `${backup.path}, saved at ${backup.time}, revision ${backup.revision}` } else { backup.path });
     if dry_run {
         continue;
     }
@@ -46,7 +49,7 @@ for backup in newest.values() {
     try {
         let drill = etcd.snapshot_drill(params);
         for check in drill.checks {
-            print(`  ${if check.ok { "ok" } else { "WRONG" }} ${check.check}: expected ${check.expected}, found ${check.found}`);
+            print(`  ${if check.ok { "ok" } else { "FAILED" }} ${check.check}: expected ${check.expected}, found ${check.found}`);
         }
         print(`  etcd ${drill.etcd} served the data after ${drill.recovery / 1000000} ms`);
         all_ok = all_ok && drill.ok;

@@ -1,8 +1,9 @@
 #!/usr/bin/env nu
-# Prints one health line for each member, as in the runbook. Exits 0 only if the cluster is healthy.
+# Prints one line with the health of each member, in the format of the runbook. Exits with code 0 only if the cluster is
+# healthy.
 #
-# When: first, whenever something is wrong, and in scheduled checks.
-# Needs: the plugin, and a cluster chosen by --profile, ETCDCTL_ENDPOINTS or config.toml.
+# When to use: as the first step whenever something is wrong, and in scheduled checks.
+# Requires: the plugin, and a cluster selected by --profile, ETCDCTL_ENDPOINTS or config.toml.
 
 def main [
     --profile: string # Profile to use.

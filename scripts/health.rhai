@@ -1,8 +1,9 @@
 #!/usr/bin/env -S etcdsh run
-//! Prints one health line for each member, as in the runbook. Exits 0 only if the cluster is healthy.
+//! Prints one line with the health of each member, in the format of the runbook. Exits with code 0 only if the cluster
+//! is healthy.
 //!
-//! When: first, whenever something is wrong, and in scheduled checks.
-//! Use: etcdsh run --profile NAME scripts/health.rhai
+//! When to use: as the first step whenever something is wrong, and in scheduled checks.
+//! Command: etcdsh run --profile NAME scripts/health.rhai
 
 options(#{});
 let urls = #{};

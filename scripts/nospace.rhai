@@ -1,13 +1,14 @@
 #!/usr/bin/env -S etcdsh run --allow maintain
-//! Makes a cluster that exceeded its space quota writable again: saves a snapshot, compacts, defragments one member at a time, disarms
-//! the alarms, and writes a key to prove it.
+//! Makes a cluster writable again after it has exceeded its space quota. Saves a snapshot, compacts, defragments one
+//! member at a time, disarms the alarms, and writes a test key.
 //!
-//! When: writes fail with `etcdserver: mvcc: database space exceeded`, or `etcd.alarm_list()` shows NOSPACE. Run it with --dry-run
-//! first: it shows what uses the space. If the newest values use it, delete keys or raise the quota.
-//! Use: etcdsh run --allow maintain --profile NAME scripts/nospace.rhai [--keep REVISIONS] [--quota SIZE] [--wait 10min]
-//!      [--dry-run]
-//! Before 3.6, etcd does not report its quota: pass --quota. Compaction deletes only older versions of keys. The snapshot still has
-//! them; its path is printed.
+//! When to use: writes fail with `etcdserver: mvcc: database space exceeded`, or `etcd.alarm_list()` shows NOSPACE. Run
+//!   the script with --dry-run first to see what is using the space. If current values are using it, delete keys or
+//!   raise the quota.
+//! Command: etcdsh run --allow maintain --profile NAME scripts/nospace.rhai [--keep REVISIONS] [--quota SIZE]
+//!   [--wait 10min] [--dry-run]
+//! Before 3.6, etcd does not report its quota, so pass --quota.
+//! Compaction deletes only old versions of keys. The snapshot still contains them, and its path is printed.
 
 let params = options(#{ keep: 0, quota: (), wait: "10min", dry_run: false });
 for alarm in etcd.alarm_list() {
@@ -19,7 +20,7 @@ if params.dry_run {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
     if !report.ok {
-        throw "it would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
+        throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
     }
     print("dry run: nothing was changed");
     exit(0);

@@ -1,10 +1,11 @@
 #!/usr/bin/env nu
 # Lists Kubernetes objects whose owners no longer exist.
 #
-# When: deleted applications leave pods, replica sets or secrets behind, or the garbage collector of the controller manager does not run.
-# Needs: the plugin, and a cluster chosen by --profile, ETCDCTL_ENDPOINTS or config.toml; or a snapshot.
-# Nothing is deleted. Check an object before you delete it, and always delete through the API server. An owner that is encrypted in etcd,
-# or in another etcd, cannot be seen: a warning says so.
+# When to use: deleted applications have left pods, replica sets or secrets behind, or the controller manager's garbage
+#   collector is not running.
+# Requires: the plugin, and either a snapshot or a cluster selected by --profile, ETCDCTL_ENDPOINTS or config.toml.
+# Nothing is deleted. Check each object before you delete it, and always delete it through the API server. The script
+# cannot see owners that are encrypted in etcd or stored in another etcd cluster, and prints a warning about that.
 
 def main [
     --db: path # Snapshot to read instead of a cluster.
@@ -13,10 +14,10 @@ def main [
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     let objects = etcd kube list --db $db | select kind namespace name owner owner_uids uid
     let hidden = $objects | where uid == null | length
-    if $hidden > 0 { print --stderr $"warning: ($hidden) objects are encrypted or unreadable; objects that they own are listed too" }
+    if $hidden > 0 { print --stderr $"warning: ($hidden) objects are encrypted or unreadable; the objects that they own are listed as orphans" }
     let known = $objects | where uid != null | select uid | insert exists true
     let owned = $objects | where ($it.owner_uids | is-not-empty) | reject uid | flatten owner_uids | rename --column {owner_uids: uid}
-    # An object stays as long as one of its owners exists.
+    # An object is not an orphan as long as one of its owners exists.
     let orphans = if ($owned | is-empty) { [] } else {
         $owned | join --left $known uid | default false exists | group-by kind namespace name --to-table
             | where {|group| $group.items | all {|row| $row.exists != true } } | each {|group| $group.items.0 }

@@ -1,10 +1,11 @@
 #!/usr/bin/env -S etcdsh run
 //! Lists Kubernetes objects whose owners no longer exist.
 //!
-//! When: deleted applications leave pods, replica sets or secrets behind, or the garbage collector of the controller manager does not run.
-//! Use: etcdsh run --profile NAME scripts/orphans.rhai [--db SNAPSHOT]
-//! Nothing is deleted. Check an object before you delete it, and always delete through the API server. An owner that is encrypted in
-//! etcd, or in another etcd, cannot be seen: a warning says so.
+//! When to use: deleted applications have left pods, replica sets or secrets behind, or the controller manager's
+//!   garbage collector is not running.
+//! Command: etcdsh run --profile NAME scripts/orphans.rhai [--db SNAPSHOT]
+//! Nothing is deleted. Check each object before you delete it, and always delete it through the API server. The script
+//! cannot see owners that are encrypted in etcd or stored in another etcd cluster, and prints a warning about that.
 
 let params = options(#{ db: () });
 let source = if params.db == () { etcd } else { open_db(params.db) };
@@ -24,9 +25,9 @@ for row in source.kube_list() {
     }
 }
 if hidden > 0 {
-    debug(`warning: ${hidden} objects are encrypted or unreadable; objects that they own are listed too`);
+    debug(`warning: ${hidden} objects are encrypted or unreadable; the objects that they own are listed as orphans`);
 }
-// An object stays as long as one of its owners exists.
+// An object is not an orphan as long as one of its owners exists.
 let orphans = owned.filter(|row| row.owner_uids.all(|uid| uid !in known));
 for row in orphans {
     let name = if row.namespace == () { row.name } else { `${row.namespace}/${row.name}` };

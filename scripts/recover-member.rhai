@@ -1,13 +1,13 @@
 #!/usr/bin/env -S etcdsh run --allow membership
-//! Replaces an unhealthy member with a new one that has the same name and address, and archives the old data dir.
+//! Replaces an unhealthy member with a new one that has the same name and address, and archives the old data directory.
 //!
-//! When: one member is down or broken, and the others have quorum. `etcd.health()` shows the member and, if its log is readable, the
-//! cause.
-//! Use: etcdsh run --allow membership --profile NAME scripts/recover-member.rhai infra2 [--wait 5min] [--dry-run]
-//! The profile needs `hosts`, to reach the members' processes (docs/hosts.md). The profile of a sandbox has it.
-//! No data is deleted: the new path of the old data dir is printed. After an interruption, `etcd.change_list()` shows the change, and
-//! `etcd.change_resume(…)` resumes it. If `hosts` has `peer_urls`, as for a sandbox, you can run this script again instead. Without
-//! `peer_urls`, it cannot tell which member it removed.
+//! When to use: one member is down or broken, and the others have quorum. `etcd.health()` shows the member and, if its
+//!   log is readable, the cause.
+//! Command: etcdsh run --allow membership --profile NAME scripts/recover-member.rhai infra2 [--wait 5min] [--dry-run]
+//! Requires: `hosts` in the profile, to manage the members' processes (docs/hosts.md). A sandbox's profile includes it.
+//! No data is deleted; the new path of the old data directory is printed. After an interruption, `etcd.change_list()`
+//! shows the change, and `etcd.change_resume(…)` resumes it. If `hosts` has `peer_urls`, as it does for a sandbox, you
+//! can run this script again instead. Without `peer_urls`, the script cannot tell which member it removed.
 
 let params = options(["member"], #{ wait: "5min", dry_run: false });
 for row in etcd.health() {
@@ -19,7 +19,7 @@ if params.dry_run {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
     if !report.ok {
-        throw "it would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
+        throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
     }
     print("dry run: nothing was changed");
     exit(0);

@@ -1,35 +1,37 @@
 #!/usr/bin/env nu
-# Restores a lost cluster from a backup, on all its machines: stops the remaining members, archives their data dirs, writes the new
-# data dirs, starts all members and compares their data.
+# Restores a lost cluster from a backup, on all its hosts. Stops the remaining members, archives their data directories,
+# installs the new data directories, starts all members and compares their data.
 #
-# When: quorum or data is permanently lost. If a single member is down, use recover-member.nu. A cluster that still serves is
-#   refused without --allow cluster_serves, because a restore loses all writes since the backup.
-# Needs: the plugin, and `hosts` in the profile, to reach the members' machines (docs/hosts.md).
-# To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first with drill.nu.
+# When to use: quorum or the data is permanently lost. If only one member is down, use recover-member.nu. A restore
+#   loses all writes since the backup, so a cluster that still serves requests is refused unless you pass --allow
+#   cluster_serves.
+# Requires: the plugin, and `hosts` in the profile, to access the members' hosts (docs/hosts.md).
+# To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first with
+# drill.nu.
 
-# Tells a snapshot from a folder of backups, also in a store.
-def is-file [place: string]: nothing -> bool {
-    if $place !~ '^s3:/' { return (($place | path expand | path type) == file) }
-    try { etcd backup list $place; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+# Distinguishes a snapshot file from a backup location, including in object storage.
+def is-file [location: string]: nothing -> bool {
+    if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
+    try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
 }
 
 def main [
-    backup: path # Snapshot file or backup folder, also as an s3:// address. From a folder, the newest undamaged backup is restored.
-    --at: datetime # Restore the newest backup in the folder from this time or earlier.
-    --cluster: string # ID of the cluster to restore, if the folder has backups of several.
-    --initial-cluster: string # Members as NAME=URL,NAME=URL, if they differ from those of the backup. Leave out lost machines.
+    backup: path # Snapshot file, or a backup location (a directory or s3:// URL) whose newest valid backup is restored.
+    --at: datetime # Restore the newest backup from this time or earlier.
+    --cluster: string # ID of the cluster to restore, if the backup location has backups of several.
+    --initial-cluster: string # Members as NAME=URL,NAME=URL, if they differ from those in the backup. Omit lost hosts.
     --token: string # Cluster token of an interrupted restore, to resume it.
     --allow: string # Checks to override, separated by commas: cluster_serves, member_answers, newer_data, other_cluster.
     --profile: string # Profile to use.
-    --bump-revision: int # Amount by which to raise the revision, if clients saw later revisions than the plan knows of.
-    --target-version: string # etcd version that will start with the data, such as 3.6, if it differs from that of the backup.
-    --skip-hash-check # Accept a file without a SHA-256, or the data dir of a stopped member, such as one that a restore archived.
-    --scrub-alarms # Leave out the alarms of the backup.
-    --dry-run # Run all checks and show the plan; change nothing.
+    --bump-revision: int # Amount by which to raise the revision, if clients have seen higher revisions than the plan assumes.
+    --target-version: string # etcd version that will run on the restored data, such as 3.6, if it differs from that of the backup.
+    --skip-hash-check # Accept a file without a SHA-256, or the data directory of a stopped member, such as one that a restore has archived.
+    --scrub-alarms # Do not restore the alarms in the backup.
+    --dry-run # Run all checks and show the plan, without changing anything.
 ]: nothing -> nothing {
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     let file = if $skip_hash_check or (is-file $backup) { $backup } else {
-        # The newest undamaged backup of each cluster. Without --at, a time in the far future includes all backups.
+        # The newest valid backup of each cluster. Without --at, a time in the far future includes all backups.
         let all = etcd backup list $backup --at ($at | default 2200-01-01) --check
         if ($all | is-empty) {
             let other_files = etcd backup list $backup --others
@@ -37,7 +39,7 @@ def main [
                 error make {msg: $"no backup in ($backup) was made by `etcd backup run`; pass a snapshot file instead:\n($other_files.0.path)"}
             }
             let when = if $at == null { "" } else { $" from ($at | format date '%+') or earlier" }
-            error make {msg: $"there is no undamaged backup in ($backup)($when)"}
+            error make {msg: $"there is no valid backup in ($backup)($when)"}
         }
         let newest = $all | where $cluster == null or cluster_id == ($cluster | str lowercase)
         if ($newest | is-empty) {
@@ -48,24 +50,24 @@ def main [
                 $"\n--cluster ($row.cluster_id): newest backup from ($row.time | format date '%+'), revision ($row.revision)"
             }
             error make {msg: ([
-                $"($backup) has backups of several clusters; pass one with --cluster. "
+                $"($backup) has backups of several clusters; select one with --cluster. "
                 "A restored cluster has a new ID, so its newest backups are under that ID:"
                 ...$ids
             ] | str join)}
         }
         let newest = $newest.0
         if $at == null {
-            # A cluster that lost its data and started empty has backups too. Restoring those would bring nothing back.
+            # A cluster that lost its data and started empty has backups too. Restoring those would not recover the lost data.
             let older = etcd backup list $backup | skip until {|row| $row.path == $newest.path }
             let highest = $older | where verified and error == null and cluster_id == $newest.cluster_id | sort-by revision | last
             if $highest.revision > $newest.revision {
                 error make {msg: ([
-                    $"the newest backup has revision ($newest.revision), but an older one has ($highest.revision); pass the file to restore:"
+                    $"the newest backup has revision ($newest.revision), but an older backup has revision ($highest.revision); pass the file to restore:"
                     $"\n($newest.path)\n($highest.path)"
                 ] | str join)}
             }
         }
-        print $"($newest.path), of ($newest.time), revision ($newest.revision)"
+        print $"($newest.path), saved at ($newest.time), revision ($newest.revision)"
         $newest.path
     }
     let allowed = if $allow == null { [] } else { $allow | split row "," | str trim }
@@ -73,7 +75,7 @@ def main [
         etcd snapshot restore plan $file --hosts --dry-run=$dry_run --initial-cluster-token $token --allow $allowed
             --initial-cluster $initial_cluster --bump-revision $bump_revision --target-version $target_version --scrub-alarms=$scrub_alarms --skip-hash-check=$skip_hash_check
     )
-    print $"revision ($plan.snapshot_revision), raised by ($plan.bump_revision)"
+    print $"revision ($plan.snapshot_revision), bumped by ($plan.bump_revision)"
     for member in $plan.members {
         let aside = if $member.data_dir_aside == null { "" } else { $", old data in ($member.data_dir_aside)" }
         print $"($member.name) at ($member.peer_urls.0): ($member.outcome | default 'to be restored')($aside)"
@@ -84,8 +86,8 @@ def main [
         return
     }
     for check in $plan.checks {
-        print $"(match $check.ok { true => 'ok', false => 'WRONG', _ => 'not compared' }) ($check.check): expected ($check.expected), found ($check.found)"
+        print $"(match $check.ok { true => 'ok', false => 'FAILED', _ => 'not compared' }) ($check.check): expected ($check.expected), found ($check.found)"
     }
     if not $plan.ok { exit 1 }
-    print $"the cluster ($plan.cluster_id) serves"
+    print $"the cluster ($plan.cluster_id) is serving requests"
 }

@@ -1,34 +1,36 @@
 #!/usr/bin/env nu
-# Prints a Kubernetes object from a backup as JSON, so that kubectl can create it again:
+# Prints a Kubernetes object from a backup as JSON, so that kubectl can recreate it:
 #   nu scripts/restore-object.nu BACKUP deployment web --namespace prod | kubectl create -f -
 #
-# When: an object was deleted or overwritten, and no other manifest of it exists. Of a backup folder, the newest backup that has the
-#   object is used. Pass a file to choose another. To see first what the API server thinks of it, use `kubectl create --dry-run=server`.
-# Needs: the plugin, and a backup or snapshot. No cluster is contacted.
-# Create namespaces and custom resource definitions first, then owners such as deployments, then the rest. The object has no status, no
-# owners and no IDs. It keeps its finalizers: remove those whose controller no longer runs.
+# When to use: an object was deleted or overwritten, and there is no other manifest for it. In a backup location, the
+#   newest backup that contains the object is used; pass a file to choose another backup. To validate the object first,
+#   use `kubectl create --dry-run=server`.
+# Requires: the plugin, and a backup or snapshot. No cluster is contacted.
+# Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
+# objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller is
+# no longer running.
 
-# Tells a snapshot from a folder of backups, also in a store.
-def is-file [place: string]: nothing -> bool {
-    if $place !~ '^s3:/' { return (($place | path expand | path type) == file) }
-    try { etcd backup list $place; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+# Distinguishes a snapshot file from a backup location, including in object storage.
+def is-file [location: string]: nothing -> bool {
+    if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
+    try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
 }
 
 def main [
-    backup: path # Backup folder or s3:// address of scripts/backup.nu, or a snapshot file.
+    backup: path # Directory or s3:// URL that scripts/backup.nu writes to, or a snapshot file.
     kind: string # Kind, such as deployment, or databases.example.com for a custom resource.
     name: string # Name of the object.
-    --namespace: string # Namespace; by default `default`.
+    --namespace: string # Namespace of the object. The default is `default`.
 ]: nothing -> nothing {
     let files = if (is-file $backup) {
         [$backup]
     } else {
-        # The list begins with the newest.
+        # The list is sorted newest first.
         etcd backup list $backup | where verified and error == null | get path
     }
     mut object: any = null
     for file in $files {
-        # A backup without the definition of a custom resource is no obstacle: an older one may have it.
+        # If a backup lacks the definition of a custom resource, continue: an older backup may have it.
         $object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file } catch {|error|
             print --stderr $"error: ($file): ($error.rendered)"
         }

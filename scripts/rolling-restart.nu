@@ -1,21 +1,21 @@
 #!/usr/bin/env nu
-# Restarts the members, or reboots their machines, one at a time, leader last.
+# Restarts the members, or reboots their hosts, one at a time, the leader last.
 #
-# When: after a change of etcd's settings, certificates or binary, or to reboot the machines.
-# Needs: the plugin, and a cluster chosen by --profile, ETCDCTL_ENDPOINTS or config.toml. Members are restarted as `hosts` in the
-# profile says (docs/hosts.md), or with --reboot, for example
+# When to use: after you change etcd's settings, certificates or binary, or to reboot the hosts.
+# Requires: the plugin, and a cluster selected by --profile, ETCDCTL_ENDPOINTS or config.toml.
+# Members are restarted through `hosts` in the profile (docs/hosts.md), or with --reboot, for example:
 #   --reboot 'ssh {name} sudo systemd-run --on-active=2 systemctl reboot'
-# The command is split at blanks and runs without a shell. {name} and {member_id} stand for those of the member. If the command fails,
-# the script stops. A reboot must begin within --wait. After an interruption, `etcd change list` shows the change, and
-# `etcd change resume` resumes it.
+# The command is split at whitespace and runs without a shell. {name} and {member_id} are replaced with the member's
+# name and ID. If the command fails, the script stops. A reboot must begin within --wait. After an interruption,
+# `etcd change list` shows the change, and `etcd change resume` resumes it.
 
 def main [
-    --reboot: string # Command that restarts a member or its machine.
-    --members: string # Members to restart, separated by commas; all by default.
-    --settle: duration = 30sec # Time that a member must serve before the next one is restarted.
+    --reboot: string # Command that restarts a member or reboots its host.
+    --members: string # Members to restart, separated by commas. The default is all members.
+    --settle: duration = 30sec # Time for which a member must be healthy before the next one is restarted.
     --wait: duration = 15min # Time limit for a member to go down and to come back.
     --profile: string # Profile to use.
-    --dry-run # Show the order and what blocks it; change nothing.
+    --dry-run # Show the restart order and any refusals, without changing anything.
 ]: nothing -> nothing {
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     # Nushell takes the next word as the value, even if it is an option.
@@ -29,7 +29,7 @@ def main [
     }
     if $dry_run {
         print ($report.plan | select number step target reason)
-        if not $report.ok { error make {msg: $"it would be refused: ($report.refusals.message | str join '; ')"} }
+        if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
         print "dry run: nothing was changed"
         return
     }
@@ -37,13 +37,13 @@ def main [
     print $"the cluster is ($report.after.verdict)"
 }
 
-# Runs the command for a member and waits until it ends.
+# Runs the command for a member and waits for it to exit.
 def run-reboot [command: string, member: record]: nothing -> nothing {
-    # The name comes from the cluster and must not act as an option of the command.
+    # The name comes from the cluster and must not be interpreted as an option of the command.
     if ($member.name | str starts-with "-") { error make {msg: $"cannot pass the member name ($member.name) to a command, because it begins with -"} }
     let fill = {|word| $word | str replace --all "{name}" $member.name | str replace --all "{member_id}" $member.member_id }
     let words = $command | split row --regex '\s+' | where $it != "" | each $fill
     print ($words | str join " ")
     let result = run-external ...$words | complete
-    if $result.exit_code != 0 { error make {msg: $"($words.0) ended with ($result.exit_code): ($result.stderr | str trim)"} }
+    if $result.exit_code != 0 { error make {msg: $"($words.0) exited with code ($result.exit_code): ($result.stderr | str trim)"} }
 }

@@ -1,18 +1,18 @@
 #!/usr/bin/env -S etcdsh run --allow maintain,exec
-//! Restarts the members, or reboots their machines, one at a time, leader last.
+//! Restarts the members, or reboots their hosts, one at a time, the leader last.
 //!
-//! When: after a change of etcd's settings, certificates or binary, or to reboot the machines.
-//! Use: etcdsh run --allow maintain,exec --profile NAME scripts/rolling-restart.rhai [--members infra1,infra2] [--settle 30s]
-//!      [--wait 15min] [--dry-run] [COMMAND WORD…]
-//! Members are restarted as `hosts` in the profile says (docs/hosts.md), or with the command, for example
+//! When to use: after you change etcd's settings, certificates or binary, or to reboot the hosts.
+//! Command: etcdsh run --allow maintain,exec --profile NAME scripts/rolling-restart.rhai [--members infra1,infra2]
+//!   [--settle 30s] [--wait 15min] [--dry-run] [COMMAND ARGUMENT…]
+//! Members are restarted through `hosts` in the profile (docs/hosts.md), or with the given command, for example:
 //!   ssh {name} sudo systemd-run --on-active=2 systemctl reboot
-//! The command runs without a shell. {name} and {member_id} stand for those of the member. If the command fails, the script stops.
-//! A reboot must begin within --wait. After an interruption, `etcd.change_list()` shows the change, and `etcd.change_resume(…)`
-//! resumes it.
+//! The command runs without a shell. {name} and {member_id} are replaced with the member's name and ID. If the command
+//! fails, the script stops. A reboot must begin within --wait. After an interruption, `etcd.change_list()` shows the
+//! change, and `etcd.change_resume(…)` resumes it.
 
-/// Runs the command for a member and waits until it ends.
+/// Runs the command for a member and waits for it to exit.
 fn reboot(command, member) {
-    // The name comes from the cluster and must not act as an option of the command.
+    // The name comes from the cluster and must not be interpreted as an option of the command.
     if member.name.starts_with("-") {
         throw `cannot pass the member name ${member.name} to a command, because it begins with -`;
     }
@@ -24,7 +24,7 @@ fn reboot(command, member) {
     print(words.join(" "));
     let result = run(words);
     if !result.success {
-        throw `${words[0]} ended with ${result.status}: ${result.stderr}`;
+        throw `${words[0]} failed with status ${result.status}: ${result.stderr}`;
     }
 }
 
@@ -43,7 +43,7 @@ if params.dry_run {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
     if !report.ok {
-        throw "it would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
+        throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
     }
     print("dry run: nothing was changed");
     exit(0);
