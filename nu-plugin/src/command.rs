@@ -20,7 +20,7 @@ use crate::progress_output::ProgressOutput;
 use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
 use crate::value::{NuValueReader, to_nu};
-use crate::{EtcdPlugin, answer, complete, signature, syntax};
+use crate::{EtcdPlugin, complete, pipeline, signature, syntax};
 
 /// The Nushell command of one operation.
 pub struct OperationCommand {
