@@ -1,8 +1,8 @@
 //! `backup copy`: copies the backups that another folder or store lacks.
 
 use super::bucket::clear_uploads;
-use super::folder::{BackupFile, has_backup_name, note_path, read_backups, read_backups_if_any};
-use super::list::{BackupRow, SAVED_DAMAGED, build_row, is_backup_gone};
+use super::directory::{BackupFile, has_backup_name, metadata_path, read_backups, read_backups_if_any};
+use super::list::{BackupRow, SAVED_CORRUPT, build_row, is_backup_gone};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
 use crate::caller_dirs::is_bucket_url;
 use crate::codes;
@@ -96,24 +96,24 @@ impl Operation for BackupCopy {
 /// Lists the valid backups, and warns about the others.
 async fn list_sources(ctx: &CallContext<'_>, from: &Path) -> Result<Vec<BackupFile>> {
     let contents = read_backups(ctx, from).await?;
-    let (sound, damaged): (Vec<_>, Vec<_>) = contents.backups.into_iter().partition(|backup| backup.note.verified);
+    let (valid, corrupt): (Vec<_>, Vec<_>) = contents.backups.into_iter().partition(|backup| backup.metadata.verified);
     if !super::chain::list_protected_bases(&ctx.open_location(from)?).await?.is_empty() {
         let message = "the changes from `backup follow` are not copied, only their bases".to_owned();
         ctx.send_event(&OperationEvent::Warning { message });
     }
     let invalid = contents.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
-    for (path, problem) in invalid.chain(damaged.iter().map(|backup| (&backup.path, SAVED_DAMAGED))) {
+    for (path, problem) in invalid.chain(corrupt.iter().map(|backup| (&backup.path, SAVED_CORRUPT))) {
         ctx.send_event(&OperationEvent::Warning { message: format!("{} is not copied: {problem}", path.display()) });
     }
-    if sound.is_empty() { Err(BackupCopyError::NoBackups { from: from.to_owned() }.into()) } else { Ok(sound) }
+    if valid.is_empty() { Err(BackupCopyError::NoBackups { from: from.to_owned() }.into()) } else { Ok(valid) }
 }
 
 /// Returns whether two backups have the same snapshot. A renamed backup never expires, so its copy needs its name too.
 fn is_copy_of(copy: &BackupFile, backup: &BackupFile) -> bool {
-    let identify = |BackupFile { note, .. }: &BackupFile| {
-        (note.cluster_id, note.time, note.plain_sha256.as_ref().unwrap_or(&note.sha256).clone())
+    let identify = |BackupFile { metadata, .. }: &BackupFile| {
+        (metadata.cluster_id, metadata.time, metadata.plain_sha256.as_ref().unwrap_or(&metadata.sha256).clone())
     };
-    let has_name = || note_path(&copy.path).file_name() == note_path(&backup.path).file_name();
+    let has_name = || metadata_path(&copy.path).file_name() == metadata_path(&backup.path).file_name();
     identify(copy) == identify(backup) && (has_backup_name(&backup.path) || has_name())
 }
 
@@ -125,7 +125,7 @@ async fn copy_all(
 ) -> Result<Vec<BackupFile>> {
     let (mut copied, mut failures) = (Vec::new(), Vec::new());
     for backup in missing {
-        let target = BackupTarget::open(ctx, to, backup.note.cluster_id, recipients)?;
+        let target = BackupTarget::open(ctx, to, backup.metadata.cluster_id, recipients)?;
         match copy_backup(ctx, backup, &target).await {
             Ok(copy) => copied.push(copy),
             Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),

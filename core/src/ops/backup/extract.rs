@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::folder::choose_dir;
+use super::directory::choose_dir;
 use super::moment::{find_route, repeat_if_moved, write_route};
 use crate::data_source::split_point_in_time;
 use crate::file::{FileWriteError, NewFile};
@@ -16,7 +16,7 @@ args! {
     /// Parameters of `backup extract`.
     pub struct Args(
         /// The folder or s3:// address of `backup follow`. Leave it out to use `backups` of the profile.
-        folder: Option<PathBuf>,
+        directory: Option<PathBuf>,
         /// The file to write. In a plain command, - is standard output.
         file: Option<PathBuf>,
     ) {
@@ -77,10 +77,10 @@ impl Operation for BackupExtract {
         target: OperationTarget::Settings(&["file"]),
         reads_backup: true,
         examples: &[
-            example!("Write the state of 14:05 UTC", folder = "/backup/etcd", file = "past.db", at = "14:05"),
+            example!("Write the state of 14:05 UTC", directory = "/backup/etcd", file = "past.db", at = "14:05"),
             example!(
                 "Write the state of a revision, without history",
-                folder = "/backup/etcd",
+                directory = "/backup/etcd",
                 file = "past.db",
                 revision = 1200,
                 compact = true
@@ -93,7 +93,7 @@ impl Operation for BackupExtract {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ExtractedSnapshot> {
         let start = Instant::now();
-        let (address, path, limit) = args.resolve(ctx)?;
+        let (location, path, limit) = args.resolve(ctx)?;
         // The file is created first, so that an existing one is reported before any download.
         let mut file = match ctx.output {
             Some(stream) => NewFile::for_stream(stream)?,
@@ -102,10 +102,10 @@ impl Operation for BackupExtract {
         let _part_file = file.part_file_guard();
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
         let write = async || {
-            let ((_, route), folder) =
-                (find_route(ctx, &address, limit).await?, ctx.caller_dirs().state.join("unpacked"));
+            let ((_, route), directory) =
+                (find_route(ctx, &location, limit).await?, ctx.caller_dirs().state.join("unpacked"));
             let whole =
-                ctx.output.map(|_| DatabaseFile::create_temporary(&path, &folder, route.is_encrypted())).transpose()?;
+                ctx.output.map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted())).transpose()?;
             let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
             Ok((write_route(ctx, &route, to, compaction).await?, route, whole))
         };
@@ -141,17 +141,17 @@ impl Args {
     fn resolve(&self, ctx: &CallContext<'_>) -> Result<(PathBuf, PathBuf, PastLimit)> {
         let missing =
             BadArgument::invalid("file", "is missing", "give the file to write, after the folder of the backups");
-        let (address, file) = match (self.folder.clone(), self.file.clone()) {
+        let (location, file) = match (self.directory.clone(), self.file.clone()) {
             (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_bucket_url(&file) => (None, file),
             (_, None) => return Err(missing.into()),
-            (address, Some(file)) => (address, file),
+            (location, Some(file)) => (location, file),
         };
         if crate::caller_dirs::is_bucket_url(&file) {
             return Err(BadArgument::invalid("file", "is in an object store", "give a file on this machine").into());
         }
-        let address = choose_dir(ctx, address)?;
-        let (address, named) =
-            split_point_in_time(&address).map_or((address, None), |(address, time)| (address, Some(time)));
+        let location = choose_dir(ctx, location)?;
+        let (location, named) =
+            split_point_in_time(&location).map_or((location, None), |(location, time)| (location, Some(time)));
         let limit = match (self.at, named, self.revision) {
             (Some(time), None, None) | (None, Some(time), None) => PastLimit::Time(time),
             (None, None, Some(_)) => PastLimit::Revision(check_revision(self.revision)?),
@@ -161,7 +161,7 @@ impl Args {
                 return Err(BadArgument::invalid("at", problem, "pass only one of them").into());
             }
         };
-        Ok((address, file, limit))
+        Ok((location, file, limit))
     }
 }
 

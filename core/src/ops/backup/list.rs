@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 
 use super::bucket::{find_object, find_snapshot_objects};
 use super::chain::{ChainBase, ChainListing};
-use super::folder::{BackupFile, DirContents, InvalidBackup, choose_dir, has_backup_name, is_gone, read_backups};
+use super::directory::{BackupFile, SnapshotListing, InvalidBackup, choose_dir, has_backup_name, is_gone, read_backups};
 use super::retention::{warn_future_times, warn_lost_revisions};
 use crate::caller_dirs::is_bucket_url;
 use crate::codes;
@@ -25,7 +25,7 @@ args! {
     /// Parameters of `backup list`.
     pub struct Args(
         /// The folder or s3://BUCKET/PREFIX; by default `backups` of the profile.
-        folder: Option<PathBuf>,
+        directory: Option<PathBuf>,
     ) {
         /// List only the newest valid backup of each cluster at this time.
         at: Option<UtcTimestamp>,
@@ -97,21 +97,21 @@ impl Operation for BackupList {
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
         examples: &[
-            example!("List the backups", folder = "/backup/etcd"),
+            example!("List the backups", directory = "/backup/etcd"),
             example!(
                 "Find the backup to restore for a point in time",
-                folder = "/backup/etcd",
+                directory = "/backup/etcd",
                 at = "2026-11-27T03:00:00Z"
             ),
-            example!("Check all backups for damage", folder = "/backup/etcd", check = true),
+            example!("Check all backups for damage", directory = "/backup/etcd", check = true),
         ],
         ..READS
     };
     type Args = Args;
     type Report = Vec<BackupRow>;
 
-    async fn run(ctx: &CallContext<'_>, Args { folder, at, check, others }: Args) -> Result<Vec<BackupRow>> {
-        let folder = choose_dir(ctx, folder)?;
+    async fn run(ctx: &CallContext<'_>, Args { directory, at, check, others }: Args) -> Result<Vec<BackupRow>> {
+        let directory = choose_dir(ctx, directory)?;
         if others && at.is_some() {
             let help = "leave out `--at`: copying may have changed the times of other snapshots";
             return Err(BadArgument::invalid("others", "cannot be combined with `--at`", help).into());
@@ -121,13 +121,13 @@ impl Operation for BackupList {
                 return Err(NotRecorded("a recording has no files of backups to read".to_owned()).into());
             }
             Some(replay) => replay.read_backups()?,
-            None => (read_backups(ctx, &folder).await?, Utc::now()),
+            None => (read_backups(ctx, &directory).await?, Utc::now()),
         };
         let others = if others {
-            list_others(ctx, &folder, &contents, check).await?
+            list_others(ctx, &directory, &contents, check).await?
         } else {
             if ctx.replay().is_none() {
-                warn_only_others(ctx, &folder, &contents).await;
+                warn_only_others(ctx, &directory, &contents).await;
             }
             Vec::new()
         };
@@ -139,19 +139,19 @@ impl Operation for BackupList {
         }
         if let Some(UtcTimestamp(at)) = at {
             future.clear();
-            contents.backups.retain(|backup| backup.note.time.timestamp_nanos_opt().is_some_and(|time| time <= at));
+            contents.backups.retain(|backup| backup.metadata.time.timestamp_nanos_opt().is_some_and(|time| time <= at));
         }
-        let clusters: BTreeSet<_> = contents.backups.iter().map(|backup| backup.note.cluster_id).collect();
+        let clusters: BTreeSet<_> = contents.backups.iter().map(|backup| backup.metadata.cluster_id).collect();
         for cluster in clusters {
-            let of_cluster = contents.backups.iter().filter(|backup| backup.note.cluster_id == cluster);
+            let of_cluster = contents.backups.iter().filter(|backup| backup.metadata.cluster_id == cluster);
             warn_lost_revisions(of_cluster).iter().for_each(|warning| ctx.send_event(warning));
         }
         contents.invalid.iter().for_each(|invalid| ctx.send_event(&warn_unusable(&invalid.path, &invalid.problem)));
-        for file in contents.unnoted.iter().filter(|file| !file.is_abandoned) {
+        for file in contents.incomplete.iter().filter(|file| !file.is_abandoned) {
             ctx.send_event(&warn_unusable(&file.path, "it has no note yet; a run is at work, or was killed"));
         }
         if at.is_some() {
-            return add_chains(ctx, &folder, find_newest(ctx, &contents.backups, check).await?, false).await;
+            return add_chains(ctx, &directory, find_newest(ctx, &contents.backups, check).await?, false).await;
         }
         let mut rows = Vec::with_capacity(contents.backups.len() + future.len());
         let past = contents.backups.iter().map(|backup| (backup, None));
@@ -161,27 +161,27 @@ impl Operation for BackupList {
             if wrong.is_some() && is_backup_gone(ctx, &backup.path).await {
                 continue;
             }
-            let problem = wrong.as_deref().or((!backup.note.verified).then_some(SAVED_DAMAGED));
+            let problem = wrong.as_deref().or((!backup.metadata.verified).then_some(SAVED_CORRUPT));
             problem.into_iter().for_each(|problem| ctx.send_event(&warn_unusable(&backup.path, problem)));
             rows.push(BackupRow { error: wrong.or(remark.map(str::to_owned)), ..build_row(backup) });
         }
         rows.extend(contents.invalid.iter().map(build_invalid_row));
         rows.extend(others);
-        add_chains(ctx, &folder, rows, check).await
+        add_chains(ctx, &directory, rows, check).await
     }
 }
 
 /// Adds what the changes from `backup follow` restore, to the rows and as a summary.
 async fn add_chains(
     ctx: &CallContext<'_>,
-    folder: &Path,
+    directory: &Path,
     mut rows: Vec<BackupRow>,
     check: bool,
 ) -> Result<Vec<BackupRow>> {
     if ctx.replay().is_some() {
         return Ok(rows);
     }
-    let mut chains = ChainListing::read(&ctx.open_location(folder)?).await?;
+    let mut chains = ChainListing::read(&ctx.open_location(directory)?).await?;
     if check {
         let is_valid =
             |base: &ChainBase| rows.iter().any(|row| row.path.ends_with(&base.backup) && row.error.is_none());
@@ -203,11 +203,11 @@ async fn add_chains(
 async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool) -> Result<Vec<BackupRow>> {
     let (mut clusters, mut rows) = (BTreeSet::new(), Vec::new());
     for backup in backups {
-        if clusters.contains(&backup.note.cluster_id) {
+        if clusters.contains(&backup.metadata.cluster_id) {
             continue;
         }
-        let wrong = match backup.note.verified {
-            false => Some(SAVED_DAMAGED.to_owned()),
+        let wrong = match backup.metadata.verified {
+            false => Some(SAVED_CORRUPT.to_owned()),
             true if check => find_problem(ctx, backup).await?,
             true => None,
         };
@@ -215,7 +215,7 @@ async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool)
             Some(_) if is_backup_gone(ctx, &backup.path).await => {}
             Some(problem) => ctx.send_event(&warn_unusable(&backup.path, &problem)),
             None => {
-                clusters.insert(backup.note.cluster_id);
+                clusters.insert(backup.metadata.cluster_id);
                 rows.push(build_row(backup));
             }
         }
@@ -229,14 +229,14 @@ fn warn_unusable(path: &Path, problem: &str) -> OperationEvent {
 }
 
 /// The problem of a backup that was already damaged when it was saved.
-pub(super) const SAVED_DAMAGED: &str = "it was already damaged when it was saved";
+pub(super) const SAVED_CORRUPT: &str = "it was already damaged when it was saved";
 
 /// The problem of a backup with a time in the future.
 const IN_FUTURE: &str = "its time is in the future: a clock was wrong";
 
 /// Returns true if a backup's time is in the future. One minute is tolerated: clocks differ between machines.
 fn is_in_future(backup: &BackupFile, now: DateTime<Utc>) -> bool {
-    backup.note.time > now + chrono::Duration::minutes(1)
+    backup.metadata.time > now + chrono::Duration::minutes(1)
 }
 
 /// Returns true if a backup no longer exists. After an error, it counts as existing.
@@ -252,15 +252,15 @@ pub(super) async fn is_backup_gone(ctx: &CallContext<'_>, path: &Path) -> bool {
 ///
 /// # Errors
 /// The backup cannot be fetched. That is no damage, and must not make an older one pass for the newest.
-async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupFile) -> Result<Option<String>> {
+async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, metadata }: &BackupFile) -> Result<Option<String>> {
     let fetched = match fetch_file(ctx, path).await {
         Err(error) if is_backup_gone(ctx, path).await => return Ok(Some(error.to_single_line())),
         fetched => fetched?,
     };
-    if note.is_encrypted() {
+    if metadata.is_encrypted() {
         match hash_file(fetched.data_path()).await {
-            Ok(sum) if sum == note.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
-            Ok(sum) if sum == note.sha256 => {}
+            Ok(sum) if sum == metadata.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
+            Ok(sum) if sum == metadata.sha256 => {}
             Ok(_) => return Ok(Some("it is damaged: its SHA-256 is not that of its note".to_owned())),
             Err(error) => return Ok(Some(format!("it cannot be read: {error}"))),
         }
@@ -279,36 +279,36 @@ async fn find_problem(ctx: &CallContext<'_>, BackupFile { path, note }: &BackupF
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
-    let matches_note =
-        |stats: &crate::format::snapshot_stats::SnapshotStats| (stats.hash, stats.keys) == (note.hash, note.total_keys);
+    let matches_metadata =
+        |stats: &crate::format::snapshot_stats::SnapshotStats| (stats.hash, stats.keys) == (metadata.hash, metadata.total_keys);
     let wrong = match &checked.stats {
         _ if !checked.is_valid() => Some("it is damaged; run `snapshot verify` for details"),
-        Some(stats) if matches_note(stats) => None,
+        Some(stats) if matches_metadata(stats) => None,
         _ => Some("it is valid, but does not match its note"),
     };
     Ok(wrong.map(str::to_owned))
 }
 
-pub(super) fn build_row(BackupFile { path, note }: &BackupFile) -> BackupRow {
+pub(super) fn build_row(BackupFile { path, metadata }: &BackupFile) -> BackupRow {
     BackupRow {
         path: path.to_string_lossy().into_owned(),
-        time: note.time.timestamp_nanos_opt().map(UtcTimestamp),
-        revision: Some(note.revision),
-        raft_index: note.raft_index.and_then(|index| index.try_into().ok()),
-        size: Some(ByteSize(note.size)),
-        total_keys: note.total_keys.try_into().ok(),
-        verified: note.verified,
-        cluster_id: Some(note.cluster_id),
-        member_id: Some(note.member_id),
-        member: Some(escape_word(&note.member)),
-        etcd: Some(escape_word(&note.etcd)),
-        version: Some(escape_word(&note.version)),
-        sha256: Some(escape_word(&note.sha256)),
-        hash: Some(note.hash),
+        time: metadata.time.timestamp_nanos_opt().map(UtcTimestamp),
+        revision: Some(metadata.revision),
+        raft_index: metadata.raft_index.and_then(|index| index.try_into().ok()),
+        size: Some(ByteSize(metadata.size)),
+        total_keys: metadata.total_keys.try_into().ok(),
+        verified: metadata.verified,
+        cluster_id: Some(metadata.cluster_id),
+        member_id: Some(metadata.member_id),
+        member: Some(escape_word(&metadata.member)),
+        etcd: Some(escape_word(&metadata.etcd)),
+        version: Some(escape_word(&metadata.version)),
+        sha256: Some(escape_word(&metadata.sha256)),
+        hash: Some(metadata.hash),
         restorable_to: None,
         restorable_revision: None,
         error: None,
-        encrypted: note.is_encrypted(),
+        encrypted: metadata.is_encrypted(),
     }
 }
 
@@ -324,16 +324,16 @@ pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem }: &In
 /// Finds at most `limit` snapshots of other tools, newest first. Files with a note are backups of `backup run`, whatever their name.
 async fn find_others(
     ctx: &CallContext<'_>,
-    folder: &Path,
-    contents: &DirContents,
+    directory: &Path,
+    contents: &SnapshotListing,
     limit: usize,
 ) -> Result<Vec<BackupRow>> {
     let is_other =
         |path: &PathBuf| !has_backup_name(path) && contents.backups.iter().all(|backup| backup.path != *path);
-    if !is_bucket_url(folder) {
-        return Ok(find_snapshots(folder).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
+    if !is_bucket_url(directory) {
+        return Ok(find_snapshots(directory).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
     }
-    let objects = find_snapshot_objects(ctx, folder).await?.into_iter().filter(|(path, _)| is_other(path));
+    let objects = find_snapshot_objects(ctx, directory).await?.into_iter().filter(|(path, _)| is_other(path));
     let rows = objects.take(limit).map(|(path, file)| BackupRow {
         time: Some(file.modified),
         size: Some(ByteSize::new(file.size)),
@@ -345,12 +345,12 @@ async fn find_others(
 }
 
 /// Warns if a folder has only snapshots of other tools, with the name of the newest one.
-async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &DirContents) {
+async fn warn_only_others(ctx: &CallContext<'_>, directory: &Path, contents: &SnapshotListing) {
     if contents.backups.is_empty()
-        && let Ok([snapshot]) = find_others(ctx, folder, contents, 1).await.as_deref()
+        && let Ok([snapshot]) = find_others(ctx, directory, contents, 1).await.as_deref()
     {
         let advice = suggest_file(snapshot.path.as_ref());
-        let message = format!("{} has no backups from `backup run`; {advice}", folder.display());
+        let message = format!("{} has no backups from `backup run`; {advice}", directory.display());
         ctx.send_event(&OperationEvent::Warning { message });
     }
 }
@@ -361,12 +361,12 @@ async fn warn_only_others(ctx: &CallContext<'_>, folder: &Path, contents: &DirCo
 /// The store cannot be listed, or the user pressed Ctrl-C.
 async fn list_others(
     ctx: &CallContext<'_>,
-    folder: &Path,
-    contents: &DirContents,
+    directory: &Path,
+    contents: &SnapshotListing,
     checks: bool,
 ) -> Result<Vec<BackupRow>> {
     let mut rows = Vec::new();
-    for unread in find_others(ctx, folder, contents, usize::MAX).await? {
+    for unread in find_others(ctx, directory, contents, usize::MAX).await? {
         let read = if checks {
             read_checked_row(ctx, unread.clone()).await
         } else {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chrono::Utc;
 
 use super::attempts::record_attempt;
-use super::folder::{BackupFile, BackupFolderError, BackupMetadata, choose_dir, has_backup_name};
+use super::directory::{BackupFile, BackupDirError, BackupMetadata, choose_dir, has_backup_name};
 use super::list::{BackupRow, build_invalid_row, build_row};
 use super::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
 use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
@@ -20,7 +20,7 @@ args! {
     /// Parameters of `backup run`.
     pub struct Args(
         /// The folder, which is created if it does not exist, or s3://BUCKET/PREFIX; by default `backups` of the profile.
-        folder: Option<PathBuf>,
+        directory: Option<PathBuf>,
     ) {
         /// The member to read from; by default the healthy follower with the newest revision.
         member: Option<MemberRef>,
@@ -101,14 +101,14 @@ impl Operation for BackupRun {
         examples: &[
             example!(
                 "Save a backup, and keep one for each of the last 7 days",
-                folder = "/backup/etcd",
+                directory = "/backup/etcd",
                 keep_last = 3,
                 keep_daily = 7
             ),
-            example!("Show which backups would be deleted", folder = "/backup/etcd", keep_last = 3, dry_run = true),
+            example!("Show which backups would be deleted", directory = "/backup/etcd", keep_last = 3, dry_run = true),
             example!(
                 "Save an encrypted backup to a store, and a copy to a folder",
-                folder = "s3://bucket/prod",
+                directory = "s3://bucket/prod",
                 also = &["/backup/etcd"],
                 encrypt_to = &["/etc/etcdsh/recipients.txt"]
             ),
@@ -127,13 +127,13 @@ impl Operation for BackupRun {
             args.keep_weekly,
             args.keep_monthly,
         ])?;
-        let folder = choose_dir(ctx, args.folder.clone())?;
+        let directory = choose_dir(ctx, args.directory.clone())?;
         if let Some(replay) = ctx.replay() {
             let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
-            return replay_run(replay, &folder, rules, args.dry_run);
+            return replay_run(replay, &directory, rules, args.dry_run);
         }
-        let (dirs, recipients) = (list_places(ctx, folder, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let (dirs, recipients) = (list_places(ctx, directory, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
         let attempted = dirs.first().filter(|_| !args.dry_run);
         let record =
             |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it, error));
@@ -166,8 +166,8 @@ impl Operation for BackupRun {
 }
 
 /// Returns the folder and the places of its copies, each once.
-fn list_places(ctx: &CallContext<'_>, folder: PathBuf, also: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut dirs = vec![folder];
+fn list_places(ctx: &CallContext<'_>, directory: PathBuf, also: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut dirs = vec![directory];
     for place in if also.is_empty() { &ctx.require_settings()?.backups_also } else { also } {
         if !dirs.contains(place) {
             dirs.push(place.clone());
@@ -248,10 +248,10 @@ impl BackupJob<'_> {
             apply_rules(ctx, &target, (&backup, snapshot), self.rules, &protected).await
         };
         let outcome = outcome.await;
-        if backup.note.verified {
+        if backup.metadata.verified {
             outcome
         } else {
-            Err(BackupFolderError::SnapshotCorrupt { path: backup.path }.into())
+            Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into())
         }
     }
 
@@ -279,17 +279,17 @@ struct BackupIncomplete {
 }
 
 /// Adds a backup to a recording, and deletes the expired ones there.
-fn replay_run(replay: &Replay, folder: &Path, rules: RetentionRules, dry_run: bool) -> Result<BackupReport> {
+fn replay_run(replay: &Replay, directory: &Path, rules: RetentionRules, dry_run: bool) -> Result<BackupReport> {
     let (mut contents, now) = replay.read_backups()?;
-    let newest = replay.predict_backup(folder, now);
+    let newest = replay.predict_backup(directory, now);
     contents.backups.retain(|backup| backup.path != newest.path);
-    contents.backups.insert(contents.backups.partition_point(|backup| backup.note.time > now), newest.clone());
-    let is_own = |backup: &&BackupFile| backup.note.cluster_id == newest.note.cluster_id;
+    contents.backups.insert(contents.backups.partition_point(|backup| backup.metadata.time > now), newest.clone());
+    let is_own = |backup: &&BackupFile| backup.metadata.cluster_id == newest.metadata.cluster_id;
     let own: Vec<_> = contents.backups.iter().filter(is_own).filter(|it| has_backup_name(&it.path)).cloned().collect();
     let removed: Vec<_> = rules.select_expired(&own, now).into_iter().filter(|backup| **backup != newest).collect();
     contents.backups.retain(|backup| !removed.contains(&backup));
     if !dry_run {
-        replay.replace_backups(folder, &contents, now);
+        replay.replace_backups(directory, &contents, now);
     }
     let kept = contents.backups.iter().filter(is_own).filter(|backup| !dry_run || **backup != newest);
     let report = BackupReport {
@@ -331,6 +331,6 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
     let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
     Ok(BackupFile {
         path: PathBuf::new(),
-        note: BackupMetadata { revision: revision.unwrap_or(nothing.revision), ..nothing },
+        metadata: BackupMetadata { revision: revision.unwrap_or(nothing.revision), ..nothing },
     })
 }

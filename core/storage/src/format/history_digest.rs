@@ -4,11 +4,13 @@
 //! each span, or fewer after a compaction. Spans are short at both ends: the oldest rows tend to survive compactions, and the newest ones
 //! are compacted last. A hash covers many rows, so that no single key or value can be guessed from it.
 
+use std::collections::BTreeSet;
+
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use serde::{Deserialize, Serialize};
 
 use super::bolt::BoltFile;
-use super::mvcc::{StoreRevisionRange, for_each_row};
+use super::mvcc::{StoreRevisionRange, StoredKeyValue, for_each_row};
 use super::snapshot_stats::{read_applied_state, read_revision_range};
 use super::storage_error::Result;
 use crate::file::to_hex;
@@ -22,6 +24,32 @@ pub struct HistoryDigest {
     compacted: i64,
     /// The spans in order, each as `LAST_REVISION:ROWS:HASH`.
     spans: Vec<String>,
+    /// The oldest keys, each as `CREATE_REVISION:HASH`. Updates and compactions do not change them. Missing in early digests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    oldest_keys: Option<Vec<String>>,
+}
+
+/// The number of keys in [`HistoryDigest::oldest_keys`], unless the store has fewer.
+const OLDEST_KEYS: usize = 32;
+
+/// The evidence that a store continues the history of a digest, from none to the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HistoryMatch {
+    /// The store lacks a revision of the history, or contradicts it.
+    Differs,
+    /// Compactions have removed everything that could be compared.
+    NoEvidence,
+    /// Keys were created at the same revisions.
+    SameKeys,
+    /// An earlier span has the same rows.
+    SomeRows,
+    /// The last span has the same rows.
+    SameRows,
+}
+
+/// Identifies a key together with its creation. The hash is short, so that it says little about the name.
+fn hash_creation(pair: &StoredKeyValue<'_>) -> (i64, u32) {
+    (pair.created, crc32c::crc32c(pair.key) >> 16)
 }
 
 /// The rows of a span. Tombstones are omitted, because servers differ in which of them a compaction keeps.
@@ -57,11 +85,11 @@ fn read_range(image: &BoltFile) -> Result<StoreRevisionRange> {
     read_revision_range(image, &read_applied_state(image)?)
 }
 
-/// Passes the revision and the checksum of each put to `take`.
-fn for_each_put(image: &BoltFile, mut take: impl FnMut(i64, u32)) -> Result<()> {
-    for_each_row(image, None, |row, change, _| {
+/// Passes the revision, the checksum and the content of each put to `take`.
+fn for_each_put(image: &BoltFile, mut take: impl FnMut(i64, u32, &StoredKeyValue<'_>)) -> Result<()> {
+    for_each_row(image, None, |row, change, pair| {
         if !change.is_tombstone {
-            take(change.rev.main, crc32c::crc32c_append(crc32c::crc32c(row.key), row.value));
+            take(change.rev.main, crc32c::crc32c_append(crc32c::crc32c(row.key), row.value), &pair);
         }
         true
     })
@@ -77,7 +105,14 @@ impl HistoryDigest {
         let (newest, mut spans, mut earlier_rows) = (range.newest_revision(), Vec::<RowSpan>::new(), 0);
         // `joined` continues the span before `open`, and replaces both if `open` stays too short.
         let (mut open, mut joined) = (RowSpan::new(0), RowSpan::new(0));
-        for_each_put(image, |revision, sum| {
+        let mut oldest = BTreeSet::<(i64, u32)>::new();
+        for_each_put(image, |revision, sum, pair| {
+            if pair.created > 0 && (oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|last| pair.created < last.0)) {
+                oldest.insert(hash_creation(pair));
+                if oldest.len() > OLDEST_KEYS {
+                    oldest.pop_last();
+                }
+            }
             let width = open.last - spans.last().map_or(0, |span| span.last);
             let is_full = open.rows >= MIN_SPAN_ROWS && (open.rows * 2 >= earlier_rows || width >= newest - open.last);
             if is_full && revision > open.last {
@@ -94,39 +129,58 @@ impl HistoryDigest {
         let last = if open.rows < MIN_SPAN_ROWS && spans.pop().is_some() { joined } else { open };
         spans.push(RowSpan { last: newest, ..last });
         let compacted = range.compacted_revision().unwrap_or(0);
-        Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect() })
+        let oldest_keys = Some(oldest.iter().map(|(created, hash)| format!("{created}:{hash}")).collect());
+        Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect(), oldest_keys })
     }
 
-    /// Returns whether a store contains all revisions of this history, unchanged. Returns `false` if the digest cannot
-    /// be parsed.
+    /// Compares a later store with this history. A digest that cannot be parsed matches no store.
     ///
     /// # Errors
     /// The file is corrupt.
-    pub fn is_continued_by(&self, image: &BoltFile) -> Result<bool> {
-        let parse = |text: &String| {
-            let mut parts = text.split(':');
-            Some((parts.next()?.parse::<i64>().ok()?, parts.next()?.parse::<u64>().ok()?))
-        };
-        let own: Vec<_> = self.spans.iter().map(parse).collect::<Option<_>>().unwrap_or_default();
+    pub fn compare_with(&self, image: &BoltFile) -> Result<HistoryMatch> {
+        let own: Vec<(i64, u64)> = self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
         let range = read_range(image)?;
-        if own.last().is_none_or(|(last, _)| *last > range.newest_revision()) {
-            return Ok(false);
-        }
+        let Some(newest) = own.last().map(|(last, _)| *last).filter(|last| *last <= range.newest_revision()) else {
+            return Ok(HistoryMatch::Differs);
+        };
+        let oldest: BTreeSet<(i64, u32)> = self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
+        // The digest has every key that was created before this revision.
+        let complete_before = match (&self.oldest_keys, oldest.last()) {
+            (None, _) => 0,
+            (_, Some((created, _))) if oldest.len() >= OLDEST_KEYS => *created,
+            _ => newest.saturating_add(1),
+        };
         let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
-        for_each_put(image, |revision, sum| {
+        let (mut has_same_key, mut is_contradicted) = (false, false);
+        for_each_put(image, |revision, sum, pair| {
             let at = later.partition_point(|span| span.last < revision);
             later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
+            if (1..complete_before).contains(&pair.created) {
+                let is_known = oldest.contains(&hash_creation(pair));
+                has_same_key |= is_known;
+                is_contradicted |= !is_known && revision > self.compacted;
+            }
         })?;
         let compacted = range.compacted_revision().unwrap_or(0);
         // A member that has not finished the same compaction still has rows that this history lacks.
         let is_subset = range.finished.unwrap_or(0) >= self.compacted;
         let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
-        Ok(firsts.zip(&own).zip(later.iter().zip(&self.spans)).all(|((first, (_, rows)), (span, text))| {
-            (!is_subset && first <= self.compacted)
-                || (first <= compacted && span.rows < *rows)
-                || span.to_text() == *text
-        }))
+        let mut found = if has_same_key { HistoryMatch::SameKeys } else { HistoryMatch::NoEvidence };
+        for ((first, (last, rows)), (span, text)) in firsts.zip(&own).zip(later.iter().zip(&self.spans)) {
+            if span.to_text() != *text {
+                is_contradicted |= (is_subset || first > self.compacted) && (first > compacted || span.rows >= *rows);
+            } else if *rows > 0 {
+                found = if *last == newest { HistoryMatch::SameRows } else { HistoryMatch::SomeRows };
+            }
+        }
+        Ok(if is_contradicted { HistoryMatch::Differs } else { found })
     }
+}
+
+/// Parses the first two numbers of a text with colons.
+fn parse_pair<T: std::str::FromStr>(text: &str) -> Option<(i64, T)> {
+    let mut parts = text.split(':');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -134,7 +188,6 @@ mod tests {
     use super::*;
     use crate::fixtures::{row_key, row_value, write_temp_database};
     use crate::format::bolt::fixture;
-    use crate::format::mvcc::StoredKeyValue;
 
     /// Runs work on a store with a put at each of these revisions. From `fork` on, they have another value.
     fn with_store<T>(revisions: &[i64], fork: i64, compacted: i64, work: impl Fn(&BoltFile) -> Result<T>) -> T {
@@ -147,6 +200,36 @@ mod tests {
         let meta = (compacted > 0).then(|| (b"finishedCompactRev".to_vec(), row_key(compacted, 0, false)));
         let rows = [("key", revisions.iter().map(row).collect()), ("meta", meta.into_iter().collect())];
         work(&BoltFile::open(&write_temp_database(&fixture::database_file(&rows)).path).unwrap()).unwrap()
+    }
+
+    impl HistoryDigest {
+        fn is_continued_by(&self, image: &BoltFile) -> Result<bool> {
+            Ok(self.compare_with(image)? != HistoryMatch::Differs)
+        }
+    }
+
+    /// Compares two stores that each have one key, as (name, create revision, last revision). Both are compacted.
+    fn compare_compacted(old: (&str, i64, i64), new: (&str, i64, i64)) -> HistoryMatch {
+        let write = |(key, created, modified): (&str, i64, i64)| {
+            let pair = StoredKeyValue { key: key.as_bytes(), created, modified, version: 9, value: b"v", lease: 0 };
+            let meta = vec![(b"finishedCompactRev".to_vec(), row_key(modified, 0, false))];
+            write_temp_database(&fixture::database_file(&[
+                ("key", vec![(row_key(modified, 0, false), row_value(&pair))]),
+                ("meta", meta),
+            ]))
+        };
+        let (old, new) = (write(old), write(new));
+        let digest = HistoryDigest::read(&BoltFile::open(&old.path).unwrap()).unwrap();
+        digest.compare_with(&BoltFile::open(&new.path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn keys_are_compared_when_compactions_have_removed_all_common_rows() {
+        assert_eq!(compare_compacted(("a", 2, 20), ("a", 2, 20)), HistoryMatch::SameRows);
+        assert_eq!(compare_compacted(("a", 2, 20), ("a", 2, 40)), HistoryMatch::SameKeys);
+        assert_eq!(compare_compacted(("a", 2, 20), ("b", 30, 40)), HistoryMatch::NoEvidence);
+        assert_eq!(compare_compacted(("a", 2, 20), ("b", 2, 40)), HistoryMatch::Differs);
+        assert_eq!(compare_compacted(("a", 2, 20), ("a", 3, 40)), HistoryMatch::Differs);
     }
 
     fn list_until(last: i64) -> Vec<i64> {
@@ -177,7 +260,7 @@ mod tests {
         assert!(!is_continued(store(200, 190), 2) && !is_continued(store(200, 100), 145));
         // The same compaction kept rows that the old store lacks.
         assert!(!is_continued((list_until(200), 60), i64::MAX));
-        let unreadable = HistoryDigest { compacted: 0, spans: vec!["x".to_owned()] };
+        let unreadable = HistoryDigest { compacted: 0, spans: vec!["x".to_owned()], oldest_keys: None };
         assert!(!with_store(&list_until(9), 0, 0, |new| unreadable.is_continued_by(new)));
     }
 }

@@ -8,8 +8,8 @@ fn time(second: u32) -> DateTime<Utc> {
 }
 
 /// Saves a backup with a time in this second.
-fn save_backup_at(folder: &Path, second: u32) -> BackupFile {
-    let lock = BackupFolderLock::acquire(folder, CLUSTER).unwrap();
+fn save_backup_at(directory: &Path, second: u32) -> BackupFile {
+    let lock = BackupDirLock::acquire(directory, CLUSTER).unwrap();
     let pending = lock.start_backup(time(second)).unwrap();
     std::fs::write(pending.snapshot_path(), b"snapshot").unwrap();
     pending
@@ -18,14 +18,14 @@ fn save_backup_at(folder: &Path, second: u32) -> BackupFile {
 }
 
 /// Removes leftovers, and returns their names.
-fn remove_leftovers(lock: &BackupFolderLock) -> Vec<String> {
+fn remove_leftovers(lock: &BackupDirLock) -> Vec<String> {
     let removed = |(name, removed): (String, Result<()>)| removed.map(|()| name).unwrap();
     lock.remove_leftovers().unwrap().into_iter().map(removed).collect()
 }
 
 /// The names in a folder, without the lock.
-fn names(folder: &Path) -> Vec<String> {
-    let names = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+fn names(directory: &Path) -> Vec<String> {
+    let names = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| !name.ends_with(".lock")).collect();
     names.sort();
     names
@@ -33,79 +33,79 @@ fn names(folder: &Path) -> Vec<String> {
 
 #[test]
 fn backups_are_added_and_deleted_completely() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path().join("new/folder");
-    let backup = save_backup_at(&folder, 1);
-    assert_eq!(names(&folder), ["abc-20261127T123001Z.db", "abc-20261127T123001Z.json"]);
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path().join("new/folder");
+    let backup = save_backup_at(&directory, 1);
+    assert_eq!(names(&directory), ["abc-20261127T123001Z.db", "abc-20261127T123001Z.json"]);
     // Several backups in one second.
-    let (second, third) = (save_backup_at(&folder, 1), save_backup_at(&folder, 1));
+    let (second, third) = (save_backup_at(&directory, 1), save_backup_at(&directory, 1));
     assert_eq!(second.path.file_name().unwrap(), "abc-20261127T123001Z_2.db");
-    let found = read_directory(&folder).unwrap();
+    let found = read_directory(&directory).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![third.clone(), second.clone(), backup.clone()], vec![]));
-    let lock = BackupFolderLock::acquire(&folder, CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(&directory, CLUSTER).unwrap();
     [&backup, &backup, &second, &third].iter().for_each(|backup| lock.delete_backup(backup).unwrap());
-    assert_eq!(names(&folder), [""; 0]);
+    assert_eq!(names(&directory), [""; 0]);
 }
 
 #[test]
 fn failed_deletion_does_not_stop_the_others() {
-    let folder = tempfile::tempdir().unwrap();
-    let all = [3, 2, 1].map(|second| save_backup_at(folder.path(), second));
-    std::fs::create_dir(partial_note_path(&all[0].path)).unwrap();
-    let removed = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap().remove_all(&all);
-    assert_eq!((removed.is_err(), read_directory(folder.path()).unwrap().backups), (true, vec![]));
+    let directory = tempfile::tempdir().unwrap();
+    let all = [3, 2, 1].map(|second| save_backup_at(directory.path(), second));
+    std::fs::create_dir(partial_metadata_path(&all[0].path)).unwrap();
+    let removed = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().remove_all(&all);
+    assert_eq!((removed.is_err(), read_directory(directory.path()).unwrap().backups), (true, vec![]));
 }
 
 #[test]
 fn leftover_that_cannot_be_removed_does_no_harm() {
-    let folder = tempfile::tempdir().unwrap();
-    let stuck = folder.path().join("abc-20261127T123001Z.db.unfinished");
+    let directory = tempfile::tempdir().unwrap();
+    let stuck = directory.path().join("abc-20261127T123001Z.db.unfinished");
     std::fs::create_dir(&stuck).unwrap();
-    std::fs::write(folder.path().join("abc-20261127T123002Z.db.unfinished"), b"x").unwrap();
-    let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+    std::fs::write(directory.path().join("abc-20261127T123002Z.db.unfinished"), b"x").unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
     let mut removed: Vec<_> =
         lock.remove_leftovers().unwrap().into_iter().map(|(_, removed)| removed.is_ok()).collect();
     removed.sort();
-    assert_eq!((removed, names(folder.path()).len()), (vec![false, true], 1));
+    assert_eq!((removed, names(directory.path()).len()), (vec![false, true], 1));
     drop(lock);
     // Also of the same second.
-    save_backup_at(folder.path(), 1);
-    assert_eq!(read_directory(folder.path()).unwrap().backups.len(), 1);
+    save_backup_at(directory.path(), 1);
+    assert_eq!(read_directory(directory.path()).unwrap().backups.len(), 1);
 }
 
 #[test]
 fn concurrent_deletion_leaves_no_invalid_backup() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     std::thread::scope(|scope| {
         let runs = scope.spawn(|| {
             for second in 0..60 {
-                let backup = save_backup_at(folder.path(), second);
-                BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap().delete_backup(&backup).unwrap();
+                let backup = save_backup_at(directory.path(), second);
+                BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().delete_backup(&backup).unwrap();
             }
         });
         while !runs.is_finished() {
-            assert_eq!(read_directory(folder.path()).unwrap().invalid, vec![]);
+            assert_eq!(read_directory(directory.path()).unwrap().invalid, vec![]);
         }
     });
 }
 
 #[test]
 fn later_backup_in_a_second_is_newer_after_deletions() {
-    let folder = tempfile::tempdir().unwrap();
-    let all: Vec<_> = (0..11).map(|_| save_backup_at(folder.path(), 1)).collect();
-    BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap().delete_backup(&all[0]).unwrap();
-    let last = save_backup_at(folder.path(), 1);
+    let directory = tempfile::tempdir().unwrap();
+    let all: Vec<_> = (0..11).map(|_| save_backup_at(directory.path(), 1)).collect();
+    BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().delete_backup(&all[0]).unwrap();
+    let last = save_backup_at(directory.path(), 1);
     assert_eq!(last.path.file_name().unwrap(), "abc-20261127T123001Z_12.db");
     let newest_first: Vec<_> = all[1..].iter().chain([&last]).rev().cloned().collect();
-    assert_eq!(read_directory(folder.path()).unwrap().backups, newest_first);
+    assert_eq!(read_directory(directory.path()).unwrap().backups, newest_first);
 }
 
 #[test]
 fn next_run_removes_leftovers_of_a_killed_one() {
-    let (folder, stem) = (tempfile::tempdir().unwrap(), "abc-20261127T123001Z");
-    let whole = save_backup_at(folder.path(), 0);
+    let (directory, stem) = (tempfile::tempdir().unwrap(), "abc-20261127T123001Z");
+    let whole = save_backup_at(directory.path(), 0);
     let whole =
-        [whole.path.clone(), note_path(&whole.path)].map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
+        [whole.path.clone(), metadata_path(&whole.path)].map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
     // The files at each point at which a run can be killed, in order.
     let points: [&[&str]; 6] = [
         &["db.unfinished.0123456789abcdef.part"],
@@ -117,55 +117,55 @@ fn next_run_removes_leftovers_of_a_killed_one() {
     ];
     for left in points {
         for end in left {
-            std::fs::write(folder.path().join(format!("{stem}.{end}")), b"{}").unwrap();
+            std::fs::write(directory.path().join(format!("{stem}.{end}")), b"{}").unwrap();
         }
         // Files of other clusters are not touched.
-        let other = folder.path().join("abd-20261127T123001Z.db.unfinished");
+        let other = directory.path().join("abd-20261127T123001Z.db.unfinished");
         std::fs::write(&other, b"x").unwrap();
-        let found = read_directory(folder.path()).unwrap();
+        let found = read_directory(directory.path()).unwrap();
         assert_eq!((found.backups.len(), found.invalid), (1, vec![]), "{left:?}");
-        let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+        let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
         let removed = remove_leftovers(&lock);
         assert_eq!(removed.len(), left.iter().filter(|end| end.starts_with("db")).count(), "{removed:?}");
         assert!(other.exists());
         std::fs::remove_file(other).unwrap();
-        assert_eq!(names(folder.path()), whole, "{left:?}");
+        assert_eq!(names(directory.path()), whole, "{left:?}");
         assert_eq!(remove_leftovers(&lock), [""; 0]);
     }
 }
 
 #[test]
 fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
-    let folder = tempfile::tempdir().unwrap();
-    let plain = save_backup_at(folder.path(), 1);
+    let directory = tempfile::tempdir().unwrap();
+    let plain = save_backup_at(directory.path(), 1);
     // A user's own encrypted copy is no backup.
     std::fs::write(plain.path.with_added_extension("age"), b"x").unwrap();
-    let (lock, before) = (BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap(), names(folder.path()));
+    let (lock, before) = (BackupDirLock::acquire(directory.path(), CLUSTER).unwrap(), names(directory.path()));
     let start = || {
         let pending = lock.start_named_backup(&choose_tagged_name(CLUSTER, time(2), "db.age")).unwrap();
         std::fs::write(pending.snapshot_path(), b"secret").unwrap();
         pending
     };
-    let note = BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.note.clone() };
-    let (encrypted, killed) = (start().commit(&lock, note.clone()).unwrap(), start());
-    write_note(&killed.path, &note).unwrap();
+    let metadata = BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.metadata.clone() };
+    let (encrypted, killed) = (start().commit(&lock, metadata.clone()).unwrap(), start());
+    write_metadata(&killed.path, &metadata).unwrap();
     std::fs::write(killed.snapshot_path().with_added_extension("0123456789abcdef.part"), b"s").unwrap();
     std::mem::forget(killed);
-    let found = read_directory(folder.path()).unwrap();
+    let found = read_directory(directory.path()).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![encrypted.clone(), plain], vec![]));
     assert_eq!(remove_leftovers(&lock).len(), 2);
     lock.delete_backup(&encrypted).unwrap();
-    assert_eq!(names(folder.path()), before);
+    assert_eq!(names(directory.path()), before);
 }
 
 /// Many network shares lock only within one machine.
 #[test]
 fn unfinished_backups_of_other_machines_are_kept() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let lock = |machine: &str| {
-        let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+        let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
         lock._file.0.unlock().unwrap();
-        BackupFolderLock { scope: machine.to_owned(), ..lock }
+        BackupDirLock { scope: machine.to_owned(), ..lock }
     };
     let (one, other) = (lock("one"), lock("other"));
     let pending = one.start_backup(time(1)).unwrap();
@@ -177,9 +177,9 @@ fn unfinished_backups_of_other_machines_are_kept() {
     assert_ne!(second.snapshot_path(), pending.snapshot_path());
     drop(second);
     assert_eq!(remove_leftovers(&other), [""; 0]);
-    let note = |size| BackupMetadata { size, ..BackupMetadata::for_planned_backup(CLUSTER, time(1)) };
-    let backup = pending.commit(&one, note(4)).unwrap();
-    assert_eq!(read_directory(folder.path()).unwrap().backups, [backup]);
+    let metadata = |size| BackupMetadata { size, ..BackupMetadata::for_planned_backup(CLUSTER, time(1)) };
+    let backup = pending.commit(&one, metadata(4)).unwrap();
+    assert_eq!(read_directory(directory.path()).unwrap().backups, [backup]);
     // One run was just killed, another one some time ago.
     for (second, is_old) in [(2, false), (3, true)] {
         let killed = one.start_backup(time(second)).unwrap();
@@ -192,67 +192,67 @@ fn unfinished_backups_of_other_machines_are_kept() {
         }
         assert_eq!(remove_leftovers(&other).len(), usize::from(is_old), "{second}");
     }
-    assert_eq!((remove_leftovers(&one).len(), names(folder.path()).len()), (1, 2));
+    assert_eq!((remove_leftovers(&one).len(), names(directory.path()).len()), (1, 2));
 }
 
 #[test]
 fn failed_backup_leaves_no_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
     drop(pending);
     // A folder with the same name prevents writing the note.
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
-    std::fs::create_dir(folder.path().join("abc-20261127T123001Z.json")).unwrap();
+    std::fs::create_dir(directory.path().join("abc-20261127T123001Z.json")).unwrap();
     assert!(pending.commit(&lock, BackupMetadata::for_planned_backup(CLUSTER, time(1))).is_err());
-    std::fs::remove_dir(folder.path().join("abc-20261127T123001Z.json")).unwrap();
+    std::fs::remove_dir(directory.path().join("abc-20261127T123001Z.json")).unwrap();
     assert_eq!(
-        names(folder.path()),
+        names(directory.path()),
         ["db.maker", "db.unfinished", "json.part"].map(|end| format!("abc-20261127T123001Z.{end}"))
     );
     assert_eq!(remove_leftovers(&lock), ["abc-20261127T123001Z.db.unfinished"]);
-    assert_eq!(names(folder.path()), [""; 0]);
+    assert_eq!(names(directory.path()), [""; 0]);
 }
 
 #[test]
 fn only_one_run_per_cluster_holds_the_lock() {
-    let folder = tempfile::tempdir().unwrap();
-    let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
     assert!(lock.is_locked());
-    let error = BackupFolderLock::acquire(folder.path(), CLUSTER).err().unwrap();
+    let error = BackupDirLock::acquire(directory.path(), CLUSTER).err().unwrap();
     assert_eq!(
         (error.code(), error.argument_name(), error.is_retryable()),
         ("backup_in_progress", Some("folder"), true)
     );
-    drop(BackupFolderLock::acquire(folder.path(), ClusterId(7)).unwrap());
+    drop(BackupDirLock::acquire(directory.path(), ClusterId(7)).unwrap());
     drop(lock);
-    BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
+    BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
 }
 
 #[test]
 fn invalid_backups_are_listed_and_other_files_ignored() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
-    let backup = save_backup_at(folder.path(), 9);
-    let note = std::fs::read_to_string(note_path(&backup.path)).unwrap();
-    let write = |name: &str, db: &str, note: Option<&str>| {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let backup = save_backup_at(directory.path(), 9);
+    let metadata = std::fs::read_to_string(metadata_path(&backup.path)).unwrap();
+    let write = |name: &str, db: &str, metadata: Option<&str>| {
         std::fs::write(path(&format!("{name}.db")), db).unwrap();
-        note.into_iter().for_each(|note| std::fs::write(path(&format!("{name}.json")), note).unwrap());
+        metadata.into_iter().for_each(|metadata| std::fs::write(path(&format!("{name}.json")), metadata).unwrap());
     };
     write("abc-20261127T123001Z", "snapshot", None);
     write("abc-20261127T123002Z", "snapshot", Some("{\"form\": 1, \"time\""));
-    write("abc-20261127T123003Z", "snapshot", Some(&note.replace("\"form\": 1", "\"form\": 2")));
-    write("abc-20261127T123004Z", "snap", Some(&note));
+    write("abc-20261127T123003Z", "snapshot", Some(&metadata.replace("\"form\": 1", "\"form\": 2")));
+    write("abc-20261127T123004Z", "snap", Some(&metadata));
     write("abc-20261127T123005Z", "snapshot", Some("{\"form\": 1}"));
     write("mine", "x", None);
     write("package", "x", Some("{\"name\": \"package\"}"));
     write("abc-2026", "x", Some("{}"));
     std::fs::create_dir(path("abc-20261127T123006Z.db")).unwrap();
-    std::fs::write(path("abc-20261127T123007Z.json"), &note).unwrap();
+    std::fs::write(path("abc-20261127T123007Z.json"), &metadata).unwrap();
     // A backup that is being saved or deleted.
-    std::fs::write(path("abc-20261127T123008Z.json"), &note).unwrap();
+    std::fs::write(path("abc-20261127T123008Z.json"), &metadata).unwrap();
     std::fs::write(path("abc-20261127T123008Z.db.unfinished"), b"snapshot").unwrap();
     let fifo = (rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR);
     rustix::fs::mknodat(CWD, path("abc-20261127T123010Z.db"), fifo.0, fifo.1, 0).unwrap();
@@ -268,8 +268,8 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
         std::os::unix::fs::symlink(backup.path.with_extension(end), path(&format!("latest.{end}"))).unwrap();
     }
     // A backup is still one if both of its files are renamed.
-    write("before-upgrade", "snapshot", Some(&note));
-    let found = read_directory(folder.path()).unwrap();
+    write("before-upgrade", "snapshot", Some(&metadata));
+    let found = read_directory(directory.path()).unwrap();
     let stems: Vec<_> = found.backups.iter().map(|backup| backup.path.file_stem().unwrap().to_owned()).collect();
     assert_eq!(stems, ["before-upgrade", "abc-20261127T123009Z"]);
     assert!(found.invalid.iter().all(|invalid| invalid.cluster_id == Some(CLUSTER)));
@@ -290,27 +290,27 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
     abc-20261127T123002Z.db: its note cannot be read: EOF while parsing an object at line 1 column 18
     abc-20261127T123001Z.db: its note is missing
     ");
-    let lock = BackupFolderLock::acquire(folder.path(), CLUSTER).unwrap();
-    let before: Vec<_> = names(folder.path()).into_iter().filter(|name| !name.contains("T123008Z")).collect();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    let before: Vec<_> = names(directory.path()).into_iter().filter(|name| !name.contains("T123008Z")).collect();
     assert_eq!(remove_leftovers(&lock), ["abc-20261127T123008Z.db.unfinished"]);
-    assert_eq!(names(folder.path()), before);
+    assert_eq!(names(directory.path()), before);
 }
 
 #[test]
 fn unreadable_directory_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("file");
     std::fs::write(&file, b"x").unwrap();
-    let link = folder.path().join("link");
+    let link = directory.path().join("link");
     std::os::unix::fs::symlink("/no/such/folder", &link).unwrap();
     let errors = [
-        read_directory(&folder.path().join("none")).unwrap_err(),
+        read_directory(&directory.path().join("none")).unwrap_err(),
         read_directory(&file).unwrap_err(),
-        BackupFolderLock::acquire(&file, CLUSTER).err().unwrap(),
-        BackupFolderLock::acquire(&link, CLUSTER).err().unwrap(),
-        BackupFolderLock::acquire(&file.join("folder"), CLUSTER).err().unwrap(),
+        BackupDirLock::acquire(&file, CLUSTER).err().unwrap(),
+        BackupDirLock::acquire(&link, CLUSTER).err().unwrap(),
+        BackupDirLock::acquire(&file.join("folder"), CLUSTER).err().unwrap(),
     ];
-    let errors = summarize_errors(errors).replace(&folder.path().display().to_string(), "/DIR");
+    let errors = summarize_errors(errors).replace(&directory.path().display().to_string(), "/DIR");
     insta::assert_snapshot!(errors, @"
     file_failed (folder): /DIR/none
       because: 2
@@ -350,50 +350,50 @@ fn backup_names_are_parsed() {
 
 #[test]
 fn note_is_read_after_an_editor_on_windows_saved_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("abc.db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("abc.db");
     let clean = std::fs::read(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../tests/stored/b44ff70/backups/b6dbc574437b4ec6-20261220T232146Z.json"
     ));
     let clean = String::from_utf8(clean.unwrap()).unwrap();
-    std::fs::write(note_path(&path), &clean).unwrap();
-    let expected = read_note(&path).unwrap();
+    std::fs::write(metadata_path(&path), &clean).unwrap();
+    let expected = read_metadata(&path).unwrap();
     let saved = format!("\u{feff}{}", clean.replace('\n', "\r\n"));
     let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for form in [saved.into_bytes(), utf16] {
-        std::fs::write(note_path(&path), &form).unwrap();
-        assert_eq!(read_note(&path).unwrap(), expected);
+        std::fs::write(metadata_path(&path), &form).unwrap();
+        assert_eq!(read_metadata(&path).unwrap(), expected);
     }
 }
 
 #[test]
 fn note_reader_handles_the_fuzz_corpus() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("abc.db");
-    let mut notes = 0;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("abc.db");
+    let mut all_metadata = 0;
     for (name, bytes) in etcdsh_storage::fixtures::corpus_files() {
-        std::fs::write(note_path(&path), bytes).unwrap();
-        if let Ok(read) = read_note(&path) {
-            write_note(&path, &read).unwrap();
-            assert_eq!(read_note(&path).unwrap(), read, "{name}");
-            notes += 1;
+        std::fs::write(metadata_path(&path), bytes).unwrap();
+        if let Ok(read) = read_metadata(&path) {
+            write_metadata(&path, &read).unwrap();
+            assert_eq!(read_metadata(&path).unwrap(), read, "{name}");
+            all_metadata += 1;
         }
     }
-    assert!(notes > 0);
+    assert!(all_metadata > 0);
 }
 
 #[test]
 fn errors_have_codes_and_arguments() {
     let path = || PathBuf::from("/backup/etcd");
-    let io = |kind: io::ErrorKind| BackupFolderError::from_io("read", &path(), kind.into());
+    let io = |kind: io::ErrorKind| BackupDirError::from_io("read", &path(), kind.into());
     let errors = [
         io(io::ErrorKind::NotFound),
         io(io::ErrorKind::PermissionDenied),
         io(io::ErrorKind::StorageFull),
-        BackupFolderError::from_io("remove", &path().join("a.db"), io::ErrorKind::PermissionDenied.into()),
-        BackupFolderError::BackupInProgress { path: path() },
-        BackupFolderError::SnapshotCorrupt { path: path().join("a.db") },
+        BackupDirError::from_io("remove", &path().join("a.db"), io::ErrorKind::PermissionDenied.into()),
+        BackupDirError::BackupInProgress { path: path() },
+        BackupDirError::SnapshotCorrupt { path: path().join("a.db") },
     ];
     insta::assert_snapshot!(summarize_errors(errors.map(Into::into)), @"
     file_failed (folder): /backup/etcd

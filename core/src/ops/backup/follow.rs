@@ -14,7 +14,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::block_in_place;
 
 use super::chain::{CHAIN_FOLDER, ChainHead, ChainListing};
-use super::folder::choose_dir;
+use super::directory::choose_dir;
 use super::retention::RetentionRules;
 use super::target::choose_recipients;
 use crate::codes;
@@ -31,7 +31,7 @@ args! {
     /// Parameters of `backup follow`.
     pub struct Args(
         /// The folder, or an address such as s3://bucket/prefix; by default `backups` of the profile.
-        folder: Option<PathBuf>,
+        directory: Option<PathBuf>,
     ) {
         /// Encrypt to this public key of age, or to those in this file; by default `encrypt_to` of the profile.
         encrypt_to: Vec<String>,
@@ -105,10 +105,10 @@ impl Operation for BackupFollow {
         examples: &[
             example!(
                 "Keep every second of a week, and then a backup of each day",
-                folder = "/backup/etcd",
+                directory = "/backup/etcd",
                 keep_daily = 30
             ),
-            example!("Record the changes of the next ten minutes", folder = "/backup/etcd", duration = "10min"),
+            example!("Record the changes of the next ten minutes", directory = "/backup/etcd", duration = "10min"),
         ],
         runs_until_stopped: true,
         ..changes(Capability::Snapshot)
@@ -120,9 +120,9 @@ impl Operation for BackupFollow {
         let (start, rules) = (Instant::now(), parse_rules(&args)?);
         crate::allocator::return_freed_memory();
         let cluster = Arc::clone(ctx.require_cluster()?);
-        let address = choose_dir(ctx, args.folder)?;
-        let (location, recipients) = (ctx.open_location(&address)?, choose_recipients(ctx, &args.encrypt_to)?);
-        let spool = ctx.run_cancellable(lock_spool(ctx, &address)).await?;
+        let location = choose_dir(ctx, args.directory)?;
+        let (location, recipients) = (ctx.open_location(&location)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let spool = ctx.run_cancellable(lock_spool(ctx, &location)).await?;
         let (events, mut received) = unbounded_channel();
         let (keys, state) = (recipients.list_keys(), Mutex::default());
         let shared = Arc::new(FollowShared { cluster, spool, recipients: keys, max_lag: args.max_lag, events, state });
@@ -163,15 +163,15 @@ fn parse_rules(args: &Args) -> Result<KeeperRules> {
 }
 
 /// Locks the follower's folder. A restore on this machine may have the lock for a moment.
-async fn lock_spool(ctx: &CallContext<'_>, address: &Path) -> Result<SpoolFolder> {
-    let path = choose_spool_path(ctx, address)?;
+async fn lock_spool(ctx: &CallContext<'_>, location: &Path) -> Result<SpoolFolder> {
+    let path = choose_spool_path(ctx, location)?;
     for _ in 0..20 {
         if let Some(spool) = SpoolFolder::acquire(&path)? {
             return Ok(spool);
         }
         sleep(MAX_PAUSE).await;
     }
-    Err(FollowError::InProgress { address: address.to_owned() }.into())
+    Err(FollowError::InProgress { location: location.to_owned() }.into())
 }
 
 struct ClusterFollower<'f> {
@@ -216,31 +216,31 @@ impl ClusterFollower<'_> {
 
     /// Waits until no other follower is active, and adopts the end of its chain. Returns the head that was found; nothing if the time is up.
     async fn take_over(&self) -> Result<Option<Option<ChainHead>>> {
-        let (folder, spool) = (self.location.join(CHAIN_FOLDER), &self.shared.spool);
+        let (directory, spool) = (self.location.join(CHAIN_FOLDER), &self.shared.spool);
         block_in_place(|| spool.recover())?;
-        send_segments(spool, &folder).await?;
-        for path in list_spool_paths(self.ctx, self.location.address()) {
+        send_segments(spool, &directory).await?;
+        for path in list_spool_paths(self.ctx, self.location.location()) {
             if let Some(other) = SpoolFolder::acquire(&path)? {
                 block_in_place(|| other.recover())?;
-                send_segments(&other, &folder).await?;
+                send_segments(&other, &directory).await?;
             }
         }
         let cluster_id = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?.cluster_id;
         let (name, mut has_warned) = (ChainHead::format_file(cluster_id), false);
         let head = loop {
-            let head = ChainHead::read(&folder, &name).await?;
+            let head = ChainHead::read(&directory, &name).await?;
             let is_other = head.as_ref().is_some_and(|head| !head.stopped && head.follower != spool.follower);
-            let Some(file) = folder.find(&name).await?.filter(|_| is_other) else { break head };
-            if (folder.read_clock().await?.0 - file.modified.0).abs() > ElapsedTime::from(TAKEOVER_AGE).0 {
+            let Some(file) = directory.find(&name).await?.filter(|_| is_other) else { break head };
+            if (directory.read_clock().await?.0 - file.modified.0).abs() > ElapsedTime::from(TAKEOVER_AGE).0 {
                 break head;
             }
             if self.has_ended() {
                 return Ok(None);
             }
             if !std::mem::replace(&mut has_warned, true) {
-                let (address, age) = (self.location.address().display(), TAKEOVER_AGE.as_secs());
+                let (location, age) = (self.location.location().display(), TAKEOVER_AGE.as_secs());
                 let takeover = format!("this one takes over when that one stops, or is silent for {age} seconds");
-                self.shared.warn(format!("another `backup follow` writes to {address}; {takeover}"));
+                self.shared.warn(format!("another `backup follow` writes to {location}; {takeover}"));
             }
             sleep(Duration::from_secs(1)).await;
         };
@@ -256,22 +256,22 @@ impl ClusterFollower<'_> {
         let (listing, spool) = (ChainListing::read(self.location).await?, &self.shared.spool);
         let base = listing.bases.iter().rfind(|base| base.id == head.id && listing.find_end(head.id).is_none());
         let reached = base.map(|base| listing.reach_segments(base)).unwrap_or_default();
-        let notes = match reached.keys().next_back().and_then(|at| listing.segments.get(*at)) {
+        let all_metadata = match reached.keys().next_back().and_then(|at| listing.segments.get(*at)) {
             Some(segment) => segment.read_notes().await,
             None => Ok(Vec::new()),
         };
-        let last = match notes {
+        let last = match all_metadata {
             Err(error) if error.code() == codes::CHAIN_BROKEN => None,
-            notes => notes?.pop().filter(|(note, _)| !note.encrypted),
+            all_metadata => all_metadata?.pop().filter(|(metadata, _)| !metadata.encrypted),
         };
-        let Some((note, line)) = last else {
+        let Some((metadata, line)) = last else {
             let reason = "the last changes of the other follower are encrypted or incomplete";
             self.shared.warn(format!("there is a gap, and a new base is saved: {reason}"));
             self.shared.lock_state().gaps += 1;
             return spool.remove_position();
         };
         let position =
-            ChainPosition { recipients: self.shared.recipients.clone(), ..ChainPosition::after_note(note, &line) };
+            ChainPosition { recipients: self.shared.recipients.clone(), ..ChainPosition::after_note(metadata, &line) };
         spool.write_position(&position)?;
         spool.write_head(&position, if head.hash == position.hash { head.time } else { position.time })
     }
@@ -283,10 +283,10 @@ impl ClusterFollower<'_> {
         replaced: Option<ChainHead>,
         is_first: bool,
     ) -> Result<bool> {
-        let folder = self.location.join(CHAIN_FOLDER);
+        let directory = self.location.join(CHAIN_FOLDER);
         let (stop, stop_sending) = (CancelToken::new(), CancelToken::new());
         let _stop_all = (stop.clone().drop_guard(), stop_sending.clone().drop_guard());
-        let sender = SegmentSender::new(Arc::clone(self.shared), folder, replaced);
+        let sender = SegmentSender::new(Arc::clone(self.shared), directory, replaced);
         let mut watching = tokio::spawn(record_changes(Arc::clone(self.shared), stop.clone()));
         let mut sending = tokio::spawn(sender.send_until_stopped(stop_sending.clone()));
         let kept = tokio::select! {
@@ -338,10 +338,10 @@ impl ClusterFollower<'_> {
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum FollowError {
-    #[error("another `backup follow` on this machine already writes this cluster's changes to {}", address.display())]
+    #[error("another `backup follow` on this machine already writes this cluster's changes to {}", location.display())]
     #[info(code = "backup_in_progress", argument = "folder", retryable)]
     #[help("one is enough for a machine. A follower on another machine waits, and takes over when this one stops")]
-    InProgress { address: PathBuf },
+    InProgress { location: PathBuf },
     #[error("the last changes were not sent, and wait in {}", path.display())]
     #[info(code = "changes_unsent", retryable)]
     #[help("run `backup follow` on this machine again, which sends them even if the cluster is down")]

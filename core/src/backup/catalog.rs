@@ -1,0 +1,272 @@
+//! The snapshots and change logs of a location, grouped into histories, and the newest state that they can restore.
+
+use super::identity::{BackupLineage, ClusterOrigin, HistoryId};
+use super::log::{ChangeLog, ChangeLogs, RecoveryRoute};
+use super::metadata::{BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp};
+use super::prelude::*;
+use crate::caller_dirs::CallerDirs;
+use crate::change::revision_samples::was_restored_from;
+use crate::data_source::name_point_in_time;
+use crate::format::changes::PastLimit;
+
+pub(crate) struct BackupCatalog {
+    pub(crate) location: BackupLocation,
+    pub(crate) snapshots: SnapshotListing,
+    pub(crate) logs: ChangeLogs,
+}
+
+/// The backups of one cluster, for as long as its revisions follow each other.
+pub(crate) struct BackupHistory<'c> {
+    pub(crate) id: HistoryId,
+    pub(crate) cluster_id: ClusterId,
+    /// The valid snapshots, the newest first.
+    pub(crate) backups: Vec<&'c BackupFile>,
+    pub(crate) log: Option<&'c ChangeLog>,
+}
+
+impl BackupFile {
+    pub(crate) fn history_id(&self) -> HistoryId {
+        self.metadata.lineage.as_ref().map_or(HistoryId(self.metadata.cluster_id), |lineage| lineage.history_id)
+    }
+
+    /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
+    pub(crate) fn is_copy_of(&self, original: &BackupFile) -> bool {
+        let identify = |BackupFile { metadata, .. }: &BackupFile| {
+            (metadata.cluster_id, metadata.time, metadata.plain_sha256.as_ref().unwrap_or(&metadata.sha256).clone())
+        };
+        let has_name = || metadata_path(&self.path).file_name() == metadata_path(&original.path).file_name();
+        identify(self) == identify(original) && (has_backup_name(&original.path) || has_name())
+    }
+}
+
+impl BackupHistory<'_> {
+    fn find_lineage(&self) -> Option<&BackupLineage> {
+        self.backups.iter().find_map(|backup| backup.metadata.lineage.as_ref())
+    }
+
+    pub(super) fn find_origin(&self) -> ClusterOrigin {
+        let of_log = || self.log.map(|log| log.manifest.origin.clone());
+        self.find_lineage().map(|lineage| lineage.origin.clone()).or_else(of_log).unwrap_or_default()
+    }
+
+    pub(super) fn list_restore_sources(&self) -> Vec<HistoryId> {
+        self.find_lineage().map(|lineage| lineage.restored_from.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn find_first_time(&self) -> UtcTimestamp {
+        let times = self.backups.iter().map(|backup| backup.metadata.timestamp());
+        times.chain(self.find_lineage().map(|lineage| lineage.since)).min().unwrap_or(UtcTimestamp(0))
+    }
+
+    pub(super) fn find_last_time(&self) -> Option<UtcTimestamp> {
+        let of_backups = self.backups.first().map(|backup| backup.metadata.timestamp());
+        of_backups.max(self.log.and_then(|log| log.manifest.find_last_time()))
+    }
+
+    /// Returns the first time at which the highest revision is known to have existed.
+    fn find_last_write(&self) -> Option<UtcTimestamp> {
+        let backups = self.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| (chain.revision, chain.time));
+        backups.chain(chains).max_by_key(|(revision, time)| (*revision, -time.0)).map(|(_, time)| time)
+    }
+
+    /// Lists the candidates for the newest state: one, unless backups of earlier versions show that the revision went back.
+    fn list_newest_routes(&self) -> Vec<RecoveryRoute> {
+        let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
+        routes.extend(self.log.iter().flat_map(|log| log.list_last_routes()));
+        // For the same revision, the later snapshot has the later users and roles.
+        let highest = routes.iter().max_by_key(|route| (route.revision, route.base.time, route.segments.len())).cloned();
+        let has_lineage = |route: &RecoveryRoute| {
+            self.backups.iter().any(|backup| backup.path == route.base_path && backup.metadata.lineage.is_some())
+        };
+        let latest = routes.into_iter().max_by_key(|route| route.time);
+        let is_reset = |latest: &RecoveryRoute| Some(latest.revision) < highest.as_ref().map(|it| it.revision);
+        let is_proven = |latest: &RecoveryRoute| has_lineage(latest) && highest.as_ref().is_some_and(has_lineage);
+        let after_reset = latest.filter(|latest| is_reset(latest) && !is_proven(latest));
+        highest.into_iter().chain(after_reset).collect()
+    }
+}
+
+impl BackupCatalog {
+    pub(crate) fn empty(location: &BackupLocation) -> Self {
+        BackupCatalog { location: location.clone(), snapshots: SnapshotListing::default(), logs: ChangeLogs::default() }
+    }
+
+    pub(crate) fn list_histories(&self) -> Vec<BackupHistory<'_>> {
+        let mut histories = BTreeMap::new();
+        for log in &self.logs.logs {
+            let (id, cluster_id) = (log.manifest.history_id, log.manifest.cluster_id);
+            histories.insert(id, BackupHistory { id, cluster_id, backups: Vec::new(), log: Some(log) });
+        }
+        for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.verified) {
+            let (id, cluster_id) = (backup.history_id(), backup.metadata.cluster_id);
+            let history = histories.entry(id).or_insert(BackupHistory { id, cluster_id, backups: Vec::new(), log: None });
+            history.backups.push(backup);
+        }
+        histories.into_values().collect()
+    }
+
+    /// Lists the histories that a restore has replaced: another one was restored from them, and they have had no write since. Each is
+    /// paired with that other one.
+    fn list_restores(&self, dirs: &CallerDirs) -> Vec<(HistoryId, HistoryId)> {
+        let histories = self.list_histories();
+        let replaces = |new: &BackupHistory<'_>, old: &BackupHistory<'_>| {
+            let is_restored = new.list_restore_sources().contains(&old.id) || was_restored_from(dirs, new.cluster_id, old.cluster_id);
+            is_restored && old.find_last_write() < Some(new.find_first_time())
+        };
+        let pairs = histories.iter().flat_map(|old| histories.iter().map(move |new| (old, new)));
+        pairs.filter(|(old, new)| replaces(new, old)).map(|(old, new)| (old.id, new.id)).collect()
+    }
+
+    pub(crate) fn list_replaced(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
+        self.list_restores(dirs).into_iter().map(|(old, _)| old).collect()
+    }
+
+    /// Lists the histories that one has replaced, directly or through others.
+    pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeSet<HistoryId> {
+        let (restores, mut found, mut left) = (self.list_restores(dirs), BTreeSet::new(), vec![id]);
+        while let Some(next) = left.pop() {
+            left.extend(restores.iter().filter(|(old, new)| *new == next && *old != id && found.insert(*old)).map(|(old, _)| *old));
+        }
+        found
+    }
+
+    pub(crate) fn find_log(&self, id: HistoryId) -> Option<&ChangeLog> {
+        self.logs.logs.iter().find(|log| log.manifest.history_id == id)
+    }
+
+    /// Lists the base snapshots that `backup follow` saved for a history, the newest first.
+    pub(crate) fn list_bases(&self, id: HistoryId) -> Vec<BackupFile> {
+        let is_own = |it: &&BackupFile| it.metadata.is_base && it.history_id() == id && has_backup_name(&it.path);
+        self.snapshots.backups.iter().filter(is_own).cloned().collect()
+    }
+
+    /// Finds the newest state that the location can restore. Returns none if it has no backup.
+    ///
+    /// # Errors
+    /// The location has several histories that no restore connects.
+    pub(crate) fn find_newest(&self, dirs: &CallerDirs) -> Result<Option<RecoveryRoute>> {
+        let replaced = self.list_replaced(dirs);
+        let current = self.list_histories().into_iter().filter(|history| !replaced.contains(&history.id));
+        let mut routes: Vec<_> = current.flat_map(|history| history.list_newest_routes()).collect();
+        if routes.len() > 1 {
+            return Err(SeveralHistories::new(&self.location, "has several unrelated histories".to_owned(), &routes).into());
+        }
+        Ok(routes.pop())
+    }
+
+    /// Finds the newest state of the history that a backup belongs to.
+    pub(crate) fn find_newest_of(&self, id: HistoryId) -> Option<RecoveryRoute> {
+        self.list_histories().into_iter().find(|history| history.id == id)?.list_newest_routes().into_iter().next()
+    }
+
+    /// Describes what is newer than a state and cannot be used.
+    pub(crate) fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
+        let mut omissions = self.logs.problems.clone();
+        let log = self.find_log(route.history_id);
+        if let Some(tip) = log.and_then(|log| log.manifest.chains.last()).filter(|tip| tip.revision > route.revision) {
+            omissions.push(format!(
+                "the change log had reached revision {}, but revisions after {} cannot be restored because a segment or base \
+                 snapshot is missing",
+                tip.revision, route.revision
+            ));
+        }
+        let corrupt = self.snapshots.backups.iter().filter(|backup| !backup.metadata.verified);
+        let corrupt = corrupt.map(|backup| (&backup.path, "the snapshot was already corrupt when it was saved"));
+        for (path, problem) in self.snapshots.invalid.iter().map(|it| (&it.path, &*it.problem)).chain(corrupt) {
+            if BackupFileName::from_path(path).is_some_and(|name| to_timestamp(name.time).0 + SECOND > route.time.0) {
+                omissions.push(format!("the newer backup {} is not used: {problem}", path.display()));
+            }
+        }
+        omissions
+    }
+
+    /// Lists the file names of the snapshots that change logs need, or may be about to register.
+    pub(crate) fn list_protected(&self, now: UtcTimestamp) -> BTreeSet<String> {
+        let chains = self.logs.logs.iter().flat_map(|log| &log.manifest.chains);
+        let mut protected: BTreeSet<_> = chains.flat_map(|chain| &chain.bases).map(|base| base.file.clone()).collect();
+        protected.extend(self.logs.markers.iter().map(|marker| marker.base.file.clone()));
+        for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.is_base) {
+            let log = self.find_log(backup.history_id());
+            let registered = log.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|it| it.time).max();
+            let time = backup.metadata.timestamp();
+            let is_unknown = log.is_none() && !self.logs.problems.is_empty();
+            if is_unknown || (Some(time) > registered && now.0 - time.0 < HOUR) {
+                protected.insert(file_name(&backup.path));
+            }
+        }
+        protected
+    }
+
+    /// Lists the file names of the base snapshots that the retention rules of a `backup follow` keep.
+    pub(crate) fn list_retained_bases(&self, now: UtcTimestamp) -> BTreeSet<String> {
+        let mut retained = BTreeSet::new();
+        for manifest in self.logs.logs.iter().map(|log| &log.manifest).filter(|manifest| manifest.keep_bases.is_set()) {
+            let bases = self.list_bases(manifest.history_id);
+            let expired = manifest.keep_bases.select_expired(&bases, now);
+            retained.extend(bases.iter().filter(|base| !expired.contains(base)).map(|base| file_name(&base.path)));
+        }
+        retained
+    }
+
+    /// Refuses to add unencrypted data after encrypted data. A restored cluster has a new ID, so a cluster without backups here
+    /// follows all others.
+    ///
+    /// # Errors
+    /// The newest snapshot is encrypted, or a change log that is newer still.
+    pub(crate) fn check_plaintext(&self, cluster_id: ClusterId) -> Result<()> {
+        let has_own = self.snapshots.backups.iter().any(|backup| backup.metadata.cluster_id == cluster_id);
+        let is_relevant = |id: ClusterId| id == cluster_id || !has_own;
+        let newest = self.snapshots.backups.iter().find(|backup| is_relevant(backup.metadata.cluster_id));
+        let is_encrypted_later = |log: &ChangeLog| {
+            is_relevant(log.manifest.cluster_id)
+                && log.manifest.is_encrypted
+                && log.manifest.find_last_time() > newest.map(|backup| backup.metadata.timestamp())
+        };
+        if newest.is_some_and(|backup| backup.metadata.is_encrypted()) || self.logs.logs.iter().any(is_encrypted_later) {
+            return Err(PlaintextRefused { location: self.location.clone() }.into());
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the newest backups in {location} are encrypted, but this one would not be")]
+#[info(code = "encryption_required", argument = "encrypt_to", sent = SendState::Never)]
+#[help(
+    "pass the public key with `--encrypt-to`, or set `encrypt_to` in the profile; to store unencrypted data there on purpose, pass \
+     `--allow-plaintext`"
+)]
+pub(crate) struct PlaintextRefused {
+    pub(super) location: BackupLocation,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{location} {problem}")]
+#[info(code = "history_ambiguous", sent = SendState::Never)]
+#[help("pass one of these in place of the location: {}", choices.join("; or "))]
+pub(crate) struct SeveralHistories {
+    location: BackupLocation,
+    problem: String,
+    choices: Vec<String>,
+}
+
+impl SeveralHistories {
+    pub(super) fn new(location: &BackupLocation, problem: String, routes: &[RecoveryRoute]) -> Self {
+        let describe = |route: &RecoveryRoute| {
+            let name = quote_argument(&route.to_name().to_string_lossy());
+            match route.limit {
+                PastLimit::Time(_) => format!("{name} (cluster {})", route.cluster_id),
+                _ => format!("{name} (cluster {}, revision {}, {})", route.cluster_id, route.revision, format_seconds(route.time.0)),
+            }
+        };
+        SeveralHistories { location: location.clone(), problem, choices: routes.iter().map(describe).collect() }
+    }
+}
+
+impl RecoveryRoute {
+    /// Returns a name that always means this state: the snapshot, or the base snapshot with a time or revision.
+    pub(crate) fn to_name(&self) -> PathBuf {
+        if self.is_snapshot() { self.base_path.clone() } else { name_point_in_time(&self.base_path, self.limit) }
+    }
+}

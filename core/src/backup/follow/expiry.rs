@@ -1,0 +1,102 @@
+//! What `backup follow` deletes: its own segments and base snapshots, and those of the clusters that its cluster has replaced.
+
+use super::ownership::LogClaimer;
+use super::settings::FollowSettings;
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::directory::BackupJob;
+use crate::backup::identity::HistoryId;
+use crate::backup::log::ChangeLog;
+use crate::backup::log::spool::SegmentSpool;
+use crate::backup::log::writer::LogWriter;
+use crate::backup::metadata::{BackupFile, file_name};
+use crate::backup::prelude::*;
+use crate::backup::retention::{delete_backups, is_clock_right};
+use crate::backup::target::BackupTarget;
+
+/// Merges segments, and deletes what has expired. Returns true if the log has released base snapshots.
+pub(super) async fn clean_log(
+    ctx: &CallContext<'_>,
+    (writer, spool): (&LogWriter, &SegmentSpool),
+    mut log: ChangeLog,
+    settings: &FollowSettings,
+) -> Result<bool> {
+    // A failed merge must not keep the expiry from freeing space.
+    let merged = writer.merge_segments(ctx, &log, spool, settings.merge_every).await;
+    if matches!(merged, Ok(true)) {
+        log = writer.read_log().await?;
+    }
+    let expiry = log.plan_expiry(log.manifest.choose_keep_changes(settings.keep_changes), writer.repository.now());
+    let expired = writer.expire(ctx, &expiry).await;
+    expired.and(writer.delete_merged(ctx, &log, &expiry).await).and(merged).map(|_| !expiry.bases.is_empty())
+}
+
+/// Selects the base snapshots of a history that neither a change log nor a rule needs.
+fn select_expired_bases(
+    catalog: &BackupCatalog,
+    (history, keep): (HistoryId, ElapsedTime),
+    (settings, protected): (&FollowSettings, &BTreeSet<String>),
+    now: UtcTimestamp,
+) -> Vec<BackupFile> {
+    let bases = catalog.list_bases(history);
+    let is_free = |base: &&BackupFile| now.0 - base.metadata.timestamp().0 > keep.0 && !protected.contains(&file_name(&base.path));
+    settings.keep_bases.select_expired(&bases, now).into_iter().filter(is_free).cloned().collect()
+}
+
+/// Expires the logs of replaced clusters, and deletes the base snapshots that the rules do not keep.
+pub(super) async fn clean_location(
+    ctx: &CallContext<'_>,
+    (writer, spool): (&LogWriter, &SegmentSpool),
+    claimer: &mut LogClaimer,
+    settings: &FollowSettings,
+) -> Result<()> {
+    let (repository, own) = (&writer.repository, writer.history_id);
+    writer.clear_uploads().await;
+    let mut catalog = repository.read_catalog().await?;
+    let Some(cluster_id) = catalog.find_log(own).map(|log| log.manifest.cluster_id) else { return Ok(()) };
+    if !is_clock_right(ctx, repository).await? {
+        return Ok(());
+    }
+    let (replaced, now, mut is_changed) = (catalog.list_replaced_by(ctx.caller_dirs(), own), repository.now(), false);
+    for log in replaced.iter().filter_map(|history| catalog.find_log(*history)) {
+        let expiry = log.plan_final_expiry(log.manifest.choose_keep_changes(settings.keep_changes), now);
+        if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
+            let other = LogWriter::claim(repository, log.to_entry(), &spool.id).await?;
+            let expired = other.expire(ctx, &expiry).await.and(other.delete_merged(ctx, log, &expiry).await);
+            other.release().await.and(expired)?;
+            is_changed = true;
+        }
+    }
+    for log in replaced.iter().chain([&own]).filter_map(|history| catalog.find_log(*history)) {
+        let stale = catalog.logs.list_stale_markers(log, &catalog.list_bases(log.manifest.history_id), settings.keep_changes, now);
+        is_changed |= !stale.is_empty();
+        repository.delete_markers(&stale).await?;
+    }
+    if is_changed {
+        catalog = repository.read_catalog().await?;
+    }
+    let (protected, mut expired) = (catalog.list_protected(now), Vec::new());
+    for log in replaced.iter().chain([&own]).filter_map(|history| catalog.find_log(*history)) {
+        let keep = log.manifest.choose_keep_changes(settings.keep_changes);
+        expired.extend(select_expired_bases(&catalog, (log.manifest.history_id, keep), (settings, &protected), now));
+    }
+    if expired.is_empty() {
+        return Ok(());
+    }
+    let target = BackupTarget::open(ctx, repository, cluster_id, &settings.recipients, BackupJob::ChangeLog)?;
+    delete_backups(ctx, &target, &expired, |base| ctx.inform(format!("deleted the expired base snapshot {}", base.path.display()))).await.map(drop)
+}
+
+/// Lists the files that a writer of a history would delete now.
+pub(super) fn list_expired(ctx: &CallContext<'_>, catalog: &BackupCatalog, own: HistoryId, settings: &FollowSettings) -> Vec<PathBuf> {
+    let (now, mut paths) = (UtcTimestamp::now(), Vec::new());
+    let histories = catalog.list_replaced_by(ctx.caller_dirs(), own).into_iter().chain([own]);
+    for log in histories.filter_map(|history| catalog.find_log(history)) {
+        let (history, keep) = (log.manifest.history_id, log.manifest.choose_keep_changes(settings.keep_changes));
+        let expiry = if history == own { log.plan_expiry(keep, now) } else { log.plan_final_expiry(keep, now) };
+        let mut protected = catalog.list_protected(now);
+        expiry.bases.iter().for_each(|released| drop(protected.remove(&released.base.file)));
+        paths.extend(expiry.list_paths());
+        paths.extend(select_expired_bases(catalog, (history, keep), (settings, &protected), now).into_iter().map(|base| base.path));
+    }
+    paths
+}

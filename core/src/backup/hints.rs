@@ -1,0 +1,181 @@
+//! The backups that this host knows of: the locations of `backup run`, and the snapshots that changes saved first. Messages name them
+//! where etcd's history does not reach back far enough.
+
+use futures_util::future::join_all;
+
+use super::catalog::BackupCatalog;
+use super::metadata::{has_backup_name, metadata_path};
+use super::prelude::*;
+use crate::caller_dirs::CallerDirs;
+use crate::change::actions::save_snapshot::list_saved_snapshots;
+use crate::format::changes::PastLimit;
+use crate::line_file::LineFile;
+
+/// The time for which a hint waits for a bucket.
+const HINT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads a location for a caller that has other work to do.
+pub(super) async fn read_catalog_within(
+    ctx: &CallContext<'_>,
+    location: &BackupLocation,
+    timeout: Duration,
+) -> Result<BackupCatalog> {
+    let repository = BackupRepository::open(ctx, location)?;
+    let read = tokio::time::timeout(timeout, ctx.run_cancellable(repository.read_catalog())).await;
+    read.map_err(|_| ListingTimedOut { location: location.clone(), timeout: timeout.into() })?
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("listing {location} timed out after {}", timeout.to_words())]
+#[info(code = "timeout", retryable)]
+#[help("`backup list` waits longer, and shows the cause")]
+struct ListingTimedOut {
+    location: BackupLocation,
+    timeout: ElapsedTime,
+}
+
+fn locations_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
+    LineFile::new(dirs, &format!("{cluster}.backups.txt"))
+}
+
+fn read_locations(dirs: &CallerDirs, cluster: ClusterId) -> Vec<BackupLocation> {
+    locations_file(dirs, cluster).read_lines(|line| Some(BackupLocation::parse(line)))
+}
+
+/// Records a location with backups of a cluster. Write errors are ignored, because only messages need it.
+pub(super) fn record_location(dirs: &CallerDirs, cluster: ClusterId, location: &BackupLocation) {
+    let Some(name) = location.path().to_str().filter(|name| !name.contains('\n')) else { return };
+    if !read_locations(dirs, cluster).contains(location) {
+        locations_file(dirs, cluster).append_line(name);
+    }
+}
+
+/// Returns the name of the newest known state of a cluster.
+pub(crate) async fn suggest_backup(ctx: &CallContext<'_>, cluster: ClusterId) -> Option<PathBuf> {
+    suggest_backup_before(ctx, cluster, UtcTimestamp(i64::MAX)).await
+}
+
+/// Returns the name of the newest known state of a cluster from before a time, or else of the oldest one.
+pub(crate) async fn suggest_backup_before(
+    ctx: &CallContext<'_>,
+    cluster: ClusterId,
+    time: UtcTimestamp,
+) -> Option<PathBuf> {
+    let locations = read_locations(ctx.caller_dirs(), cluster);
+    let catalogs = join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
+    let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
+    for history in catalogs.iter().flatten().flat_map(BackupCatalog::list_histories).filter(|it| it.cluster_id == cluster) {
+        states.extend(history.backups.iter().map(|backup| (backup.metadata.timestamp().0, backup.path.clone())));
+        let Some(log) = history.log else { continue };
+        let routes = log.list_last_routes().into_iter().chain(log.find_route(PastLimit::Time(time), None));
+        states.extend(routes.map(|route| (route.time.0, route.to_name())));
+    }
+    select_backup(states, time)
+}
+
+fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<PathBuf> {
+    all.sort();
+    let later = all.partition_point(|(of, _)| *of <= time.0);
+    let at = later.saturating_sub(1);
+    (at < all.len()).then(|| all.swap_remove(at).1)
+}
+
+/// The source of a restore, and the highest revision that its location has of the same cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RestoreSource {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) time: UtcTimestamp,
+    /// The name, time and revision of the state with the highest revision.
+    pub(crate) newest: (PathBuf, UtcTimestamp, Revision),
+    /// A warning, if the source is a snapshot and its location has a later state of the same history.
+    pub(crate) omission: Option<String>,
+}
+
+/// Looks up a snapshot by its metadata file, or a point in time by its change log. Returns none for files of other tools.
+pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSource> {
+    if let Some(point) = ctx.find_point_in_time(file) {
+        let (revision, seen) = point.newest;
+        let newest = (file.to_owned(), seen, revision);
+        return Some(RestoreSource { cluster_id: point.cluster_id, time: point.time, newest, omission: None });
+    }
+    // A link with another name, such as `latest.db`, has no metadata file.
+    let is_named = has_backup_name(file) || BackupLocation::of_file(file).is_bucket();
+    let file = if is_named { file.to_owned() } else { file.canonicalize().ok()? };
+    let location = BackupLocation::of_file(&file);
+    let catalog = match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog()).await {
+        Ok(catalog) => catalog,
+        Err(error) => {
+            if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
+                let (file, error) = (file.display(), error.to_single_line());
+                ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
+            }
+            return None;
+        }
+    };
+    let is_file = |path: &Path| metadata_path(path).file_name() == metadata_path(&file).file_name();
+    let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
+    let (cluster_id, time, revision) = (own.metadata.cluster_id, own.metadata.timestamp(), own.metadata.revision);
+    let of_cluster = catalog.list_histories().into_iter().filter(|history| history.cluster_id == cluster_id);
+    let highest = of_cluster.filter_map(|history| catalog.find_newest_of(history.id)).max_by_key(|route| route.revision);
+    let newest = highest.map_or((own.path.clone(), time, revision), |route| (route.to_name(), route.time, route.revision));
+    let omission = catalog.find_newest_of(own.history_id()).filter(|route| route.revision > revision).map(|route| {
+        format!(
+            "this snapshot has revision {revision}, but {location} has later changes, up to revision {} at {}. To restore them too, \
+             pass {} in place of the snapshot",
+            route.revision,
+            format_seconds(route.time.0),
+            quote_argument(&route.to_name().to_string_lossy())
+        )
+    });
+    Some(RestoreSource { cluster_id, time, newest, omission })
+}
+
+/// Warns of what a restore from a snapshot or a point in time leaves out.
+pub(crate) async fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) {
+    let losses = match ctx.find_point_in_time(file) {
+        Some(point) => point.losses,
+        None => find_backup(ctx, file).await.and_then(|source| source.omission).into_iter().collect(),
+    };
+    losses.into_iter().for_each(|message| ctx.warn(message));
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::Utc;
+
+    use super::*;
+    use crate::backup::directory::write_metadata;
+    use crate::backup::metadata::BackupMetadata;
+
+    #[test]
+    fn backup_from_before_the_time_is_preferred() {
+        let all = || [30, 10, 20].map(|time| (time, PathBuf::from(time.to_string()))).to_vec();
+        let select = |time| select_backup(all(), UtcTimestamp(time)).map(|path| path.display().to_string());
+        assert_eq!([25, 5, 99].map(select), ["20", "10", "30"].map(|path| Some(path.to_owned())));
+        assert_eq!(select_backup(Vec::new(), UtcTimestamp(5)), None);
+    }
+
+    #[test]
+    fn locations_are_recorded_once() {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        for path in ["/a", "/b c", "/a"] {
+            record_location(&dirs, ClusterId(1), &BackupLocation::parse(path));
+        }
+        assert_eq!(read_locations(&dirs, ClusterId(1)), ["/a", "/b c"].map(BackupLocation::parse));
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+    async fn a_link_to_the_latest_backup_is_that_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, latest] = ["abc-20261127T123001Z.db", "latest.db"].map(|name| directory.path().join(name));
+        std::fs::write(&file, b"").unwrap();
+        write_metadata(&file, &BackupMetadata::for_planned_backup(ClusterId(0xabc), Utc::now())).unwrap();
+        std::os::unix::fs::symlink(file.file_name().unwrap(), &latest).unwrap();
+        let dirs = CallerDirs::from_env(directory.path().to_owned(), |_| None);
+        let ctx = CallContext::without_cluster(&dirs, &|_| {}, &Default::default());
+        assert_eq!(find_backup(&ctx, &latest).await.unwrap().cluster_id, ClusterId(0xabc));
+        assert_eq!(find_backup(&ctx, &latest).await, find_backup(&ctx, &file).await);
+    }
+}

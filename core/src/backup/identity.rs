@@ -1,0 +1,326 @@
+//! Which history a cluster or a snapshot has. A cluster ID does not tell: clusters with the same peer URLs share one, and a cluster keeps
+//! its ID when it starts again with empty or old data directories.
+//!
+//! The data decide where they can: the rows of a snapshot against the digest of an earlier one, and the cluster's recent events against
+//! those of a change log. A compaction can remove both. Then the client URLs of the members decide.
+
+use async_trait::async_trait;
+use aws_lc_rs::digest::{SHA256, digest};
+
+use super::catalog::{BackupCatalog, BackupHistory};
+use super::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, ReplayedEvents, TipMatch};
+use super::log::{ChangeLog, time_text};
+use super::metadata::BackupFile;
+use super::prelude::*;
+use crate::change::ClusterView;
+use crate::change::revision_samples::was_restored_from;
+use crate::endpoint::Endpoint;
+use crate::file::to_hex;
+use crate::file_source::read_file;
+use crate::format::changes::ChangeEvent;
+use crate::format::history_digest::{HistoryDigest, HistoryMatch};
+use crate::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, ReadConsistency};
+
+/// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
+const MAX_REPLAY_DISTANCE: i64 = 20_000;
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for the events of a revision that a compaction may have removed completely.
+const COMPACTED_REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of a history's backups in which the source of a restored cluster is searched.
+const MAX_RESTORE_SOURCES: usize = 8;
+
+/// The ID of a history. Backups of earlier versions have none, and count for the history with the ID of their cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct HistoryId(pub(crate) ClusterId);
+
+impl std::fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Returns 16 hex digits of the SHA-256 of a text.
+pub(super) fn compute_short_hash(text: impl AsRef<[u8]>) -> String {
+    to_hex(digest(&SHA256, text.as_ref()).as_ref().get(..8).unwrap_or_default())
+}
+
+/// Where a cluster runs, as hashes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterOrigin {
+    /// The client URLs of the members. Empty if they are unknown.
+    pub(crate) urls: Vec<String>,
+    /// The name of the host that saved the backup, if the URLs are the same on every host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) host: Option<String>,
+}
+
+impl ClusterOrigin {
+    pub(crate) fn of_view(view: &ClusterView) -> Self {
+        let urls: BTreeSet<&String> = view.members.iter().flat_map(|member| &member.member.client_urls).collect();
+        let is_local = |url: &&String| url.contains("://0.0.0.0") || Endpoint::parse(url, false).is_ok_and(|it| it.is_loopback());
+        let host = urls.iter().all(is_local).then(|| compute_short_hash(rustix::system::uname().nodename().to_bytes()));
+        ClusterOrigin { urls: urls.into_iter().map(compute_short_hash).collect(), host }
+    }
+
+    /// Returns true if the two have a client URL in common, or one is unknown.
+    pub(crate) fn shares_urls(&self, other: &ClusterOrigin) -> bool {
+        self.urls.is_empty() || other.urls.is_empty() || self.urls.iter().any(|url| other.urls.contains(url))
+    }
+
+    pub(crate) fn is_same(&self, other: &ClusterOrigin) -> bool {
+        self.shares_urls(other) && self.host.iter().zip(&other.host).all(|(own, other)| own == other)
+    }
+}
+
+/// The history of a backup, as its metadata file has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupLineage {
+    pub(crate) history_id: HistoryId,
+    /// The time of the first backup of this history.
+    #[serde(with = "time_text")]
+    pub(crate) since: UtcTimestamp,
+    /// The histories that the cluster was restored from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) restored_from: Vec<HistoryId>,
+    pub(crate) origin: ClusterOrigin,
+}
+
+/// What a running cluster can tell about its history.
+#[async_trait]
+pub(crate) trait LiveHistory: Sync {
+    fn cluster_id(&self) -> ClusterId;
+
+    fn origin(&self) -> &ClusterOrigin;
+
+    /// Reads the current revision with a linearizable read.
+    async fn read_revision(&self) -> Result<Revision>;
+
+    /// Reads the events of up to `count` revisions that end with `last`. A compaction leaves fewer.
+    async fn replay_events(&self, last: Revision, count: usize) -> Result<ReplayedEvents>;
+}
+
+/// A running cluster.
+pub(crate) struct LiveCluster {
+    cluster: Arc<Cluster>,
+    id: ClusterId,
+    origin: ClusterOrigin,
+    /// A member that was healthy, so that no request waits for one that is down.
+    healthy: Option<Endpoint>,
+}
+
+impl LiveCluster {
+    pub(crate) fn new(cluster: &Arc<Cluster>, view: &ClusterView) -> Self {
+        let healthy = view.list_serving_voters().into_iter().find_map(|voter| voter.endpoint.clone());
+        LiveCluster { cluster: Arc::clone(cluster), id: view.cluster_id, origin: ClusterOrigin::of_view(view), healthy }
+    }
+
+    /// Sends all requests to one member.
+    pub(crate) fn with_member(self, endpoint: &Endpoint) -> Self {
+        LiveCluster { healthy: Some(endpoint.clone()), ..self }
+    }
+
+    fn choose_node(&self) -> Result<Arc<Node>> {
+        self.cluster.node(self.healthy.as_ref().ok_or(NoHealthyMember)?)
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no member can serve linearizable reads")]
+#[info(code = "no_quorum", retryable)]
+#[help("`health` shows the state of the members")]
+struct NoHealthyMember;
+
+/// Builds a linearizable read that returns no data.
+pub(super) fn build_probe() -> RangeQuery {
+    let consistency = ReadConsistency::Linearizable;
+    RangeQuery { key: vec![0], end: Vec::new(), revision: 0, limit: 1, keys_only: true, count_only: true, consistency }
+}
+
+#[async_trait]
+impl LiveHistory for LiveCluster {
+    fn cluster_id(&self) -> ClusterId {
+        self.id
+    }
+
+    fn origin(&self) -> &ClusterOrigin {
+        &self.origin
+    }
+
+    async fn read_revision(&self) -> Result<Revision> {
+        Ok(self.choose_node()?.read_range(&build_probe(), self.cluster.call_deadline()).await?.revision)
+    }
+
+    async fn replay_events(&self, last: Revision, count: usize) -> Result<ReplayedEvents> {
+        let node = self.choose_node()?;
+        let compacted = node.compacted_revision(&[0], self.cluster.call_deadline()).await?;
+        let mut replayed = ReplayedEvents::new(last, count, compacted);
+        let Some(first) = replayed.first_revision() else { return Ok(replayed) };
+        let mut stream = node.watch_events(first, self.cluster.call_deadline()).await?;
+        let timeout = if compacted == Some(last) { COMPACTED_REPLAY_TIMEOUT } else { REPLAY_TIMEOUT };
+        while let Ok(batch) = tokio::time::timeout(timeout, stream.next()).await {
+            let EventBatch::Events { events, whole } = batch? else { break };
+            events.iter().for_each(|event| replayed.add_event(convert_event(event)));
+            if replayed.end_batch(whole) {
+                break;
+            }
+        }
+        Ok(replayed)
+    }
+}
+
+pub(super) fn convert_event(event: &EncodedEvent) -> ChangeEvent<'_> {
+    ChangeEvent { is_deletion: event.kind == 1, kv: &event.kv }
+}
+
+/// Compares a cluster with the end of a change log. Returns the cluster's recent events too, if they were read.
+///
+/// # Errors
+/// The cluster does not respond, or the user may not read all keys.
+pub(crate) async fn match_log(live: &dyn LiveHistory, log: &ChangeLog, count: usize) -> Result<(TipMatch, RecentEvents)> {
+    if log.manifest.cluster_id != live.cluster_id() {
+        return Ok((TipMatch::Differs, RecentEvents::default()));
+    }
+    let Some(tip) = log.manifest.chains.last() else { return Ok((TipMatch::Unknown, RecentEvents::default())) };
+    // The revision is read after the manifest, so it is never lower for the same history.
+    let distance = live.read_revision().await?.0 - tip.revision.0;
+    if distance < 0 {
+        return Ok((TipMatch::Differs, RecentEvents::default()));
+    }
+    if distance > MAX_REPLAY_DISTANCE {
+        return Ok((TipMatch::Unknown, RecentEvents::default()));
+    }
+    let count = if live.origin().is_same(&log.manifest.origin) { count } else { MAX_RECENT_REVISIONS };
+    let replayed = live.replay_events(tip.revision, count).await?;
+    Ok((replayed.match_windows(&tip.recent), replayed.into_recent()))
+}
+
+/// Finds the change log that a running cluster continues, with the evidence for it.
+pub(crate) async fn find_live_log<'l>(
+    live: &dyn LiveHistory,
+    logs: impl Iterator<Item = &'l ChangeLog>,
+) -> Option<(&'l ChangeLog, TipMatch)> {
+    let mut logs: Vec<_> = logs.filter(|log| log.manifest.cluster_id == live.cluster_id()).collect();
+    logs.sort_by_key(|log| std::cmp::Reverse(log.manifest.find_last_time()));
+    let mut likely = None;
+    for log in logs {
+        match match_log(live, log, QUICK_WINDOW).await.map_or(TipMatch::Unknown, |(found, _)| found) {
+            TipMatch::Verified => return Some((log, TipMatch::Verified)),
+            TipMatch::Unknown if live.origin().is_same(&log.manifest.origin) => likely = likely.or(Some(log)),
+            TipMatch::Unknown | TipMatch::Differs => {}
+        }
+    }
+    likely.map(|log| (log, TipMatch::Unknown))
+}
+
+/// Compares a new snapshot with an earlier backup. Returns none if that has no digest, and cannot be read cheaply.
+///
+/// # Errors
+/// A file cannot be read.
+pub(super) async fn compare_with_backup(
+    ctx: &CallContext<'_>,
+    snapshot: &Path,
+    old: &BackupFile,
+) -> Result<Option<HistoryMatch>> {
+    let is_local = !old.metadata.is_encrypted() && !BackupLocation::of_file(&old.path).is_bucket();
+    let digest = match old.metadata.history.clone() {
+        Some(digest) => digest,
+        None if is_local => read_file(ctx, "folder", &old.path, HistoryDigest::read).await?,
+        None => return Ok(None),
+    };
+    read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await.map(Some)
+}
+
+/// Assigns new snapshots of a cluster to the histories of a location.
+pub(crate) struct HistoryFinder<'f> {
+    /// Read before the snapshot was requested.
+    pub(crate) catalog: &'f BackupCatalog,
+    pub(crate) live: &'f dyn LiveHistory,
+    /// The history whose change log is being recorded from this cluster.
+    pub(crate) recorded: Option<HistoryId>,
+}
+
+impl HistoryFinder<'_> {
+    /// Returns the history that a snapshot continues, or else a new one.
+    pub(crate) async fn identify_snapshot(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &Path,
+        (time, revision): (UtcTimestamp, Revision),
+    ) -> BackupLineage {
+        let (cluster_id, origin) = (self.live.cluster_id(), self.live.origin().clone());
+        let (mut same_id, others): (Vec<_>, Vec<_>) =
+            self.catalog.list_histories().into_iter().partition(|history| history.cluster_id == cluster_id);
+        same_id.sort_by_key(|history| (!origin.is_same(&history.find_origin()), std::cmp::Reverse(history.find_last_time())));
+        for history in &same_id {
+            let is_continued = match self.recorded {
+                Some(recorded) => recorded == history.id,
+                None => self.is_continued(ctx, history, (snapshot, revision)).await,
+            };
+            if is_continued {
+                let restored_from = history.list_restore_sources();
+                return BackupLineage { history_id: history.id, since: history.find_first_time(), restored_from, origin };
+            }
+        }
+        let mut restored_from = Vec::new();
+        for history in &others {
+            if was_restored_from(ctx.caller_dirs(), cluster_id, history.cluster_id)
+                || is_restore_of(ctx, history, (snapshot, revision)).await
+            {
+                restored_from.push(history.id);
+            }
+        }
+        // Two jobs that meet a new history at the same time choose the same ID.
+        let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
+        let hash = compute_short_hash(format!("{cluster_id} {origin:?} {known:?}"));
+        let history_id = self.recorded.unwrap_or(HistoryId(hash.parse().unwrap_or(cluster_id)));
+        BackupLineage { history_id, since: time, restored_from, origin }
+    }
+
+    async fn is_continued(
+        &self,
+        ctx: &CallContext<'_>,
+        history: &BackupHistory<'_>,
+        (snapshot, revision): (&Path, Revision),
+    ) -> bool {
+        let tip = match history.log {
+            Some(log) => match_log(self.live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(it, _)| it),
+            None => TipMatch::Unknown,
+        };
+        if tip == TipMatch::Differs {
+            return false;
+        }
+        // A snapshot from a lagging member has a lower revision than an earlier one, and its cluster does not.
+        let highest = history.backups.iter().map(|backup| backup.metadata.revision).max();
+        if highest > Some(revision) && self.live.read_revision().await.is_ok_and(|live| Some(live) < highest) {
+            return false;
+        }
+        let comparison = match history.backups.iter().find(|backup| backup.metadata.revision <= revision) {
+            Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
+            None => None,
+        };
+        let (own, other) = (self.live.origin(), history.find_origin());
+        match comparison {
+            Some(HistoryMatch::Differs) => false,
+            _ if tip == TipMatch::Verified => true,
+            Some(HistoryMatch::SameRows) => true,
+            Some(HistoryMatch::SomeRows | HistoryMatch::SameKeys) => own.shares_urls(&other),
+            Some(HistoryMatch::NoEvidence) | None => own.is_same(&other),
+        }
+    }
+}
+
+/// Returns true if a snapshot of a cluster with a new ID has the data of a history.
+async fn is_restore_of(ctx: &CallContext<'_>, history: &BackupHistory<'_>, (snapshot, revision): (&Path, Revision)) -> bool {
+    // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them apart.
+    const MIN_REVISION_BUMP: i64 = 1_000_000;
+    let older = history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
+    for old in older.take(MAX_RESTORE_SOURCES) {
+        match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
+            Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) => return true,
+            Some(HistoryMatch::SameKeys) if revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP => return true,
+            _ => {}
+        }
+    }
+    false
+}

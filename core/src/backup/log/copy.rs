@@ -1,0 +1,175 @@
+//! Copies a change log to another location. The copy has merged segments only, and a manifest of its own, which has no writer between
+//! two runs.
+
+use std::io::{Seek, SeekFrom};
+
+use super::ChangeLog;
+use super::manifest::{BaseSnapshot, BaseState, LogChain, LogManifest, ManifestEntry};
+use super::merged::MergedWriter;
+use super::proof::add_span;
+use super::sealed::ChainId;
+use super::segment::{LogSegment, SegmentRange};
+use super::writer::LogWriter;
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::metadata::{BackupFile, file_name};
+use crate::backup::prelude::*;
+use crate::format::encryption::Recipients;
+
+/// The writer ID of a copy.
+const COPY_WRITER: &str = "copy";
+
+/// What one location lacks of the change log of another.
+pub(crate) struct LogCopy<'c> {
+    source: &'c ChangeLog,
+    known: Option<&'c ChangeLog>,
+    /// The chains as the copy will have them.
+    chains: Vec<LogChain>,
+    pub(crate) segments: Vec<&'c LogSegment>,
+}
+
+impl ChangeLog {
+    /// Returns true if the segments of a chain have all of a range.
+    fn has_range(&self, chain: u32, range: SegmentRange) -> bool {
+        let (line, mut reached) = (self.list_segments(chain), range.start());
+        for segment in line.iter().skip(line.partition_point(|segment| segment.range.end() <= range.start())) {
+            if reached >= range.end() || segment.range.after_revision > reached.0 {
+                break;
+            }
+            reached = segment.range.end();
+        }
+        reached >= range.end()
+    }
+}
+
+impl<'c> LogCopy<'c> {
+    /// Compares a log with another location, which already has the copies of its base snapshots.
+    pub(crate) fn plan(source: &'c ChangeLog, from: &BackupCatalog, to: &'c BackupCatalog) -> Self {
+        let known = to.logs.logs.iter().find(|log| log.manifest.history_id == source.manifest.history_id);
+        let (mut chains, mut segments) = (Vec::new(), Vec::new());
+        for chain in &source.manifest.chains {
+            let old = known.and_then(|log| log.manifest.find_chain(chain.id));
+            // A writer has continued the copy, so the two have other times for the same revisions.
+            if old.is_some_and(|old| old.recorder.is_some() && old.legacy_until.is_none() || old.is_closed) {
+                continue;
+            }
+            chains.push(merge_chain(chain, old, |base| find_base_copy(base, from, to)));
+            let is_missing = |segment: &&LogSegment| !known.is_some_and(|log| log.has_range(chain.id, segment.range));
+            segments.extend(source.list_segments(chain.id).iter().filter(is_missing));
+        }
+        LogCopy { source, known, chains, segments }
+    }
+
+    /// Copies the segments, and then writes the manifest. Returns the problems of the segments that were left out.
+    ///
+    /// # Errors
+    /// A location failed, or `backup follow` writes the same history to the target.
+    pub(crate) async fn run(&self, ctx: &CallContext<'_>, to: &BackupRepository, recipients: &Recipients) -> Result<Vec<Error>> {
+        let source = &self.source.manifest;
+        let mut entry = self.known.map(ChangeLog::to_entry).unwrap_or_else(|| {
+            ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest: LogManifest::new(source.history_id, source.cluster_id) }
+        });
+        let is_active = entry.manifest.writer.as_ref().is_some_and(|writer| !writer.is_stopped && writer.id != COPY_WRITER);
+        if is_active && to.files.read_clock().await?.0 - entry.modified.0 <= to.location.takeover_timeout() {
+            return Err(LogInUse { location: to.location.clone() }.into());
+        }
+        let problems = self.copy_segments(ctx, to, recipients).await?;
+        let before = entry.manifest.clone();
+        for chain in &self.chains {
+            match entry.manifest.find_chain_mut(chain.id) {
+                Some(old) => old.clone_from(chain),
+                None => {
+                    let at = entry.manifest.chains.partition_point(|other| other.find_last_time() <= chain.find_last_time());
+                    entry.manifest.chains.insert(at, chain.clone());
+                }
+            }
+        }
+        let manifest = &mut entry.manifest;
+        (manifest.origin, manifest.is_encrypted) = (source.origin.clone(), source.is_encrypted || !recipients.is_empty());
+        (manifest.keep_seconds, manifest.keep_bases) = (manifest.keep_seconds.max(source.keep_seconds), source.keep_bases);
+        if *manifest != before {
+            let writer = LogWriter::claim(to, entry, COPY_WRITER).await?;
+            for chain in &self.chains {
+                let is_new = |base: &&BaseSnapshot| !self.known.is_some_and(|log| log.has_base_named(&base.file));
+                for base in chain.bases.iter().filter(is_new) {
+                    writer.mark_base(ChainId { cluster_id: source.cluster_id, chain: chain.id }, base).await?;
+                }
+            }
+            writer.release().await?;
+        }
+        Ok(problems)
+    }
+
+    async fn copy_segments(&self, ctx: &CallContext<'_>, to: &BackupRepository, recipients: &Recipients) -> Result<Vec<Error>> {
+        let log_dir = to.open_log_dir(self.source.manifest.history_id);
+        let (mut merged, mut problems) = (MergedWriter::new(&log_dir, ctx.caller_dirs(), recipients), Vec::new());
+        for segment in &self.segments {
+            let (parts, fetched) = match segment.fetch(ctx).await {
+                Err(error) if matches!(error.code(), codes::CHAIN_BROKEN | codes::OBJECT_ARCHIVED) => {
+                    problems.push(error);
+                    continue;
+                }
+                fetched => fetched?,
+            };
+            let moved = |_| super::ChangeLogError::Moved { path: segment.directory.address().to_owned() };
+            let (mut file, mut offset, mut is_valid) = (std::fs::File::open(fetched.data_path()).map_err(moved)?, 0, true);
+            for part in &parts {
+                file.seek(SeekFrom::Start(offset)).map_err(moved)?;
+                offset += part.size;
+                if !self.known.is_some_and(|log| log.has_range(segment.chain, part.range)) {
+                    is_valid &= merged.add_part((segment.chain, segment.is_encrypted), part, &file).await?;
+                }
+            }
+            problems.extend((!is_valid).then(|| segment.report_corrupt("the segment does not match its SHA-256")));
+        }
+        merged.flush().await.map(|()| problems)
+    }
+}
+
+/// Deletes what has expired in the copy of a change log, unless a `backup follow` writes it.
+///
+/// # Errors
+/// The location failed.
+pub(crate) async fn expire_copy(ctx: &CallContext<'_>, to: &BackupRepository, log: &ChangeLog, keep: Option<ElapsedTime>) -> Result<()> {
+    if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
+        return Ok(());
+    }
+    let expiry = log.plan_expiry(log.manifest.choose_keep_changes(keep), to.now());
+    if expiry.is_empty() {
+        return Ok(());
+    }
+    let writer = LogWriter::claim(to, log.to_entry(), COPY_WRITER).await?;
+    let expired = writer.expire(ctx, &expiry).await.and(writer.delete_merged(ctx, log, &expiry).await);
+    writer.release().await.and(expired)
+}
+
+/// Finds the copy of a base snapshot, which has another name if it was encrypted on the way.
+fn find_base_copy(base: &BaseSnapshot, from: &BackupCatalog, to: &BackupCatalog) -> Option<BaseSnapshot> {
+    let original = from.snapshots.backups.iter().find(|backup| file_name(&backup.path) == base.file)?;
+    let copy: &BackupFile = to.snapshots.backups.iter().find(|copy| copy.is_copy_of(original))?;
+    Some(BaseSnapshot { time: base.time, ..BaseSnapshot::new(copy, BaseState::default()) })
+}
+
+/// Returns a chain with what its copy has from earlier runs: the source may have expired that since.
+fn merge_chain(source: &LogChain, old: Option<&LogChain>, find_copy: impl Fn(&BaseSnapshot) -> Option<BaseSnapshot>) -> LogChain {
+    let newer = old.filter(|old| !source.is_closed && (old.revision, old.time) > (source.revision, source.time)).unwrap_or(source);
+    let mut chain = LogChain { recorder: None, legacy_until: old.and_then(|old| old.legacy_until), ..newer.clone() };
+    chain.bases = source.bases.iter().filter_map(find_copy).chain(old.into_iter().flat_map(|old| old.bases.clone())).collect();
+    chain.bases.sort_by(|a, b| (a.time, &a.file).cmp(&(b.time, &b.file)));
+    chain.bases.dedup_by(|a, b| a.file == b.file);
+    let mut spans: Vec<_> = source.proven.iter().chain(old.into_iter().flat_map(|old| &old.proven)).copied().collect();
+    spans.sort();
+    chain.proven.clear();
+    spans.into_iter().for_each(|span| add_span(&mut chain.proven, span));
+    if source.is_closed {
+        chain.close_at(super::manifest::ChainPoint { chain: chain.id, time: source.find_last_time(), revision: source.revision });
+    }
+    chain
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("a running `backup follow` writes the change log of this cluster in {location}")]
+#[info(code = "backup_in_progress", retryable)]
+#[help("copy to a location that no `backup follow` writes to")]
+struct LogInUse {
+    location: BackupLocation,
+}

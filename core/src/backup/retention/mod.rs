@@ -1,0 +1,271 @@
+//! Deletes the backups that have expired, in a directory or a bucket.
+//!
+//! A backup is deleted only if the [`rules`] expire it among the backups of its own history, no change log needs it, and the new
+//! snapshot is shown to continue it. When in doubt, it is kept with a warning.
+
+mod rules;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::bucket::{self, REQUESTS_AT_ONCE};
+use super::catalog::BackupCatalog;
+use super::identity::compare_with_backup;
+use super::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
+use super::prelude::*;
+use super::target::{BackupTarget, CheckedSnapshot};
+use crate::format::history_digest::HistoryMatch;
+pub(crate) use rules::RetentionRules;
+
+/// The largest difference between the clocks of this host and a bucket at which backups are deleted.
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
+
+const OTHER_HISTORY: &str = "its history differs from that of the new backup. It is from this cluster before it lost data, or from \
+                             another cluster with the same ID, which should have its own backup location";
+const NO_EVIDENCE: &str = "it has no data in common with the new backup, so it may be from another cluster with the same ID";
+const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
+
+/// The backups of one cluster in one location, after the rules.
+#[derive(Debug, Default)]
+pub(crate) struct RetentionOutcome {
+    pub(crate) removed: Vec<BackupFile>,
+    /// The newest first.
+    pub(crate) kept: Vec<BackupFile>,
+    pub(crate) invalid: Vec<InvalidBackup>,
+    /// True if an older backup has data that the cluster has lost.
+    pub(crate) has_lost: bool,
+    /// The number of expired backups under an object lock.
+    pub(crate) locked: usize,
+}
+
+impl RetentionOutcome {
+    fn drop_removed(mut self) -> Self {
+        let gone: BTreeSet<&Path> = self.removed.iter().map(|backup| &*backup.path).collect();
+        self.kept.retain(|backup| !gone.contains(&*backup.path));
+        self
+    }
+}
+
+/// Deletes the backups that the new one replaces, and what killed runs have left in a bucket.
+///
+/// # Errors
+/// The backups cannot be listed, or one cannot be deleted.
+pub(crate) async fn apply_rules(
+    ctx: &CallContext<'_>,
+    target: &BackupTarget<'_>,
+    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    rules: RetentionRules,
+) -> Result<RetentionOutcome> {
+    let repository = target.repository;
+    let catalog = match target.lock {
+        Some(_) => repository.read_catalog().await?,
+        None => ctx.run_cancellable(repository.read_catalog()).await?,
+    };
+    let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
+    if outcome.kept.len() == 1 {
+        ctx.warn(describe_first_backup(&repository.location));
+    }
+    let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
+    // A corrupt backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
+    outcome.removed.retain(|backup| can_delete && (newest.metadata.verified || !backup.metadata.verified));
+    let (expired, has_other_history) = filter_continued(ctx, repository, (newest, snapshot), std::mem::take(&mut outcome.removed)).await;
+    outcome.has_lost |= has_other_history;
+    outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
+    if can_delete && repository.location.is_bucket() {
+        let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);
+        let is_own = |path: &&PathBuf| BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == newest.metadata.cluster_id);
+        let protected = catalog.list_protected(repository.now());
+        for path in abandoned.filter(is_own).filter(|path| !protected.contains(&file_name(path))) {
+            match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    outcome.invalid.retain(|invalid| invalid.path != *path);
+                    ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
+                }
+                Err(error) => ctx.warn(format!("could not remove {}, left by a killed run: {}", file_name(path), error.to_single_line())),
+            }
+        }
+    }
+    repository.clear_uploads(ctx).await;
+    Ok(outcome.drop_removed())
+}
+
+/// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and compares no data.
+///
+/// # Errors
+/// The bucket does not respond.
+pub(crate) async fn plan_rules(
+    ctx: &CallContext<'_>,
+    (repository, mut catalog): (&BackupRepository, BackupCatalog),
+    mut planned: BackupFile,
+    rules: RetentionRules,
+) -> Result<RetentionOutcome> {
+    let backups = &mut catalog.snapshots.backups;
+    let last = backups.iter().find(|backup| backup.metadata.verified && is_related(backup, &planned)).map(BackupFile::history_id);
+    planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
+    backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
+    let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
+    outcome.kept.retain(|backup| *backup != planned);
+    let can_delete = is_clock_right(ctx, repository).await?;
+    outcome.removed.retain(|backup| can_delete && may_have_same_history(backup, &planned));
+    let unlocked: Vec<_> = list_unlocked(repository, &outcome.removed).await?.into_iter().cloned().collect();
+    outcome.locked = outcome.removed.len() - unlocked.len();
+    outcome.removed = unlocked;
+    Ok(outcome.drop_removed())
+}
+
+/// Returns true if a backup may be of the same cluster as a new one, also from before a loss of its data.
+fn is_related(old: &BackupFile, new: &BackupFile) -> bool {
+    let has_origin = old.metadata.lineage.iter().zip(&new.metadata.lineage).all(|(old, new)| old.origin.is_same(&new.origin));
+    old.metadata.cluster_id == new.metadata.cluster_id && (has_origin || old.history_id() == new.history_id())
+}
+
+/// Returns false if two backups are known to have different histories.
+fn may_have_same_history(old: &BackupFile, new: &BackupFile) -> bool {
+    old.metadata.lineage.is_none() || old.history_id() == new.history_id()
+}
+
+/// Selects the expired backups; `kept` still has all of the cluster. The rules ignore renamed backups. The new backup is never deleted,
+/// even if the clock is wrong.
+fn select_for_deletion(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    newest: &BackupFile,
+    rules: RetentionRules,
+    now: UtcTimestamp,
+) -> RetentionOutcome {
+    let kept: Vec<_> = catalog.snapshots.backups.iter().filter(|backup| is_related(backup, newest)).cloned().collect();
+    let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(newest.metadata.cluster_id)).cloned().collect();
+    let first_past = kept.partition_point(|backup| backup.metadata.timestamp() > now);
+    if first_past > 0 {
+        ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
+    }
+    let has_lost = describe_lost_revisions(kept.iter().skip(first_past)).map(|message| ctx.warn(message)).is_some();
+    let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
+        let counted: Vec<_> = kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
+        let expired: BTreeSet<_> = rules.select_expired(&counted, now).into_iter().map(|backup| backup.path.clone()).collect();
+        move |backup: &BackupFile| expired.contains(&backup.path) || !counted.contains(backup)
+    };
+    // Neither another history nor base snapshots take the place of a backup that the rules would keep.
+    let is_own = |backup: &BackupFile| may_have_same_history(backup, newest);
+    let (among_all, among_own) = (select(&|_| true), select(&is_own));
+    let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
+    let mut protected = catalog.list_protected(now);
+    protected.extend(catalog.list_retained_bases(now));
+    let is_expired = |backup: &&BackupFile| {
+        let is_free = has_backup_name(&backup.path) && backup.path != newest.path && !protected.contains(&file_name(&backup.path));
+        is_free && among_all(backup) && among_own(backup) && among_runs(backup)
+    };
+    let removed = kept.iter().filter(is_expired).cloned().collect();
+    RetentionOutcome { removed, kept, invalid, has_lost, locked: 0 }
+}
+
+/// Returns false, with a warning, if the clocks of this host and a bucket differ too much to tell what has expired.
+pub(super) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRepository) -> Result<bool> {
+    let (before, clock, after) = (UtcTimestamp::now(), repository.files.read_clock().await?, UtcTimestamp::now());
+    let difference = Duration::from_nanos(clock.0.abs_diff(clock.0.max(before.0).min(after.0)));
+    if difference > MAX_CLOCK_DIFFERENCE {
+        ctx.warn(format!(
+            "nothing is deleted in {}: the clock of this host is {} {} that of the storage server. Correct the wrong one",
+            repository.location,
+            ElapsedTime::from(difference).to_words(),
+            if clock > after { "behind" } else { "ahead of" },
+        ));
+    }
+    Ok(difference <= MAX_CLOCK_DIFFERENCE)
+}
+
+async fn list_unlocked<'b>(repository: &BackupRepository, backups: &'b [BackupFile]) -> Result<Vec<&'b BackupFile>> {
+    let locks = stream::iter(backups).map(|backup| bucket::is_backup_locked(&repository.files, backup));
+    let locks: Vec<bool> = locks.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+    Ok(backups.iter().zip(locks).filter(|(_, is_locked)| !is_locked).map(|(backup, _)| backup).collect())
+}
+
+/// Deletes backups, the oldest first, and reports each. A failure does not stop the others. Returns the number of locked ones.
+///
+/// # Errors
+/// A backup cannot be deleted.
+pub(super) async fn delete_backups(
+    ctx: &CallContext<'_>,
+    target: &BackupTarget<'_>,
+    backups: &[BackupFile],
+    mut report: impl FnMut(&BackupFile),
+) -> Result<usize> {
+    let unlocked = list_unlocked(target.repository, backups).await?;
+    let (mut locked, mut result) = (backups.len() - unlocked.len(), Ok(()));
+    for backup in unlocked.into_iter().rev() {
+        let deleted = match &target.lock {
+            Some(lock) => lock.delete_backup(backup),
+            None => ctx.run_cancellable(bucket::delete_backup(&target.repository.files, backup)).await,
+        };
+        match deleted {
+            Ok(()) => report(backup),
+            // The server may hide its locks from these credentials.
+            Err(error) if error.code() == codes::OBJECT_LOCKED => locked += 1,
+            Err(error) if target.lock.is_none() && error.code() != codes::STORE_DENIED => return Err(error),
+            Err(error) => result = result.and(Err(error)),
+        }
+    }
+    result.map(|()| locked)
+}
+
+/// Returns a warning if the newest valid backup has a lower revision than one that was complete before it began. The backups must be
+/// sorted, the newest first.
+pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b BackupFile>) -> Option<String> {
+    let mut valid = backups.filter(|backup| backup.metadata.verified);
+    let newest = valid.next()?;
+    let earlier = valid.filter(|backup| is_related(backup, newest) && backup.metadata.precedes(&newest.metadata));
+    let highest = earlier.max_by_key(|backup| backup.metadata.revision).filter(|it| it.metadata.revision > newest.metadata.revision)?;
+    Some(format!(
+        "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a member \
+         that lags behind. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks data, restore \
+         the older backup",
+        highest.path.display(),
+        highest.metadata.revision,
+        newest.metadata.revision
+    ))
+}
+
+/// Warns that a location had no backup of the cluster: its disk or share may not be mounted.
+fn describe_first_backup(location: &BackupLocation) -> String {
+    let check = if location.is_bucket() { "the URL and the endpoint" } else { "that the disk is mounted" };
+    format!("{location} had no backup of this cluster before. If you expected some, check {check}")
+}
+
+pub(crate) fn describe_future_times(count: usize, handling: &str) -> String {
+    format!("backups with a time in the future: {count}. A clock was wrong; they are {handling}")
+}
+
+/// Returns the older backups that the new one continues. Others are kept with a warning: they may be the last copy of their cluster. The
+/// flag is true if one has another history.
+async fn filter_continued(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    older: Vec<BackupFile>,
+) -> (Vec<BackupFile>, bool) {
+    let (mut continued, mut has_other) = (Vec::new(), false);
+    for old in older {
+        let found = match () {
+            // A backup that was corrupt when it was saved is not worth keeping.
+            () if !old.metadata.verified => Ok(Some(HistoryMatch::SameRows)),
+            () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
+            () => compare_with_backup(ctx, snapshot.path(), &old).await,
+        };
+        has_other |= matches!(found, Ok(Some(HistoryMatch::Differs)));
+        let reason = match found {
+            Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
+            Ok(Some(HistoryMatch::NoEvidence) | None) if old.metadata.lineage.is_none() && old.metadata.total_keys > 0 => NO_EVIDENCE,
+            Ok(_) => {
+                continued.push(old);
+                continue;
+            }
+            // The new backup is complete. Backups that were not compared are kept.
+            Err(_) if ctx.cancel_token().is_cancelled() => break,
+            // Another host that uses this directory has already deleted it.
+            Err(_) if repository.is_gone(&old.path).await => continue,
+            Err(_) => UNREADABLE,
+        };
+        ctx.warn(format!("{} is kept until you delete it: {reason}", old.path.display()));
+    }
+    (continued, has_other)
+}
