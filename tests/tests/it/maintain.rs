@@ -179,3 +179,24 @@ fn user_without_rights_gets_the_lock_and_the_check_but_no_installation() {
     let refused = run_line(&home, &format!("{line} --install --units units"));
     assert!(refused.status.code() == Some(1) && refused.stderr.contains("role root"), "{refused:?}");
 }
+
+#[test]
+fn locked_backup_location_is_a_problem_without_a_recent_backup() {
+    let cluster = start_single(&[]);
+    let home = create_machine(&cluster, "");
+    let id = cluster.call("quorum", serde_json::json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let name = format!("backups/.{id}.lock");
+    home.write_file(&name, "");
+    let lock = std::fs::File::open(home.path().join(name)).unwrap();
+    lock.lock().unwrap();
+    let metrics = run_line(&home, "maintain --profile prod -o prometheus");
+    let result = r#"etcdsh_backup_last_result{cluster="prod",operation="maintain"} 0"#;
+    assert!(metrics.stdout.contains(result) && metrics.stdout.contains("backup_failed"), "{metrics:?}");
+    assert_eq!(metrics.status.code(), Some(4));
+    lock.unlock().unwrap();
+    let report = run_line(&home, "maintain --profile prod -o json").parse_json();
+    assert!(list_pairs(&report["news"], "state", "code").contains(&"ended backup_failed".to_owned()), "{report}");
+    lock.lock().unwrap();
+    let report = run_line(&home, "maintain --profile prod -o json").parse_json();
+    assert_eq!((list_steps(&report)[0].as_str(), &report["verdict"]), ("backup skipped", &"done".into()), "{report}");
+}

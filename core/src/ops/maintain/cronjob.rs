@@ -8,15 +8,16 @@ use serde_json::{Value as Json, json};
 use tokio::process::Command;
 
 use super::install::{find_etcdsh, list_metrics_flags, refuse_install, try_command};
+use super::pod_storage::{convert_storage, list_key_variables, resolve_storage};
 use super::{Args, MaintainReport, MaintainRules, MaintainStep};
 use crate::args::{Args as _, Kind};
-use crate::caller_dirs::is_bucket_url;
+use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::endpoint::Endpoint;
 use crate::event::StepOutcome::Skipped;
 use crate::file::{FileWriteError, StagingDir};
 use crate::ops::prelude::*;
 use crate::profile::SettingOrigin;
-use crate::profile::{ConnectionSettings, ObjectStorageSettings, Profile, read_config_files};
+use crate::profile::{ConnectionSettings, Profile};
 use crate::units::escape_json;
 
 /// The settings of kubeadm on each control plane node.
@@ -25,7 +26,10 @@ const KUBEADM_FILES: [(&str, &str); 3] = [
     ("cert", "/etc/kubernetes/pki/etcd/healthcheck-client.crt"),
     ("key", "/etc/kubernetes/pki/etcd/healthcheck-client.key"),
 ];
+const KUBEADM_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const KUBEADM_ENDPOINT: &str = "https://127.0.0.1:2379";
+/// The endpoint on a node whose advertise address is an IPv6 address.
+const KUBEADM_IPV6_ENDPOINT: &str = "https://[::1]:2379";
 /// The default backup location and its retention rules. Without them, backups would fill the disk of the control plane
 /// node.
 const DEFAULT_BACKUPS: &str = "/var/backups/etcdsh";
@@ -52,9 +56,11 @@ pub(super) async fn print_cronjob(
 ) -> Result<MaintainReport> {
     let schedule = format_schedule(rules.every)?;
     let name = profile.name.clone().unwrap_or_else(|| "kubernetes".to_owned());
+    let has_follow = args.follow || rules.follow;
     let mut pod = PodProfile::from_profile(&profile)?;
+    pod.add_rules(&profile, rules, has_follow);
     pod.directories.extend(args.metrics_file.as_deref().and_then(Path::parent).map(Path::to_owned));
-    let stores = pod.add_stores(&read_config_files(ctx.caller_dirs())?);
+    let stores = pod.add_stores(&profile, ctx.caller_dirs())?;
     let profiles = toml::Table::from_iter([(name.clone(), pod.table.clone().into())]);
     let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
     let config = toml::to_string(&BTreeMap::from_iter(tables)).map_err(Error::internal)?;
@@ -76,41 +82,70 @@ pub(super) async fn print_cronjob(
     let words =
         ["maintain", &flag, "--fail-on", "error"].map(str::to_owned).into_iter().chain(list_metrics_flags(args));
     let job = json!({"backoffLimit": 0, "activeDeadlineSeconds": 7200, "template": {"spec": pod.build_spec(&object, &image, words, "Never")}});
-    let spec = json!({"schedule": schedule, "concurrencyPolicy": "Forbid", "startingDeadlineSeconds": 600, "jobTemplate": {"spec": job}});
+    // With `Forbid`, a pod on a dead node would block all later jobs. `maintain` has its own lock.
+    let spec = json!({"schedule": schedule, "concurrencyPolicy": "Allow", "startingDeadlineSeconds": 600, "jobTemplate": {"spec": job}});
     let mut objects = vec![
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": build_metadata(&object), "data": {"config.toml": config}}),
         json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": build_metadata(&object), "spec": spec}),
     ];
-    if args.follow || rules.follow {
+    let mut notes = Vec::new();
+    if has_follow {
         let labels = json!({"app.kubernetes.io/name": "etcdsh", "app.kubernetes.io/instance": object});
-        let spec =
+        let mut spec =
             pod.build_spec(&object, &image, ["backup", "follow", &flag].map(str::to_owned).into_iter(), "Always");
+        if !profile.backups.as_deref().is_some_and(is_bucket_url) {
+            notes.push(bind_to_node(&mut spec));
+        }
         let template = json!({"metadata": {"labels": labels}, "spec": spec});
         let spec = json!({"replicas": 1, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": labels}, "template": template});
         objects.push(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": build_metadata(&format!("{object}-follow")), "spec": spec}));
     }
     let manifest = objects.iter().map(|object| format!("---{}\n", format_yaml(object, 0))).collect();
     let summary = format!(
-        "nothing was applied; pass the manifest to kubectl apply. The nodes need the image {}",
+        "nothing was applied; pass the manifest to kubectl apply. Every control plane node needs the image {}. If \
+         you import the image, label it io.cri-containerd.pinned=pinned, or the kubelet may delete it between runs",
         escape_word(&image)
     );
     let secret = format!(
         "create the Secret {object} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
     );
-    let notes = (!pod.stores.is_empty()).then_some(secret).into_iter().collect();
+    notes.extend((!pod.stores.is_empty()).then_some(secret));
     Ok(MaintainReport { manifest: Some(manifest), notes, ..MaintainReport::from_steps(summary, vec![step]) })
 }
 
-/// Performs a dry run with the settings of the ConfigMap.
+/// Binds a pod to this node, and returns a note about that. After a drain, a pod that only prefers the node would
+/// continue the change log in the directory of another node.
+fn bind_to_node(spec: &mut Json) -> String {
+    let node = read_node_name();
+    if let Some(selector) = spec.get_mut("nodeSelector").and_then(Json::as_object_mut) {
+        selector.insert("kubernetes.io/hostname".to_owned(), node.as_str().into());
+    }
+    format!(
+        "the backup location is a directory, so `backup follow` runs only on the node whose label \
+         kubernetes.io/hostname is {}. Use object storage to keep recording while that node is down",
+        escape_word(&node)
+    )
+}
+
+fn read_node_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().to_lowercase()
+}
+
+/// Returns the loopback URL on which etcd listens according to its static pod manifest.
+fn find_kubeadm_endpoint(manifest: &str) -> &'static str {
+    let urls = manifest.lines().find(|line| line.contains("--listen-client-urls")).unwrap_or_default();
+    let is_ipv6 = urls.contains(KUBEADM_IPV6_ENDPOINT) && !urls.contains(KUBEADM_ENDPOINT);
+    if is_ipv6 { KUBEADM_IPV6_ENDPOINT } else { KUBEADM_ENDPOINT }
+}
+
+/// Performs a dry run with only what a pod has: the ConfigMap, the access keys and an empty home directory.
 async fn try_config(ctx: &CallContext<'_>, config: &str, flag: String) -> Result<MaintainStep> {
     let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("cronjob"))?;
     let file = staging.path().join("config.toml");
     std::fs::write(&file, config).map_err(|source| FileWriteError::from_io("write", &file, source))?;
     let mut command = Command::new(find_etcdsh(ctx.caller_dirs())?);
-    command
-        .env("ETCDSH_SYSTEM_CONFIG", file)
-        .env("XDG_CONFIG_HOME", staging.path())
-        .env("XDG_STATE_HOME", staging.path());
+    command.env_clear().current_dir("/").envs(list_key_variables(ctx.caller_dirs()));
+    command.env("ETCDSH_SYSTEM_CONFIG", file).env("HOME", staging.path());
     try_command(ctx, command, &[flag]).await
 }
 
@@ -134,7 +169,8 @@ impl PodProfile {
             }
         }
         if profile.assumed {
-            pod.add_setting("endpoints", vec![KUBEADM_ENDPOINT]);
+            let manifest = std::fs::read_to_string(KUBEADM_MANIFEST).unwrap_or_default();
+            pod.add_setting("endpoints", vec![find_kubeadm_endpoint(&manifest)]);
             KUBEADM_FILES
                 .iter()
                 .filter(|(name, _)| !is_set(name))
@@ -153,34 +189,32 @@ impl PodProfile {
         profile.identity.iter().filter(|path| path.exists()).for_each(|path| pod.add_file("identity", path));
         let metrics = profile.metrics.iter().map(|(member, url)| (member.clone(), url.to_string().into()));
         pod.add_setting("metrics", toml::Table::from_iter(metrics));
-        let store = pod.add_store_files(&profile.store.clone().unwrap_or_default());
-        pod.add_setting("store", store);
-        let mut rules = convert_table(&profile.maintain);
-        // The image has no etcd.
-        rules.remove("etcd");
-        if profile.backups.is_none() && !rules.keys().any(|name| name.starts_with("keep_")) {
-            rules.extend(DEFAULT_KEEP_RULES.map(|(name, count)| (name.to_owned(), count.into())));
-        }
-        pod.add_setting("maintain", rules);
         Ok(pod)
     }
 
-    /// Returns the entries of `stores` that cover the pod's backup locations. Those in the user's config file take
-    /// precedence.
-    fn add_stores(&mut self, files: &[(PathBuf, Record)]) -> toml::Table {
-        let entries = files.iter().rev().filter_map(|(_, file)| file.get("stores")?.as_record()).flat_map(Record::iter);
-        let used: Vec<_> =
-            entries.filter(|(covered, _)| self.stores.iter().any(|own| own.starts_with(covered))).collect();
-        let convert = |(covered, store): (&str, &Value)| {
-            Some((covered.to_owned(), self.add_store_files(store.as_record()?).into()))
-        };
-        used.into_iter().filter_map(convert).collect()
+    /// Adds the `maintain` table, from which `backup follow` also takes its retention rules.
+    fn add_rules(&mut self, profile: &Profile, rules: &MaintainRules, has_follow: bool) {
+        let mut table = convert_table(&profile.maintain);
+        // The image has no etcd.
+        table.remove("etcd");
+        if profile.backups.is_none() && rules.list_keep_rules().is_empty() {
+            table.extend(DEFAULT_KEEP_RULES.map(|(name, count)| (name.to_owned(), count.into())));
+        }
+        if has_follow {
+            table.insert("follow".to_owned(), true.into());
+        }
+        self.add_setting("maintain", table);
     }
 
-    fn add_store_files(&mut self, store: &Record) -> toml::Table {
-        let files = ObjectStorageSettings::PARAMS.iter().filter(|param| param.kind == Kind::Path);
-        self.files.extend(files.filter_map(|param| store.get(param.name)?.as_text()).map(PathBuf::from));
-        convert_table(store)
+    /// Adds the files that the object storage settings refer to, and returns the table `stores`.
+    fn add_stores(&mut self, profile: &Profile, dirs: &CallerDirs) -> Result<toml::Table> {
+        let mut stores = toml::Table::new();
+        for url in &self.stores {
+            let settings = resolve_storage(url, profile, dirs)?;
+            self.files.extend(settings.cacert.iter().chain(&settings.sse_customer_key_file).cloned());
+            stores.insert(url.display().to_string(), convert_storage(settings).into());
+        }
+        Ok(stores)
     }
 
     fn add_setting(&mut self, name: &str, value: impl Into<toml::Value>) {
@@ -231,7 +265,7 @@ impl PodProfile {
             "volumeMounts": mounts,
         });
         // The state file and the backups are stored on the node. Another node takes over while this one is down.
-        let node = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+        let node = read_node_name();
         let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
         json!({
             "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
@@ -336,11 +370,23 @@ mod tests {
 
     #[test]
     fn without_a_cluster_the_settings_are_those_of_kubeadm() {
-        let pod = PodProfile::from_profile(&Profile { assumed: true, ..Profile::default() }).unwrap();
+        let maintain = [("keep_changes", Value::from("2d"))].into_iter().collect();
+        let profile = Profile { assumed: true, maintain, ..Profile::default() };
+        let mut pod = PodProfile::from_profile(&profile).unwrap();
+        pod.add_rules(&profile, &super::super::read_rules(&profile).unwrap(), true);
         assert_eq!(pod.table["endpoints"][0].as_str(), Some(KUBEADM_ENDPOINT));
-        assert_eq!(pod.table["maintain"]["keep_daily"].as_integer(), Some(7));
+        let expected = "follow = true\nkeep_changes = '2d'\nkeep_daily = 7\nkeep_hourly = 24";
+        assert_eq!(pod.table["maintain"].as_table(), Some(&expected.parse().unwrap()));
         assert_eq!((pod.files.len(), pod.directories.len()), (3, 2));
         assert_eq!(name_object("prod-1"), "etcdsh-prod-1");
         assert_ne!(name_object("Prod 1"), name_object("prod_1"));
+    }
+
+    #[test]
+    fn endpoint_is_the_loopback_address_in_the_manifest() {
+        let find = |urls: &str| find_kubeadm_endpoint(&format!("    - etcd\n    - --listen-client-urls={urls}\n"));
+        assert_eq!(find("https://[::1]:2379,https://[fd00::1]:2379"), KUBEADM_IPV6_ENDPOINT);
+        assert_eq!(find("https://127.0.0.1:2379,https://10.0.0.1:2379"), KUBEADM_ENDPOINT);
+        assert_eq!(find_kubeadm_endpoint(""), KUBEADM_ENDPOINT);
     }
 }

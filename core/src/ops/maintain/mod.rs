@@ -3,6 +3,7 @@
 mod cronjob;
 mod install;
 mod parts;
+mod pod_storage;
 mod problems;
 
 use crate::args::{Args as _, complete_args};
@@ -54,6 +55,8 @@ args! {
         keep_daily: Option<i64>,
         keep_weekly: Option<i64>,
         keep_monthly: Option<i64>,
+        keep_changes: Option<ElapsedTime>,
+        base_every: Option<ElapsedTime>,
         defrag: Option<Rule>,
         defrag_allow: Vec<RefusalCode>,
         quota: Option<ByteSize>,
@@ -135,7 +138,8 @@ impl Operation for MaintainOperation {
                   no new backup was saved.\n\n\
                   The settings are in the table [profiles.NAME.maintain]: every, keep_last, keep_hourly, keep_daily, \
                   keep_weekly, keep_monthly, defrag, defrag_allow, quota, drill_every, etcd, ignore, sample and \
-                  follow. Without settings, no backup is deleted and no member is defragmented.\n\n\
+                  follow, and for `backup follow` also keep_changes and base_every. Without settings, no backup is \
+                  deleted and no member is defragmented.\n\n\
                   A problem is reported in the news column when it appears, gets worse or is resolved, and affects \
                   the verdict as long as it is open. If two runs overlap, even on different hosts, one does the work \
                   and the other returns the verdict busy.",
@@ -214,6 +218,11 @@ fn read_rules(profile: &Profile) -> Result<MaintainRules> {
         }
         if rules.every.to_duration() < Duration::from_secs(60) {
             return Err(BadArgument::invalid("every", "is less than one minute", "use a duration such as \"1h\""));
+        }
+        for (name, time) in [("keep_changes", rules.keep_changes), ("base_every", rules.base_every)] {
+            if time.is_some_and(|time| time.to_duration() < Duration::from_secs(1)) {
+                return Err(BadArgument::invalid(name, "is less than one second", "use a duration such as \"1d\""));
+            }
         }
         check_sample(rules.sample).map(|_| rules)
     };
@@ -350,6 +359,8 @@ mod tests {
             ("defrag", "db_fre > 1MB".into(), "db_free"),
             ("ignore", Value::List(vec!["disk_slo".into()]), "did you mean disk_slow?"),
             ("sample", "1ms".into(), "500ms"),
+            ("keep_changes", "0s".into(), "\"1d\""),
+            ("base_every", "daily".into(), "base_every"),
         ] {
             let maintain = [(name, value)].into_iter().collect();
             let error =

@@ -50,6 +50,8 @@ pub(super) struct MaintenanceRun<'r> {
     /// A context with the settings of the cluster.
     ctx: &'r CallContext<'r>,
     is_dry: bool,
+    /// The error with which the backup was skipped, because another process held the lock of the backup location.
+    lock_error: Option<Error>,
     pub(super) rules: &'r MaintainRules,
     pub(super) steps: Vec<MaintainStep>,
     pub(super) notes: RefCell<Vec<String>>,
@@ -68,7 +70,8 @@ impl<'r> MaintenanceRun<'r> {
     ) -> Self {
         let notes = RefCell::new(state.as_ref().err().cloned().into_iter().collect());
         let (steps, found, reading) = Default::default();
-        MaintenanceRun { ctx, is_dry, rules, steps, notes, found, state: state.unwrap_or_default(), reading }
+        let state = state.unwrap_or_default();
+        MaintenanceRun { ctx, is_dry, lock_error: None, rules, steps, notes, found, state, reading }
     }
 
     /// Warns that the run holds no lock in the cluster. At worst this causes a duplicate backup: changes have their own
@@ -94,11 +97,10 @@ impl<'r> MaintenanceRun<'r> {
         self.add_step("backup", outcome, start);
         let start = self.begin_step()?;
         let mut exam = self.examine_cluster().await;
+        let newest = find_newest_backup(&exam);
+        self.check_skipped_backup(newest, begun);
         // A backup also counts if only its copy has failed.
-        let saved = saved.or_else(|| match &exam.as_ref().ok()?.facts.as_ref()?.backups {
-            BackupFacts::Listed { valid, .. } => valid.first().filter(|newest| newest.time >= begun).cloned(),
-            _ => None,
-        });
+        let saved = saved.or_else(|| newest.filter(|newest| newest.time >= begun).cloned());
         let (took, start) = (start.elapsed().into(), self.begin_step()?);
         let defrag =
             self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, saved.is_some() || is_planned).await;
@@ -122,6 +124,25 @@ impl<'r> MaintenanceRun<'r> {
             .filter(|_| !self.is_dry)
             .for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
         self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "no backup was saved", error)
+    }
+
+    /// Reports a backup that was skipped because of a lock, unless the location has a recent backup. The holder of the
+    /// lock may be stalled. Half an interval is added, so that a single overlap with a manual backup is not an error.
+    fn check_skipped_backup(&mut self, newest: Option<&ValidBackup>, begun: UtcTimestamp) {
+        let Some(error) = self.lock_error.take() else { return };
+        let max_age = self.rules.every.0.saturating_add(self.rules.every.0 / 2);
+        if self.is_dry || newest.is_some_and(|newest| begun.0.saturating_sub(newest.time.0) <= max_age) {
+            return;
+        }
+        self.found.add_problem(
+            ReleaseSeverity::Error,
+            BACKUP_FAILED,
+            format!("no backup was saved, and the backup location has no recent one: {}", error.to_single_line()),
+            "look for a stalled `backup run` or `backup follow` that uses this backup location, and stop it",
+        );
+        if let Some(step) = self.steps.first_mut() {
+            step.outcome = Failed;
+        }
     }
 
     fn begin_step(&self) -> Result<Instant> {
@@ -190,7 +211,9 @@ impl<'r> MaintenanceRun<'r> {
         let report = match self.call_operation::<BackupRun>(Some(cluster), args).await {
             Ok(report) => report,
             Err(error) if error.code() == codes::BACKUP_IN_PROGRESS => {
-                return ((Skipped, error.to_single_line()), None);
+                let detail = error.to_single_line();
+                self.lock_error = Some(error);
+                return ((Skipped, detail), None);
             }
             Err(error) => {
                 return (self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "the backup failed", &error), None);
@@ -408,6 +431,13 @@ impl<'r> MaintenanceRun<'r> {
         } else {
             Err("the checksum of the stored file does not match the one recorded when it was saved".to_owned())
         })
+    }
+}
+
+fn find_newest_backup(exam: &Result<ClusterExamination>) -> Option<&ValidBackup> {
+    match &exam.as_ref().ok()?.facts.as_ref()?.backups {
+        BackupFacts::Listed { valid, .. } => valid.first(),
+        _ => None,
     }
 }
 

@@ -6,6 +6,7 @@ use etcdsh_tests::wait_until_within;
 use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(180);
+const NODE_SELECTOR: &str = " kubernetes.io/hostname: ";
 const MACHINE_PROFILE: &str = r#"[profiles."lab 1%"]
 endpoints = "https://10.99.0.1:2379"
 cacert = "/etc/etcd/lab-ca.crt"
@@ -63,8 +64,10 @@ fn machine_runs_the_installed_units() {
 #[test]
 fn units_and_cronjob_have_the_settings_in_place() {
     let cluster = start_single(&[]);
-    let (home, key) =
-        (create_machine(&cluster, "every = \"15min\"\nfollow = true"), cluster.profile().tls.key.unwrap());
+    let (home, key) = (
+        create_machine(&cluster, "every = \"15min\"\nfollow = true\nkeep_changes = \"2d\""),
+        cluster.profile().tls.key.unwrap(),
+    );
     let report = run_line(&home, "maintain --profile prod --install --units units -o json").parse_json();
     assert!(report["notes"].to_string().contains("keep_daily"), "{report}");
     let read_unit = |name: &str| std::fs::read_to_string(home.path().join("units").join(name)).unwrap();
@@ -81,8 +84,48 @@ fn units_and_cronjob_have_the_settings_in_place() {
     for part in [format!("key = {key:?}"), format!("mountPath: {key:?}"), "schedule: \"*/15 * * * *\"".to_owned()] {
         assert!(output.stdout.contains(&part), "{part}: {}", output.stdout);
     }
+    for part in ["concurrencyPolicy: \"Allow\"", "keep_changes = \"2d\"", "follow = true"] {
+        assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
+    }
+    let bound: Vec<_> = output.stdout.split("---").map(|object| object.contains(NODE_SELECTOR)).collect();
+    assert_eq!(bound, [false, false, false, true], "only `backup follow` is bound to the node: {}", output.stdout);
+    assert!(output.stderr.contains("io.cri-containerd.pinned=pinned"), "{output:?}");
     assert!(!home.path().join("backups").exists(), "the checks save nothing");
     cluster.kill(&["infra1"]);
     let refused = run_line(&home, "maintain --profile prod --install --units other");
     assert!(refused.status.code() == Some(1) && !home.path().join("other").exists(), "{refused:?}");
+}
+
+#[test]
+fn cronjob_is_checked_with_the_object_storage_settings_of_its_pod() {
+    let (cluster, server) = (start_single(&[]), S3Server::start_with_tls());
+    let home = TestHome::new();
+    let profile = format_profile(&cluster, "prod", "s3://bucket/prod", "");
+    let install = |store: &str, variables: &[(&str, &str)]| {
+        home.write_file("config/etcdsh/config.toml", &format!("{profile}[profiles.prod.store]\n{store}\n"));
+        let mut command = build_command(&home, "maintain --profile prod --install --cronjob --follow");
+        ProgramOutput::run(command.envs(server.variables()).envs(variables.iter().copied()))
+    };
+    // The dry run would fail if it inherited the unreadable file.
+    let output = install("", &[("AWS_REGION", "us-east-1"), ("AWS_CONFIG_FILE", "/")]);
+    assert!(output.status.success() && output.stderr.contains("dry run done"), "{output:?}");
+    let cacert = server.variables().into_iter().find(|(name, _)| *name == "AWS_CA_BUNDLE").unwrap().1;
+    for part in [
+        format!("endpoint = {:?}", server.endpoint()),
+        "region = \"us-east-1\"".to_owned(),
+        format!("cacert = {cacert:?}"),
+        format!("mountPath: {cacert:?}"),
+        "follow = true".to_owned(),
+    ] {
+        assert!(output.stdout.contains(&part), "{part}: {}", output.stdout);
+    }
+    assert!(!output.stdout.contains(etcdsh_tests::s3::SECRET_KEY) && !output.stdout.contains(NODE_SELECTOR));
+    home.write_file(".aws/config", "[profile other]\nregion = a\n[default]\ns3 =\n  addressing_style = path\n");
+    for (refused, cause) in [
+        (install("aws_profile = \"other\"", &[]), "aws_profile"),
+        (install("", &[("AWS_PROFILE", "other")]), "AWS_PROFILE"),
+        (install("", &[]), "addressing_style"),
+    ] {
+        assert!(refused.stderr.contains("install_failed") && refused.stderr.contains(cause), "{refused:?}");
+    }
 }

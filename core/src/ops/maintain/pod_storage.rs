@@ -1,0 +1,127 @@
+//! The object storage settings of a pod. A pod has neither the caller's variables nor `~/.aws`, so its ConfigMap must
+//! contain everything except the access keys.
+
+use super::install::refuse_install;
+use crate::caller_dirs::CallerDirs;
+use crate::ops::prelude::*;
+use crate::profile::{CredentialSource, ObjectStorageSettings, Profile, find_object_storage_settings};
+
+const CONFIG_FILE: (&str, &str) = ("AWS_CONFIG_FILE", "~/.aws/config");
+const CREDENTIALS_FILE: (&str, &str) = ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
+/// The variables that a pod reads from its Secret.
+const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+
+/// Returns the settings of a bucket URL, including those that the caller has in variables.
+///
+/// # Errors
+/// The settings are invalid, or depend on a profile in `~/.aws`.
+pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) -> Result<ObjectStorageSettings> {
+    let variable = |names: &[&str]| names.iter().find_map(|name| dirs.variables.read(name));
+    let own = find_object_storage_settings(url, Some(profile), dirs)?;
+    let aws_profile = variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]).filter(|name| name != "default");
+    if let Some(name) = own.aws_profile.clone().or(aws_profile) {
+        return Err(refuse_install(
+            format!("{} uses the AWS profile {}, but a pod has no ~/.aws", url.display(), escape_word(&name)),
+            "remove aws_profile and AWS_PROFILE, set endpoint and region in the profile's [store] table, and export \
+             the access keys that the Secret will contain",
+        ));
+    }
+    let settings = ObjectStorageSettings {
+        endpoint: own.endpoint.or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])),
+        region: own.region.or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])),
+        cacert: own.cacert.or_else(|| variable(&["AWS_CA_BUNDLE"]).map(|path| dirs.absolute_path(&path))),
+        allow_http: own.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true"),
+        ..own
+    };
+    check_default_aws_profile(&settings, dirs)?;
+    Ok(settings)
+}
+
+/// Refuses settings that only the default AWS profile has. Without them, a pod would contact another server.
+fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Result<()> {
+    let candidates = [
+        ("endpoint_url", "endpoint", settings.endpoint.is_none()),
+        ("services", "endpoint", settings.endpoint.is_none()),
+        ("region", "region", settings.region.is_none()),
+        ("ca_bundle", "cacert", settings.cacert.is_none()),
+        ("addressing_style", "addressing_style", settings.addressing_style.is_none()),
+    ];
+    for path in [CONFIG_FILE, CREDENTIALS_FILE].map(|file| locate_aws_file(file, dirs)) {
+        let names = list_default_names(&std::fs::read_to_string(&path).unwrap_or_default());
+        for (aws_name, own_name, is_missing) in candidates {
+            if is_missing && names.iter().any(|name| name == aws_name) {
+                return Err(refuse_install(
+                    format!("{aws_name} is set in {}, which a pod cannot read", path.display()),
+                    format!("set {own_name} in the profile's [store] table"),
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lists the names of the settings of the default profile in an AWS file.
+fn list_default_names(text: &str) -> Vec<String> {
+    let (mut names, mut is_default) = (Vec::new(), false);
+    for line in text.lines().map(str::trim) {
+        if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            is_default = header.replace('"', "").split_whitespace().last() == Some("default");
+        } else if is_default && let Some((name, _)) = line.split_once('=') {
+            names.push(name.trim().to_ascii_lowercase());
+        }
+    }
+    names
+}
+
+fn locate_aws_file((variable, default): (&str, &str), dirs: &CallerDirs) -> PathBuf {
+    dirs.absolute_path(dirs.variables.read(variable).as_deref().unwrap_or(default))
+}
+
+/// Returns the variables that stand in for the Secret in a dry run: the caller's access keys, or the file with them.
+pub(super) fn list_key_variables(dirs: &CallerDirs) -> Vec<(&'static str, String)> {
+    let mut variables: Vec<_> =
+        KEY_VARIABLES.into_iter().filter_map(|name| Some((name, dirs.variables.read(name)?))).collect();
+    if variables.is_empty() {
+        variables.push((CREDENTIALS_FILE.0, locate_aws_file(CREDENTIALS_FILE, dirs).display().to_string()));
+    }
+    variables
+}
+
+/// Converts settings to an entry of `stores`. The pattern lists all fields, so that a new one cannot be forgotten.
+pub(super) fn convert_storage(settings: ObjectStorageSettings) -> toml::Table {
+    let ObjectStorageSettings {
+        endpoint,
+        region,
+        addressing_style,
+        allow_http,
+        cacert,
+        proxy,
+        credentials,
+        aws_profile: _,
+        sse,
+        sse_kms_key_id,
+        sse_customer_key_file,
+        skip_checksum_header,
+        timeout,
+    } = settings;
+    let texts = [
+        ("endpoint", endpoint),
+        ("region", region),
+        ("addressing_style", addressing_style.map(|style| style.word().to_owned())),
+        ("cacert", cacert.map(|path| path.display().to_string())),
+        ("proxy", proxy),
+        ("credentials", (credentials != CredentialSource::Keys).then(|| credentials.word().to_owned())),
+        ("sse", sse.map(|kind| kind.word().to_owned())),
+        ("sse_kms_key_id", sse_kms_key_id),
+        ("sse_customer_key_file", sse_customer_key_file.map(|path| path.display().to_string())),
+        ("timeout", Some(format!("{}ms", timeout.to_duration().as_millis().max(1)))),
+    ];
+    let mut table: toml::Table =
+        texts.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?.into()))).collect();
+    for (name, is_set) in [("allow_http", allow_http), ("skip_checksum_header", skip_checksum_header)] {
+        if is_set {
+            table.insert(name.to_owned(), true.into());
+        }
+    }
+    table
+}
