@@ -50,9 +50,12 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
         ("members", &["infra1", "infra3", "leader", "healthy"][..]),
         ("space", &["<svg", ESCAPED, r"/b/\u{202e}\u{1b}[2J/", r"/c/\xff&lt;b&gt;/", "/d/e/"]),
         ("growth", &["<polyline", "from 1.0 kB to "]),
-        ("certificates", &["infra2</bdi>, peer port", "this client", "authority"]),
+        ("certificates", &["infra2</bdi>, peer port", "this client", ">CA<"]),
         ("changes", &[": 4.", "put", "done"]),
-        ("backups", &["Sound backups: 1 of 1", &id]),
+        (
+            "backups",
+            &["valid when saved: 1 of 1", &id, "<code>etcdsh backup list /", " --check --profile sandbox</code>"],
+        ),
     ] {
         texts
             .iter()
@@ -71,12 +74,14 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
     assert!(
         find_part(&page, "findings").contains("member_unhealthy") && find_part(&page, "members").contains(">down<")
     );
+    let findings = find_part(&page, "findings");
+    assert!(findings.contains("<code>etcdsh ") && findings.contains(" --profile sandbox</code>"), "{findings}");
 
     cluster.kill(&["infra1", "infra2"]);
     let (unread, page) = write_page(home, &["--backups", "backups"]);
     assert!(unread.as_array().unwrap().contains(&json!("space")), "{unread}");
     assert!(find_part(&page, "space").contains("could not be read") && page.contains("state bad"), "{page}");
-    assert!(find_part(&page, "backups").contains("Sound backups: 1 of 1"), "{page}");
+    assert!(find_part(&page, "backups").contains("valid when saved: 1 of 1"), "{page}");
 
     home.write_file("notes.html", "<p>mine</p>");
     for path in ["notes.html", "-"] {

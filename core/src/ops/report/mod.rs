@@ -1,5 +1,6 @@
 //! The operation `report`. It gathers the results of other operations, and `page` renders them as HTML.
 
+mod commands;
 mod page;
 
 use std::cell::RefCell;
@@ -22,6 +23,7 @@ use crate::change::unreachable_cluster::find_other_members;
 use crate::file::NewFile;
 use crate::profile::{Profile, discover_endpoints};
 use crate::rpc::read_remembered_members;
+use crate::units::quote_argument;
 use crate::wait::await_response;
 
 args! {
@@ -65,6 +67,8 @@ const BACKUPS_TIMEOUT: Duration = Duration::from_secs(15);
 struct PageContent {
     name: String,
     cluster_id: Option<ClusterId>,
+    /// The options that select the cluster in a command.
+    cluster_options: String,
     time: UtcTimestamp,
     findings: Fact<Vec<DoctorRow>>,
     /// The facts of `doctor`, with the certificates and the samples of earlier runs.
@@ -74,6 +78,8 @@ struct PageContent {
     changes: Fact<Vec<ChangeRunRow>>,
     /// `None` if no backup location is configured.
     backups: Option<Fact<Vec<BackupRow>>>,
+    /// The backup location, as an argument of a command.
+    backup_location: String,
     /// The messages of `backup list`, such as the recovery window.
     backup_notes: Vec<String>,
 }
@@ -130,6 +136,7 @@ fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
 async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
     let profile = ctx.require_settings()?;
     let directory = args.backups.clone().or_else(|| profile.backups.clone());
+    let backup_location = directory.as_ref().map(|it| quote_argument(&it.to_string_lossy())).unwrap_or_default();
     let members = async {
         let live = connect(ctx, profile).await.map_err(|error| error.to_single_line())?;
         Ok((read_members(&live).await, live))
@@ -164,6 +171,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
     Ok(PageContent {
         name,
         cluster_id,
+        cluster_options: commands::format_cluster_options(profile),
         time: UtcTimestamp::now(),
         findings,
         facts,
@@ -171,6 +179,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
         prefixes,
         changes,
         backups,
+        backup_location,
         backup_notes: notes.take(),
     })
 }

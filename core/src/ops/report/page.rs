@@ -3,17 +3,20 @@
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
+use super::commands::complete_command;
 use crate::change::diagnosis::DoctorRow;
 use crate::change::diagnosis::checks::list_used_cas;
 use crate::change::diagnosis::facts::{ClusterFacts, Fact};
+use crate::operation::Operation;
 use crate::ops::backup::list::BackupRow;
 use crate::ops::change::ChangeRunRow;
+use crate::ops::snapshot::restore::plan::{RestoreCluster, SnapshotRestorePlan};
 use crate::ops::status::{HealthRow, StatusRow};
 use crate::ops::usage::UsageRow;
 use crate::releases::ReleaseSeverity;
 use crate::result_level::ResultLevel;
 use crate::rpc::CertificateFacts;
-use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, UtcTimestamp, escape_text, escape_word, format_minutes};
+use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
 
 const STYLE: &str = include_str!("page.css");
 /// Prevents the browser from loading or running anything, whatever the page contains.
@@ -36,22 +39,17 @@ fn render_generator() -> Markup {
 
 /// Returns the page, and the titles of the sections that could not be read.
 pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
-    let PageContent { name, cluster_id, time, findings, facts, members, prefixes, changes, backups, backup_notes } =
-        content;
+    let PageContent { name, cluster_id, time, findings, facts, members, prefixes, changes, backups, .. } = content;
+    let options = content.cluster_options.as_str();
     let no_backups = || Ok(html! { p.note { "No backup location is configured in the profile." } });
     let parts = [
-        ("Findings", findings.as_deref().map(render_findings)),
-        ("Members", members.as_deref().map(render_members)),
+        ("Findings", findings.as_deref().map(|it| render_findings(it, options))),
+        ("Members", members.as_deref().map(|it| render_members(it, options))),
         ("Space", prefixes.as_deref().map(render_space)),
-        ("Growth", facts.as_ref().map(render_growth)),
+        ("Growth", facts.as_ref().map(|it| render_growth(it, options))),
         ("Certificates", facts.as_ref().map(render_certificates)),
         ("Changes", changes.as_deref().map(render_changes)),
-        (
-            "Backups",
-            backups
-                .as_ref()
-                .map_or_else(no_backups, |it| it.as_deref().map(|it| render_backups(it, backup_notes, *time))),
-        ),
+        ("Backups", backups.as_ref().map_or_else(no_backups, |it| it.as_deref().map(|it| render_backups(it, content)))),
     ];
     let (class, state) = describe_state(findings);
     let page = html! {
@@ -80,7 +78,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
                         h2 { (title) }
                         @match part {
                             Ok(part) => (part),
-                            Err(why) => p.unread { strong { "The data for this section could not be read: " } (render_message(why)) },
+                            Err(why) => p.unread { strong { "The data for this section could not be read: " } (render_message(why, options)) },
                         }
                     }
                 }
@@ -113,11 +111,11 @@ fn render_name(name: &str) -> Markup {
 }
 
 /// Renders a message of etcdsh, whose commands are in backticks.
-fn render_message(text: &str) -> Markup {
+fn render_message(text: &str, cluster_options: &str) -> Markup {
     let has_pairs = text.matches('`').count().is_multiple_of(2);
     html! {
         @for (number, part) in text.split(|character| character == '`' && has_pairs).enumerate() {
-            @if number % 2 == 1 { code { (part) } } @else { (part) }
+            @if number % 2 == 1 { code { (complete_command(part, cluster_options)) } } @else { (part) }
         }
     }
 }
@@ -156,23 +154,23 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
     }
 }
 
-fn render_findings(findings: &[DoctorRow]) -> Markup {
+fn render_findings(findings: &[DoctorRow], options: &str) -> Markup {
     html! {
-        p.note { @if findings.is_empty() { "No problems were found." } @else { "The commands below are etcdsh commands." } }
+        @if findings.is_empty() { p.note { "No problems were found." } }
         @for finding in findings {
             article {
                 p {
                     (render_word(finding.severity.word())) " " strong { (finding.code) }
                     @if let Some(member) = &finding.member { " · " (render_name(member)) }
                 }
-                p { (render_message(&finding.message)) }
-                p.note { "Remedy: " (render_message(&finding.remedy)) }
+                p { (render_message(&finding.message, options)) }
+                p.note { "Remedy: " (render_message(&finding.remedy, options)) }
             }
         }
     }
 }
 
-fn render_members(members: &[(HealthRow, Option<StatusRow>)]) -> Markup {
+fn render_members(members: &[(HealthRow, Option<StatusRow>)], options: &str) -> Markup {
     let name = |row: &HealthRow| render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()));
     let render_row = |(row, status): &(HealthRow, Option<StatusRow>)| {
         let status = status.as_ref();
@@ -193,7 +191,7 @@ fn render_members(members: &[(HealthRow, Option<StatusRow>)]) -> Markup {
     html! {
         (render_table(titles, members.iter().map(render_row)))
         @for (row, _) in members {
-            @if let Some(error) = &row.error { p.note { (name(row)) ": " (render_message(error)) } }
+            @if let Some(error) = &row.error { p.note { (name(row)) ": " (render_message(error, options)) } }
         }
     }
 }
@@ -254,15 +252,15 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
     }
 }
 
-fn render_growth(facts: &ClusterFacts) -> Markup {
+fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
     let samples =
         facts.earlier_runs.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
     let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
     let points: Vec<(i64, i64)> = samples.chain(current.map(|size| (facts.now.0, size))).collect();
     let [(start, first), .., (end, last)] = points.as_slice() else {
-        let note = "No earlier database size is recorded on this host. `doctor` and `report` record the size at most \
-                    once an hour.";
-        return html! { p.note { (render_message(note)) } };
+        let note = "No earlier database size is recorded on this host. Each report and each run of `doctor` records \
+                    the size, at most once an hour.";
+        return html! { p.note { (render_message(note, options)) } };
     };
     let highest = points.iter().map(|(_, size)| *size).max().unwrap_or_default();
     let scale = |part, whole| ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0);
@@ -271,10 +269,7 @@ fn render_growth(facts: &ClusterFacts) -> Markup {
     };
     let line = points.iter().map(format_point).collect::<Vec<_>>().join(" ");
     html! {
-        p {
-            "The database size in use changed from " (ByteSize(*first)) " to " (ByteSize(*last)) " in "
-            (ElapsedTime(end - start).to_words()) ": " (format_change(last - first)) "."
-        }
+        p { (describe_growth(*first, *last, ElapsedTime(end - start))) }
         p.note { (ByteSize(highest)) }
         svg.curve role="img" aria-label="The size in use over time" viewBox="0 0 100 100" preserveAspectRatio="none" {
             polygon points={ "0,100 " (line) " 100,100" } {}
@@ -282,6 +277,14 @@ fn render_growth(facts: &ClusterFacts) -> Markup {
         }
         p.note.axis { span { (format_minutes(*start)) } span { (format_minutes(*end)) } }
     }
+}
+
+fn describe_growth(first: i64, last: i64, elapsed: ElapsedTime) -> String {
+    let (from, to, elapsed) = (ByteSize(first).to_string(), ByteSize(last).to_string(), elapsed.to_words());
+    if from == to {
+        return format!("The database size in use is {to}, about the same as {elapsed} earlier.");
+    }
+    format!("The database size in use changed from {from} to {to} in {elapsed}: {}.", format_change(last - first))
 }
 
 fn render_certificates(facts: &ClusterFacts) -> Markup {
@@ -325,11 +328,16 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
     }
 }
 
+/// Returns the name under which a change is listed. A restore plan has a journal only if it was carried out on the hosts.
+fn name_change(operation: &str) -> &str {
+    if operation == SnapshotRestorePlan::SPEC.name { RestoreCluster::SPEC.name } else { operation }
+}
+
 fn render_changes(runs: &[ChangeRunRow]) -> Markup {
     let render_row = |run: &ChangeRunRow| {
         [
             render_value(Some(format_minutes(run.started.0))),
-            render_name(&run.operation),
+            render_name(name_change(&run.operation)),
             render_word(run.state.word()),
             render_value(Some(format!("{} of {}", run.done, run.steps))),
             html! { code { (run.id) } },
@@ -343,13 +351,16 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
     }
 }
 
-fn render_backups(backups: &[BackupRow], notes: &[String], now: UtcTimestamp) -> Markup {
+fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
+    let (options, now) = (content.cluster_options.as_str(), content.time);
+    let hint =
+        format!("The files were not read. To check them, run `backup list {} --check`.", content.backup_location);
     let is_valid = |backup: &&BackupRow| backup.verified && backup.error.is_none();
     let valid = || backups.iter().filter(is_valid);
     let render_row = |backup: &BackupRow| {
         let state = match &backup.error {
-            Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error)) },
-            None if backup.verified => html! { span.word.good { "valid" } },
+            Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error, options)) },
+            None if backup.verified => html! { span.word.good { "valid when saved" } },
             None => render_word("corrupt"),
         };
         let time = render_value(backup.time.map(|time| format_minutes(time.0)));
@@ -358,14 +369,31 @@ fn render_backups(backups: &[BackupRow], notes: &[String], now: UtcTimestamp) ->
     html! {
         @match valid().find_map(|backup| backup.time) {
             Some(time) => p {
-                "Valid backups: " (valid().count()) " of " (backups.len()) ". The newest is "
-                (ElapsedTime(now.0.saturating_sub(time.0).max(0)).to_words()) " old."
+                "Backups that were valid when saved: " (valid().count()) " of " (backups.len()) ". The newest is "
+                (ElapsedTime(now.0.saturating_sub(time.0).max(0)).to_words()) " old. " (render_message(&hint, options))
             },
             None => p { "The backup location has no valid backup of this cluster." },
         }
-        @for note in notes.iter().rev().take(MAX_ROWS) { p { (render_message(note)) } }
+        @for note in content.backup_notes.iter().rev().take(MAX_ROWS) { p { (render_message(note, options)) } }
         @if !backups.is_empty() {
             (render_table(["Time", "State", "Revision", "Size", "File"], backups.iter().take(MAX_ROWS).map(render_row)))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_that_look_the_same_are_not_a_change() {
+        let describe = |last| describe_growth(3_300_000, last, ElapsedTime(3_600_000_000_000));
+        assert_eq!([3_300_000, 3_304_096].map(|last| describe(last).matches("3.3 MB").count()), [1, 1]);
+        assert!(describe(5_000_000).contains("from 3.3 MB to 5.0 MB"));
+    }
+
+    #[test]
+    fn restore_is_not_listed_as_a_plan() {
+        assert_eq!(["snapshot restore plan", "defrag"].map(name_change), ["restore cluster", "defrag"]);
     }
 }
