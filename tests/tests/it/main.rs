@@ -78,6 +78,7 @@ mod repl_words;
 mod replay;
 mod report_page;
 mod restart_after_reboot;
+mod restore_commands;
 mod restore_data_dirs;
 mod restore_endpoints;
 mod restore_plan;

@@ -95,6 +95,8 @@ record! {
         data_dir_aside: Option<String>,
         /// The command that restores this member alone: etcdutl 3.5.10 or later, or etcdsh for options that etcdutl lacks.
         command: String,
+        /// With `--data-dirs`, the command that starts etcd on the new data directory. It has no TLS options.
+        start_command: Option<String>,
         /// The member's peer URLs.
         #[role(Detail)]
         peer_urls: Vec<String>,
@@ -186,6 +188,7 @@ impl Operation for SnapshotRestorePlan {
         ],
         ..changes(Capability::Restore)
     };
+    const CONDENSE: fn(Value) -> Value = condense_plan;
     type Args = Args;
     type Report = RestorePlan;
 
@@ -232,12 +235,26 @@ impl Operation for RestoreCluster {
         ],
         ..SnapshotRestorePlan::SPEC
     };
+    const CONDENSE: fn(Value) -> Value = condense_plan;
     type Args = ClusterArgs;
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
         run_restore(ctx, Self::SPEC.name, args).await
     }
+}
+
+/// Omits the restore commands once the restore has been carried out.
+fn condense_plan(mut plan: Value) -> Value {
+    if let Some(record) = plan.as_record_mut()
+        && record.get("executed") == Some(&Value::Bool(true))
+        && let Some(members) = record.get_mut("members").and_then(Value::as_list_mut)
+    {
+        for member in members.iter_mut().filter_map(Value::as_record_mut) {
+            member.remove("command");
+        }
+    }
+    plan
 }
 
 /// A restore of a whole cluster, after all checks that need no host.

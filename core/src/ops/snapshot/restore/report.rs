@@ -1,19 +1,24 @@
 //! The report of a cluster's restore: members, commands and advice.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Instant;
 
 use super::list_recommendations;
-use super::plan::{PlannedMember, PlannedRestore, RestorePlan};
+use super::plan::{PlannedMember, PlannedRestore, RestorePlan, RestoreRefusalCode};
+use crate::caller_dirs::is_bucket_url;
 use crate::change::actions::restore_cluster::RestoreMember;
+use crate::change::view::same_urls;
 use crate::context::CallContext;
 use crate::data_source::split_point_in_time;
+use crate::endpoint::Endpoint;
 use crate::error::Result;
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
 use crate::host::MemberDriver;
 use crate::id::Revision;
 use crate::member::StartConfiguration;
+use crate::profile::find_object_storage_settings;
 use crate::restore::{KeptAlarms, RestoreSpec};
 use crate::rpc::AlarmKind;
 use crate::units::{escape_word, format_with_local_time, quote_argument};
@@ -29,11 +34,12 @@ impl PlannedRestore {
             advice.splice(..0, point.losses.iter().filter(|_| !self.is_executed()).cloned());
         }
         let checks = self.new.progress.checks.take();
+        let options = self.list_etcdsh_options(ctx);
         Ok(RestorePlan {
             executed: self.is_executed(),
             ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
             path: self.args.file.to_string_lossy().into_owned(),
-            members: self.new.members.iter().map(|member| self.build_member_row(member, &database)).collect(),
+            members: self.new.members.iter().map(|member| self.build_member_row(member, &database, &options)).collect(),
             moment: point.map(|point| format_with_local_time(point.time.0)),
             cluster_id: self.new.cluster_id,
             token: self.new.token,
@@ -52,7 +58,49 @@ impl PlannedRestore {
         (self.args.hosts || self.args.data_dirs.is_some()) && !self.args.dry_run
     }
 
-    fn build_member_row(&self, member: &RestoreMember, database: &Path) -> PlannedMember {
+    /// Returns the options of this call that `snapshot restore` needs too, and that etcdutl does not need.
+    fn list_etcdsh_options(&self, ctx: &CallContext<'_>) -> Vec<(&'static str, String)> {
+        let mut options = Vec::new();
+        let identity = ctx.identity.get().map(|path| path.to_string_lossy().into_owned());
+        // A private key that was passed by mistake is not printed.
+        options.extend(identity.filter(|path| !path.contains("AGE-SECRET-KEY-")).map(|path| ("identity", path)));
+        if self.allows(RestoreRefusalCode::MemberAnswers) {
+            options.push(("allow", RestoreRefusalCode::MemberAnswers.word().to_owned()));
+        }
+        options
+    }
+
+    /// Returns the command that starts a member. The client URLs are those in the snapshot, unless the member has moved.
+    fn build_start_command(&self, member: &RestoreMember) -> String {
+        let (spec, peer_urls) = (&member.spec, &member.peer_urls);
+        let mut flags = vec![
+            ("name", spec.name.clone()),
+            ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
+            ("initial-cluster", join_initial_cluster(spec)),
+            // If the data directory is missing, etcd must not bootstrap an empty cluster.
+            ("initial-cluster-state", "existing".to_owned()),
+            ("initial-advertise-peer-urls", peer_urls.join(",")),
+            ("listen-peer-urls", join_listen_urls(peer_urls)),
+        ];
+        let old = self.checked.records.members.iter().find(|old| same_urls(&old.peer_urls, peer_urls));
+        if let Some(old) = old.filter(|old| !old.client_urls.is_empty()) {
+            flags.push(("advertise-client-urls", old.client_urls.join(",")));
+            flags.push(("listen-client-urls", join_listen_urls(&old.client_urls)));
+        }
+        let words = flags.into_iter().map(|(flag, value)| format!("--{flag} {}", quote_for_shell(&value)));
+        format!("etcd {}", words.collect::<Vec<_>>().join(" "))
+    }
+
+    fn has_made_data_dirs(&self) -> bool {
+        self.is_executed() && self.args.data_dirs.is_some()
+    }
+
+    fn build_member_row(
+        &self,
+        member: &RestoreMember,
+        database: &Path,
+        options: &[(&'static str, String)],
+    ) -> PlannedMember {
         let (host, spec, span) = (member.host.as_ref(), &member.spec, &self.checked.span);
         let data_dir = host.map_or_else(|| spec.data_dir.to_string_lossy().into_owned(), MemberDriver::data_dir);
         let wal_dir = host.and_then(MemberDriver::wal_dir).map(Into::into);
@@ -70,7 +118,9 @@ impl PlannedRestore {
                 &on_host,
                 database,
                 span.last.is_some_and(|last| last.main == span.newest_revision()),
+                options,
             ),
+            start_command: self.has_made_data_dirs().then(|| self.build_start_command(member)),
             name: spec.name.clone(),
             member_id: member.id,
             peer_urls: member.peer_urls.clone(),
@@ -158,6 +208,27 @@ impl PlannedRestore {
                 quote_argument(&self.new.token)
             ));
         }
+        advice.extend(self.list_next_steps(ctx));
+        advice
+    }
+
+    fn list_next_steps(&self, ctx: &CallContext<'_>) -> Vec<String> {
+        let mut advice = Vec::new();
+        if self.has_made_data_dirs() {
+            advice.push(
+                "copy each data directory to its member's host, and start all members. Add the other settings of the \
+                 old members to the start commands, such as TLS certificates and the quota, and the client URLs of \
+                 members that have moved"
+                    .to_owned(),
+            );
+        }
+        if !self.is_executed() && needs_profile(ctx, &self.args.file) {
+            advice.push(
+                "the commands do not use the profile: copy its object storage settings to the table \
+                 [stores.\"s3://BUCKET\"] of the configuration file first"
+                    .to_owned(),
+            );
+        }
         let new = self.new.cluster_id;
         if let Some(old) =
             ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
@@ -171,14 +242,42 @@ impl PlannedRestore {
     }
 }
 
+/// Returns true if only the call's profile has the object storage settings of a file. `snapshot restore` has no profile.
+fn needs_profile(ctx: &CallContext<'_>, file: &Path) -> bool {
+    let describe = |profile| format!("{:?}", find_object_storage_settings(file, profile, ctx.caller_dirs()).ok());
+    is_bucket_url(file) && describe(ctx.require_settings().ok()) != describe(None)
+}
+
+/// Returns the URLs to listen on for advertised URLs. etcd cannot listen on a host name other than localhost.
+fn join_listen_urls(advertised: &[String]) -> String {
+    let mut urls = Vec::new();
+    for url in advertised {
+        let listen = match Endpoint::parse(url, false) {
+            Ok(endpoint) if !endpoint.is_loopback() && endpoint.host().parse::<IpAddr>().is_err() => {
+                format!("{}://0.0.0.0:{}", if endpoint.uses_tls() { "https" } else { "http" }, endpoint.port())
+            }
+            _ => url.clone(),
+        };
+        if !urls.contains(&listen) {
+            urls.push(listen);
+        }
+    }
+    urls.join(",")
+}
+
 fn join_initial_cluster(spec: &RestoreSpec) -> String {
     spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }
 
 /// Returns the command that creates the same data directory. It uses etcdutl unless that lacks an option, or would
 /// compute a lower revision: etcdutl counts from the newest row, which may be compacted.
-fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
-    let is_local = !crate::caller_dirs::is_bucket_url(file) && !file.ends_with(crate::file::INPUT_COPY);
+fn build_command(
+    spec: &RestoreSpec,
+    file: &Path,
+    has_newest: bool,
+    etcdsh_options: &[(&'static str, String)],
+) -> String {
+    let is_local = !is_bucket_url(file) && !file.ends_with(crate::file::INPUT_COPY);
     let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
     let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
@@ -209,6 +308,9 @@ fn build_command(spec: &RestoreSpec, file: &Path, has_newest: bool) -> String {
     let is_common = spec.target_version.is_none() && extras.iter().all(|(_, on)| !on);
     let program =
         if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
+    if program == "etcdsh" {
+        flags.extend_from_slice(etcdsh_options);
+    }
     let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
     let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
     let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
@@ -245,6 +347,13 @@ mod tests {
     }
 
     #[test]
+    fn host_names_are_not_used_for_listening() {
+        let urls = ["https://a.example:2380", "https://b.example:2380", "http://localhost:1", "http://[fd00::1]:2"];
+        let expected = "https://0.0.0.0:2380,http://localhost:1,http://[fd00::1]:2";
+        assert_eq!(join_listen_urls(&urls.map(str::to_owned)), expected);
+    }
+
+    #[test]
     fn command_uses_etcdsh_for_options_that_etcdutl_lacks() {
         let spec = RestoreSpec {
             name: "a b".to_owned(),
@@ -264,7 +373,7 @@ mod tests {
             without_auth: false,
             skip_hash_check: true,
         };
-        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none());
+        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none(), &[]);
         let specs = [
             spec.clone(),
             RestoreSpec { wal_dir: Some("/wal".into()), ..spec.clone() },
