@@ -1,4 +1,4 @@
-//! Compressed snapshots: gzip, zstd, and zip archives with one file. A database is read in the order of its tree, so it is
+//! Compressed snapshots: gzip, zstd, and zip archives with one database. A database is read in the order of its tree, so it is
 //! first unpacked to a temporary file, which is removed with its last reader. The content of an encrypted archive is unpacked to
 //! memory.
 
@@ -62,12 +62,7 @@ impl ArchiveKind {
 
     /// Returns whether the content of an archive begins like a database.
     pub fn has_database(self, path: &Path) -> bool {
-        let (mut head, control) = (Vec::new(), ReadControl::default());
-        let _ = self.read_content(&DatabaseFile::from(&path), &control, &mut |piece| {
-            head.extend(piece.iter().take(DATABASE_HEAD_SIZE));
-            Ok(head.len() < DATABASE_HEAD_SIZE)
-        });
-        MetaPage::parse(&head).is_ok()
+        begins_like_database(|take| self.read_content(&DatabaseFile::from(&path), &ReadControl::default(), take))
     }
 
     fn read_content(self, source: &DatabaseFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
@@ -88,34 +83,51 @@ impl ArchiveKind {
                 }
                 Ok(())
             }
-            ArchiveKind::Zip => {
-                let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
-                let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
-                let archive = ZipArchive::from_file(file, &mut buffer).map_err(wrong)?;
-                let (mut entries, mut files) = (archive.entries(&mut buffer), Vec::new());
-                while let Some(entry) = entries.next_entry().map_err(wrong)? {
-                    if !entry.is_dir() {
-                        files.push((entry.wayfinder(), entry.compression_method()));
-                    }
-                }
-                let [(wayfinder, method)] = files.as_slice() else {
-                    return Err(ArchiveError::Files { path: path.to_owned(), count: files.len() }.into());
-                };
-                let entry = archive.get_entry(*wayfinder).map_err(wrong)?;
-                let content = with_progress(entry.reader(), control);
-                match *method {
-                    CompressionMethod::STORE => pieces(&mut entry.verifying_reader(content)).map(drop),
-                    CompressionMethod::DEFLATE => {
-                        pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))).map(drop)
-                    }
-                    other => {
-                        Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported")))
-                            .into())
-                    }
-                }
-            }
+            ArchiveKind::Zip => read_zip(path, file, control, take),
         }
     }
+}
+
+/// Reads the only file of a zip archive, or its only database. RKE stores its cluster state next to the snapshot.
+fn read_zip(path: &Path, file: File, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
+    let corrupt = |source| Error::from(ArchiveError::Corrupt { path: path.to_owned(), source });
+    let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
+    let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
+    let archive = ZipArchive::from_file(file, &mut buffer).map_err(wrong)?;
+    let (mut entries, mut files) = (archive.entries(&mut buffer), Vec::new());
+    while let Some(entry) = entries.next_entry().map_err(wrong)? {
+        if !entry.is_dir() {
+            files.push((entry.wayfinder(), entry.compression_method()));
+        }
+    }
+    let read_entry = |(wayfinder, method), control: &ReadControl, take: ChunkHandler<'_>| {
+        let entry = archive.get_entry(wayfinder).map_err(wrong)?;
+        let content = with_progress(entry.reader(), control);
+        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &corrupt).map(drop);
+        match method {
+            CompressionMethod::STORE => pieces(&mut entry.verifying_reader(content)),
+            CompressionMethod::DEFLATE => pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))),
+            other => Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported")))),
+        }
+    };
+    let count = files.len();
+    if count > 1 {
+        files.retain(|file| begins_like_database(|take| read_entry(*file, &ReadControl::default(), take)));
+    }
+    match files.as_slice() {
+        [file] => read_entry(*file, control, take),
+        _ => Err(ArchiveError::Files { path: path.to_owned(), count, databases: files.len() }.into()),
+    }
+}
+
+/// Returns whether the content that `read` passes on begins like a database.
+fn begins_like_database(read: impl FnOnce(ChunkHandler<'_>) -> Result<()>) -> bool {
+    let mut head = Vec::new();
+    let _ = read(&mut |piece| {
+        head.extend(piece.iter().take(DATABASE_HEAD_SIZE));
+        Ok(head.len() < DATABASE_HEAD_SIZE)
+    });
+    MetaPage::parse(&head).is_ok()
 }
 
 /// Returns the first bytes of a regular file.
@@ -220,7 +232,7 @@ impl DatabaseFile {
     /// Returns the database within an encrypted or compressed file. `control` shows the progress, and can stop it.
     ///
     /// # Errors
-    /// No key matches; the file is corrupt, too large, or has several files; or the disk is full.
+    /// No key matches; the file is corrupt, too large, or has several databases; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let is_corruption = |error: &Error| {
             ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, CallInterrupted::CODE].contains(&error.code())
@@ -376,10 +388,10 @@ enum ArchiveError {
     #[info(code = "archive_damaged")]
     #[help("use another backup, or unpack the archive with gzip, zstd or unzip to see details")]
     Corrupt { path: PathBuf, source: io::Error },
-    #[error("the archive {} contains {count} files, but must contain exactly one", path.display())]
+    #[error("the archive {} contains {databases} etcd databases among its {count} files, but must contain exactly one", path.display())]
     #[info(code = "archive")]
     #[help("unpack the archive, and pass the snapshot file")]
-    Files { path: PathBuf, count: usize },
+    Files { path: PathBuf, count: usize, databases: usize },
     #[error("the archive {} exceeds the limit of {} GiB when unpacked", path.display(), limit >> 30)]
     #[info(code = "too_large")]
     #[help("unpack the archive manually, and pass the unpacked file")]
@@ -426,7 +438,6 @@ mod tests {
         let two_members = [gzip(first), gzip(rest)].concat();
         let mut cut = gzip(&snapshot);
         cut.truncate(cut.len() / 2);
-        let several = zip(&[("a", &snapshot), ("b", b"")]);
         for (archive, expected) in [
             (gzip(&snapshot), ""),
             (two_members, ""),
@@ -434,7 +445,9 @@ mod tests {
             (two_frames, ""),
             (zip(&[("backup.db", &snapshot)]), ""),
             (cut, "archive_damaged"),
-            (several, "archive"),
+            (zip(&[("etc/kubernetes/a.rkestate", b"{}"), ("backup/a", &snapshot), ("empty", b"")]), ""),
+            (zip(&[("a", &snapshot), ("b", &snapshot)]), "archive"),
+            (zip(&[("a", b"{}"), ("b", b"")]), "archive"),
         ] {
             std::fs::write(&path, archive).unwrap();
             let kind = ArchiveKind::detect_format(&path).unwrap();
