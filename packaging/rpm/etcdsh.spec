@@ -22,6 +22,9 @@ Requires: glibc >= @GLIBC@
 Health, membership, restarts, defragmentation, backups and restores of etcd
 clusters: on the command line, in Nushell pipelines and in Rhai scripts.
 
+%post
+@AFTER_INSTALLATION@
+
 %preun
 @BEFORE_REMOVAL@
 

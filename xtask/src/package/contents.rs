@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::files::{CONFIG_FILE, UNIT_DIR, list_files};
-use super::formats::PackageFormat;
+use super::formats::{DEB_CHANGELOG, PackageFormat};
 use super::{PackageJob, VERSION, image, read_text, write_file};
 use crate::error::{Error, Result};
 use crate::process;
@@ -34,6 +34,7 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
             return Err(Error::new(format!("the packages have no file {start}*{end}")));
         }
     }
+    check_links(job)?;
     let home = job.create_scratch_dir("home")?;
     let show_profile = |config: &str| {
         write_file(&home.join("config.toml"), config)?;
@@ -46,6 +47,30 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
         return Err(Error::new("packaging/config.toml must not set anything: all of its lines must be comments"));
     }
     check_has("the profile of packaging/config.toml", &show_profile(&uncomment_settings(&config))?, &["10.0.0.1:2379"])
+}
+
+/// Checks that each relative link in the packaged manual leads to a packaged file or directory.
+fn check_links(job: &PackageJob<'_>) -> Result<()> {
+    for page in job.files.iter().filter(|file| file.path.ends_with(".md")) {
+        for after in read_text(&page.source)?.split("](").skip(1) {
+            let link = after.split([')', '#']).next().unwrap_or_default();
+            if link.is_empty() || link.contains([':', ' ']) {
+                continue;
+            }
+            let mut target = PathBuf::from(&page.path);
+            for part in [".."].into_iter().chain(link.split('/')) {
+                if part == ".." {
+                    target.pop();
+                } else {
+                    target.push(part);
+                }
+            }
+            if !job.files.iter().any(|file| Path::new(&file.path).starts_with(&target)) {
+                return Err(Error::new(format!("{} links to {link}, which is not in the packages", page.path)));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes the `#` before settings. Prose has a space after it.
@@ -81,7 +106,8 @@ fn is_part_of_format(format: PackageFormat, path: &str) -> bool {
     match format {
         PackageFormat::Wheel => path.contains(".dist-info/"),
         PackageFormat::Image => path.starts_with("etc/") || path.contains(".so.") || path.ends_with("/copyright"),
-        PackageFormat::Archive | PackageFormat::Deb | PackageFormat::Rpm => false,
+        PackageFormat::Deb => path.starts_with(DEB_CHANGELOG),
+        PackageFormat::Archive | PackageFormat::Rpm => false,
     }
 }
 
@@ -93,11 +119,16 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
         PackageFormat::Archive | PackageFormat::Wheel => Ok(()),
         PackageFormat::Deb => {
             let mut info = Command::new("dpkg-deb");
-            let text = process::read_output(info.arg("--info").arg(&package).args(["control", "conffiles"]))?;
-            check_has(&name, &text, &[&format!("Version: {VERSION}-1"), &format!("libc6 (>= {glibc})"), &config])
+            let text =
+                process::read_output(info.arg("--info").arg(&package).args(["control", "conffiles", "postinst"]))?;
+            check_has(
+                &name,
+                &text,
+                &["try-restart", &format!("Version: {VERSION}-1"), &format!("libc6 (>= {glibc})"), &config],
+            )
         }
         PackageFormat::Rpm => {
-            let query = "[%{FILENAMES} %{FILEFLAGS:fflags} %{FILEUSERNAME}\n][%{REQUIRENEVRS}\n]";
+            let query = "[%{FILENAMES} %{FILEFLAGS:fflags} %{FILEUSERNAME}\n][%{REQUIRENEVRS}\n]%{POSTIN}";
             let mut info = job.tools.rpm_command("rpm");
             info.arg("--dbpath")
                 .arg(job.create_scratch_dir("rpm")?)
@@ -106,7 +137,7 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
             check_has(
                 &name,
                 &process::read_output(&mut info)?,
-                &[&format!("{config} cn root"), &format!("glibc >= {glibc}")],
+                &["try-restart", &format!("{config} cn root"), &format!("glibc >= {glibc}")],
             )
         }
         PackageFormat::Image => {

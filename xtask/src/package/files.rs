@@ -16,7 +16,7 @@ pub(super) const UNIT_DIR: &str = "usr/lib/systemd/system";
 pub(super) const ZSH_DIR: &str = "usr/share/zsh/site-functions";
 
 /// Files and directories of the checkout, and their paths in a system.
-const FROM_CHECKOUT: [(&str, &str); 9] = [
+const FROM_CHECKOUT: [(&str, &str); 11] = [
     ("packaging/config.toml", CONFIG_FILE),
     ("packaging/systemd", UNIT_DIR),
     ("packaging/prometheus", "usr/share/etcdsh/prometheus"),
@@ -25,6 +25,9 @@ const FROM_CHECKOUT: [(&str, &str); 9] = [
     ("docs", "usr/share/etcdsh/docs"),
     ("README.md", "usr/share/etcdsh/README.md"),
     ("CHANGELOG.md", "usr/share/etcdsh/CHANGELOG.md"),
+    // The manual links to these two.
+    ("ARCHITECTURE.md", "usr/share/etcdsh/ARCHITECTURE.md"),
+    ("CONTRIBUTING.md", "usr/share/etcdsh/CONTRIBUTING.md"),
     ("LICENSE-MIT", "usr/share/doc/etcdsh/copyright"),
     ("LICENSE-APACHE", "usr/share/doc/etcdsh/LICENSE-APACHE"),
 ];
@@ -45,8 +48,9 @@ pub(super) struct PackedFile {
 }
 
 impl PackedFile {
+    /// Returns true for the binaries and the runbook scripts.
     pub(super) fn is_program(&self) -> bool {
-        self.path.starts_with("usr/bin/")
+        self.path.starts_with("usr/bin/") || [".nu", ".rhai"].iter().any(|end| self.path.ends_with(end))
     }
 }
 
@@ -72,6 +76,7 @@ pub(super) fn collect_files(
     }
     let pages = generated.join("usr/share/man/man1");
     process::read_output(Command::new(&programs.etcdsh).arg("man").arg(&pages))?;
+    copy_file(&checkout.join("packaging/nu_plugin_etcd.1"), &pages.join("nu_plugin_etcd.1"))?;
     process::read_output(Command::new("gzip").args(["-9", "--no-name", "--recursive"]).arg(&pages))?;
 
     let mut files = Vec::new();

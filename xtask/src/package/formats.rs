@@ -10,6 +10,9 @@ use crate::cache::remove_if_exists;
 use crate::error::Result;
 use crate::process;
 
+/// The changelog that Debian's policy requires, before it is compressed.
+pub(super) const DEB_CHANGELOG: &str = "usr/share/doc/etcdsh/changelog.Debian";
+
 /// Directories that other rpm packages own, some with other modes.
 const RPM_SYSTEM_DIRS: [&str; 10] = [
     "etc/",
@@ -116,19 +119,30 @@ fn write_archive(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()
 }
 
 fn write_deb(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()> {
+    write_deb_changelog(job, tree)?;
     let (meta, names) = (tree.join("DEBIAN"), list_files(tree)?);
     let size = names.iter().map(|name| Ok(read_size(&tree.join(name))?.div_ceil(1024))).sum::<Result<u64>>()?;
     write_file(&meta.join("control"), job.fill_template("deb/control")?.replace("@KILOBYTES@", &size.to_string()))?;
     write_file(&meta.join("conffiles"), format!("/{CONFIG_FILE}\n"))?;
     write_file(&meta.join("md5sums"), process::read_output(Command::new("md5sum").args(names).current_dir(tree))?)?;
-    write_file(&meta.join("prerm"), job.fill_template("before-removal.sh")?)?;
-    set_mode(&meta.join("prerm"), 0o755)?;
+    for (name, template) in [("postinst", "after-installation.sh"), ("prerm", "before-removal.sh")] {
+        write_file(&meta.join(name), job.fill_template(template)?)?;
+        set_mode(&meta.join(name), 0o755)?;
+    }
     normalize_tree(tree, job.time)?;
     // Debian 11 cannot read zstd.
     let compression = if job.is_quick { "-Znone" } else { "-Zxz" };
     let mut build = Command::new("dpkg-deb");
     build.args(["--root-owner-group", compression, "--build"]).arg(tree).arg(package);
     process::read_output(build.env("SOURCE_DATE_EPOCH", job.time.to_string())).map(drop)
+}
+
+fn write_deb_changelog(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
+    let date =
+        process::read_output(Command::new("date").args(["--utc", "--rfc-email", &format!("--date=@{}", job.time)]))?;
+    let path = tree.join(DEB_CHANGELOG);
+    write_file(&path, job.fill_template("deb/changelog")?.replace("@DATE@", date.trim()))?;
+    process::read_output(Command::new("gzip").args(["-9", "--no-name"]).arg(&path)).map(drop)
 }
 
 fn write_rpm(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
@@ -142,13 +156,14 @@ fn write_rpm(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
         };
         list += &format!("{mark}\"/{path}\"\n");
     }
-    let script = job.fill_template("before-removal.sh")?.replace('%', "%%");
+    let mut text = job.fill_template("rpm/etcdsh.spec")?.replace("@FILES@", &list);
+    for (name, script) in [("@AFTER_INSTALLATION@", "after-installation.sh"), ("@BEFORE_REMOVAL@", "before-removal.sh")]
+    {
+        text = text.replace(name, &job.fill_template(script)?.replace('%', "%%"));
+    }
     let top = job.create_scratch_dir("rpm")?;
     let spec = top.join("etcdsh.spec");
-    write_file(
-        &spec,
-        job.fill_template("rpm/etcdsh.spec")?.replace("@BEFORE_REMOVAL@", &script).replace("@FILES@", &list),
-    )?;
+    write_file(&spec, text)?;
     let mut build = job.tools.rpm_command("rpmbuild");
     build.args(["-bb", "--buildroot"]).arg(tree).arg(&spec).env("SOURCE_DATE_EPOCH", job.time.to_string());
     for (name, directory) in [("_topdir", &top), ("_dbpath", &top), ("_tmppath", &top), ("_rpmdir", &job.output)] {
@@ -177,4 +192,27 @@ fn list_wheel_platforms(job: &PackageJob<'_>) -> Vec<String> {
         .into_iter()
         .chain([format!("manylinux_{}_{}_{}", job.glibc.major, job.glibc.minor, job.cpu.linux)])
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upgrade_restarts_continuous_backups_that_run_the_packaged_binary() {
+        let systemctl = r#"systemctl() {
+            case "$*" in
+                list-units*) printf '%s loaded active running\n' 'etcdsh-follow@a\x20b.service' etcdsh-follow@own.service ;;
+                show*own*) echo 'ExecStart={ path=/opt/etcdsh ; }' ;;
+                show*) echo 'ExecStart={ path=/usr/bin/etcdsh ; }' ;;
+                *) printf '%s\n' "$*" ;;
+            esac
+        }"#;
+        let run = |systemctl: &str| {
+            let script = format!("{systemctl}\n{}", include_str!("../../../packaging/after-installation.sh"));
+            process::read_output(Command::new("sh").args(["-c", &script])).unwrap()
+        };
+        assert_eq!(run(systemctl).trim(), r"try-restart etcdsh-follow@a\x20b.service");
+        assert_eq!(run("systemctl() { return 1; }"), "");
+    }
 }
