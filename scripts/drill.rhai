@@ -1,35 +1,56 @@
 #!/usr/bin/env -S etcdsh run --allow sandbox
-//! Tests the newest verified backup in a backup location by restoring it in a temporary cluster. If the location has
-//! backups of several clusters, one backup of each is tested. Exits with code 0 only if the restored data matches the
-//! backup.
+//! Tests the newest recoverable state of a backup location, including its change log, by restoring it in a temporary
+//! cluster. If the location has backups of several clusters, the newest state of each is tested. Exits with code 0 only if
+//! the restored data matches the backup.
 //!
 //! When to use: on a schedule, for example every night after a backup. Before an upgrade, run the script with --etcd
 //!   and the new version. Only a restore proves that a backup works. The printed time is how long a recovery takes on
 //!   this host.
-//! Command: etcdsh run --allow sandbox scripts/drill.rhai LOCATION [--etcd 3.6] [--members 1] [--wait 2min] [--dry-run]
-//! LOCATION is a directory or s3:// URL that scripts/backup.rhai writes to, or a snapshot file.
+//! Command: etcdsh run --allow sandbox scripts/drill.rhai LOCATION [--at TIME] [--revision N] [--etcd 3.6] [--members 1]
+//!   [--wait 2min] [--dry-run]
+//! LOCATION is a directory or s3:// URL that scripts/backup.rhai writes to, or a snapshot file. --at and --revision select
+//! an earlier state from the change log of a continuous backup.
 //! Requires: the etcd binary on this host (ETCDSH_ETCD_DIR, or `cargo xtask setup`), and disk space for one copy of the
 //!   data per member.
 //! No existing cluster is contacted, so the script can run on another host, on a copy of the backups. The temporary
 //! cluster is always removed.
 
-let params = options(["folder"], #{ etcd: (), members: 1, wait: "2min", dry_run: false });
+// BASE@TIME and BASE@rREVISION name one state, like a file.
+fn names_state(path) {
+    let name = path.split("/").pop();
+    name.contains(".db@") || name.contains(".age@")
+}
+
+let params = options(["folder"], #{ at: (), revision: (), etcd: (), members: 1, wait: "2min", dry_run: false });
 let folder = params.remove("folder");
 let dry_run = params.remove("dry_run");
+let revision = params.remove("revision");
+if revision != () {
+    params.revision = revision.parse_int();
+}
 let newest = #{};
 let backups = [];
-try {
-    backups = etcd.backup_list(folder);
-} catch (error) {
-    if error.code != "not_a_folder" {
-        throw error;
-    }
+if params.at != () || revision != () || names_state(folder) {
     newest[""] = #{ path: folder };
+} else {
+    try {
+        backups = etcd.backup_list(folder);
+    } catch (error) {
+        if error.code != "not_a_folder" {
+            throw error;
+        }
+        newest[""] = #{ path: folder };
+    }
 }
 // The list is sorted newest first.
-for row in backups {
-    if row.verified && row.error == () && !newest.contains(row.cluster_id) {
-        newest[row.cluster_id] = row;
+for row in backups.filter(|row| row.verified && row.error == ()) {
+    let state = #{ path: row.path, time: row.time, revision: row.revision };
+    // A base snapshot is tested together with its change log.
+    if (row.restorable_revision ?? 0) > row.revision {
+        state = #{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to, revision: row.restorable_revision };
+    }
+    if !newest.contains(row.cluster_id) || state.time > newest[row.cluster_id].time {
+        newest[row.cluster_id] = state;
     }
 }
 if newest.is_empty() {

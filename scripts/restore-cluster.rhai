@@ -5,23 +5,40 @@
 //! When to use: quorum or the data is permanently lost. If only one member is down, use recover-member.rhai. A restore
 //!   loses all writes since the backup, so a cluster that still serves requests is refused unless you pass --allow
 //!   cluster_serves. The other values for --allow are member_answers, newer_data and other_cluster.
-//! Command: etcdsh run --allow restore --profile NAME scripts/restore-cluster.rhai BACKUP [--at TIME] [--cluster ID]
-//!   [--initial-cluster NAME=URL,NAME=URL] [--token TOKEN] [--allow CODE,CODE] [--bump-revision COUNT]
+//! Command: etcdsh run --allow restore --profile NAME scripts/restore-cluster.rhai BACKUP [--at TIME] [--revision N]
+//!   [--cluster ID] [--initial-cluster NAME=URL,NAME=URL] [--token TOKEN] [--allow CODE,CODE] [--bump-revision COUNT]
 //!   [--target-version VERSION] [--skip-hash-check] [--scrub-alarms] [--dry-run]
-//! BACKUP is a snapshot file, or a backup location whose newest valid backup is restored. --at selects the newest
-//! backup from that time or earlier, and --cluster selects the cluster if the location has backups of several. With
-//! --skip-hash-check, BACKUP can be a file without a SHA-256, or the data directory of a stopped member, such as one
-//! that a restore has archived.
+//! BACKUP is a snapshot file, or a backup location whose newest recoverable state is restored. With the change log of a
+//! continuous backup, --at and --revision select an exact state. Without one, --at selects the newest backup from that
+//! time or earlier. --cluster selects the cluster if the location has backups of several. With --skip-hash-check, BACKUP
+//! can be a file without a SHA-256, or the data directory of a stopped member, such as one that a restore has archived.
 //! If hosts are lost or new, list the members with --initial-cluster. If clients have seen higher revisions than the
 //! plan assumes, raise the revision with --bump-revision.
 //! Requires: `hosts` in the profile, to access the members' hosts (docs/hosts.md).
 //! To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first
 //! with drill.rhai.
 
-let params = options(["backup"], #{ at: (), cluster: (), initial_cluster: (), token: (), allow: (), bump_revision: (), target_version: (), skip_hash_check: false, scrub_alarms: false, dry_run: false });
+// BASE@TIME and BASE@rREVISION name one state, like a file.
+fn names_state(path) {
+    let name = path.split("/").pop();
+    name.contains(".db@") || name.contains(".age@")
+}
+
+fn last_revision(backup) {
+    backup.restorable_revision ?? backup.revision
+}
+
+// Names the last state that a backup restores. For a base snapshot, that is the end of its change log.
+fn name_last_state(backup) {
+    if last_revision(backup) > backup.revision { `${backup.path}@r${backup.restorable_revision}` } else { backup.path }
+}
+
+let params = options(["backup"], #{ at: (), revision: (), cluster: (), initial_cluster: (), token: (), allow: (), bump_revision: (), target_version: (), skip_hash_check: false, scrub_alarms: false, dry_run: false });
 let file = params.backup;
+let at = params.at;
+let revision = if params.revision == () { () } else { params.revision.parse_int() };
 let backups = ();
-if !params.skip_hash_check {
+if !params.skip_hash_check && !names_state(file) {
     try {
         // The newest valid backup of each cluster. Without --at, a time in the far future includes all backups.
         backups = etcd.backup_list(file, #{ at: if params.at == () { "2200-01-01" } else { params.at }, check: true });
@@ -47,24 +64,54 @@ if backups != () {
             throw `there is no backup of cluster ${cluster} in ${file}, only of ${backups.map(|row| row.cluster_id)}`;
         }
     }
-    if newest.len() > 1 {
-        let ids = newest.map(|row| "\n" + `--cluster ${row.cluster_id}: newest backup from ${row.time}, revision ${row.revision}`).join("");
-        throw `${file} has backups of several clusters; select one with --cluster. A restored cluster has a new ID, so its newest backups are under that ID:${ids}`;
-    }
-    newest = newest[0];
-    if params.at == () {
-        // A cluster that lost its data and started empty has backups too. Restoring those would not recover the lost data.
-        let all = etcd.backup_list(file);
-        let older = all.extract(all.index_of(|row| row.path == newest.path)).filter(|row| row.cluster_id == newest.cluster_id && row.verified && row.error == ());
-        let highest = older.reduce(|highest, row| if row.revision > highest.revision { row } else { highest }, newest);
-        if highest.revision > newest.revision {
-            throw `the newest backup has revision ${newest.revision}, but an older backup has revision ${highest.revision}; pass the file to restore:` + "\n" + newest.path + "\n" + highest.path;
+    // The list is sorted newest first.
+    let all = etcd.backup_list(file).filter(|row| row.verified && row.error == ());
+    // The base snapshots whose change log contains the revision, or continues after the newest backup.
+    let bases = [];
+    for backup in newest {
+        for row in all {
+            if row.cluster_id != backup.cluster_id || row.restorable_to == () {
+                continue;
+            }
+            let has_revision = revision != () && row.revision <= revision && revision <= row.restorable_revision;
+            if has_revision || (revision == () && row.time <= backup.time && backup.time <= row.restorable_to) {
+                bases.push(row);
+            }
         }
     }
-    file = newest.path;
-    print(`${file}, saved at ${newest.time}, revision ${newest.revision}`);
+    if params.cluster == () && (revision != () || !bases.is_empty()) {
+        // The restore selects the history in the backup location, and refuses if there are several.
+        print(`${file}, with its change log`);
+    } else if newest.len() > 1 {
+        let ids = newest.map(|row| "\n" + `--cluster ${row.cluster_id}: newest backup from ${row.time}, revision ${row.revision}`).join("");
+        throw `${file} has backups of several clusters; select one with --cluster. A restored cluster has a new ID, so its newest backups are under that ID:${ids}`;
+    } else if revision != () && bases.is_empty() {
+        throw `no change log of cluster ${params.cluster} in ${file} contains revision ${revision}`;
+    } else {
+        let chosen = if bases.is_empty() { newest[0] } else { bases[0] };
+        if at == () && revision == () {
+            // A cluster that lost its data and started empty has backups too. Restoring those would not recover the lost data.
+            let last = last_revision(chosen);
+            let older = all.extract(all.index_of(|row| row.path == chosen.path)).filter(|row| row.cluster_id == chosen.cluster_id);
+            let highest = older.reduce(|highest, row| if last_revision(row) > last_revision(highest) { row } else { highest }, chosen);
+            if last_revision(highest) > last {
+                throw `the newest backup has revision ${last}, but an older backup has revision ${last_revision(highest)}; pass the one to restore:` + "\n" + name_last_state(chosen) + "\n" + name_last_state(highest);
+            }
+        }
+        print(`${chosen.path}, saved at ${chosen.time}, revision ${chosen.revision}${if bases.is_empty() { "" } else { ", with its change log" }}`);
+        file = if at == () && revision == () { name_last_state(chosen) } else { chosen.path };
+        if bases.is_empty() {
+            at = ();
+        }
+    }
 }
 let restore_options = #{ hosts: true, dry_run: params.dry_run, scrub_alarms: params.scrub_alarms, skip_hash_check: params.skip_hash_check };
+if at != () {
+    restore_options.at = at;
+}
+if revision != () {
+    restore_options.revision = revision;
+}
 if params.token != () {
     restore_options.initial_cluster_token = params.token;
 }
@@ -81,6 +128,9 @@ if params.allow != () {
     restore_options.allow = params.allow.split(",").map(|word| { word.trim(); word });
 }
 let plan = etcd.snapshot_restore_plan(file, restore_options);
+if plan.moment != () {
+    print(`recovery target: ${plan.moment}`);
+}
 print(`revision ${plan.snapshot_revision}, bumped by ${plan.bump_revision}`);
 for member in plan.members {
     let aside = if member.data_dir_aside == () { "" } else { `, old data in ${member.data_dir_aside}` };

@@ -3,8 +3,8 @@
 #   nu scripts/restore-object.nu BACKUP deployment web --namespace prod | kubectl create -f -
 #
 # When to use: an object was deleted or overwritten, and there is no other manifest for it. In a backup location, the
-#   newest backup that contains the object is used; pass a file to choose another backup. To validate the object first,
-#   use `kubectl create --dry-run=server`.
+#   newest backup that contains the object is used, including the end of a change log. To choose another state, pass a
+#   file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
 # Requires: the plugin, and a backup or snapshot. No cluster is contacted.
 # Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
 # objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller is
@@ -12,8 +12,19 @@
 
 # Distinguishes a snapshot file from a backup location, including in object storage.
 def is-file [location: string]: nothing -> bool {
+    # BASE@TIME and BASE@rREVISION name one state, like a file.
+    if $location =~ '\.(db|age)@[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
     try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+}
+
+# Lists the states that the valid backups restore, newest first. A base snapshot also restores the end of its change log.
+def list-states [location: string]: nothing -> table {
+    let backups = etcd backup list $location | where verified and error == null
+    let ends = $backups | where {|row| ($row.restorable_revision | default 0) > $row.revision } | each {|row|
+        $row | merge {path: $"($row.path)@r($row.restorable_revision)", time: $row.restorable_to, revision: $row.restorable_revision}
+    }
+    $ends | uniq-by cluster_id time | append $backups | sort-by --custom {|a, b| $a.time > $b.time }
 }
 
 def main [
@@ -21,17 +32,18 @@ def main [
     kind: string # Kind, such as deployment, or databases.example.com for a custom resource.
     name: string # Name of the object.
     --namespace: string # Namespace of the object. The default is `default`.
+    --at: datetime # Read the object as of this time, from the change log of a continuous backup.
+    --revision: int # Read the object as of this revision.
 ]: nothing -> nothing {
-    let files = if (is-file $backup) {
+    let files = if $at != null or $revision != null or (is-file $backup) {
         [$backup]
     } else {
-        # The list is sorted newest first.
-        etcd backup list $backup | where verified and error == null | get path
+        list-states $backup | get path
     }
     mut object: any = null
     for file in $files {
         # If a backup lacks the definition of a custom resource, continue: an older backup may have it.
-        $object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file } catch {|error|
+        $object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file --at $at --revision $revision } catch {|error|
             print --stderr $"error: ($file): ($error.rendered)"
         }
         if $object != null {

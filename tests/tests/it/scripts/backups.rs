@@ -10,6 +10,7 @@ use serde_json::json;
 use super::{output_text, run_script, write_program};
 use crate::backups::{run_backup, start_plain_member};
 use crate::parity::names_operation;
+use crate::past::PastUser;
 
 /// Returns the snapshots in a folder.
 fn list_snapshots(directory: &Path) -> Vec<PathBuf> {
@@ -232,4 +233,66 @@ fn scripts_accept_a_snapshot_of_another_tool_by_name(#[values("nu", "rhai")] lan
     }
     let done = run_script(&cluster, &format!("drill.{language}"), false, &[snapshot]);
     assert!(done.status.success(), "{}", output_text(&done));
+}
+
+/// Returns a cluster whose backup location has an ordinary backup, a base snapshot and two later writes, with the
+/// revision and the time of the first of these writes.
+fn record_change_log() -> (TestCluster, i64, String) {
+    let cluster = start_plain_member("3.6");
+    run_backup(&cluster, &cluster.home().join("backups"), json!({}));
+    let user = PastUser { cluster: &cluster, variables: Vec::new() };
+    let follow = user.follow("backups", "");
+    let put = |value: &str| {
+        let object =
+            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "app" }, "data": { "a": value } });
+        cluster.run_etcdctl(&["put", "/registry/configmaps/default/app", &object.to_string()]);
+    };
+    put("first");
+    let revision = user.read_revision();
+    let time = user.wait_for_revision("backups", revision);
+    put("second");
+    user.stop_follower("backups", follow);
+    (cluster, revision, time)
+}
+
+/// Runs a script on the backup location, and checks that it succeeds and prints a text.
+#[track_caller]
+fn check_script(cluster: &TestCluster, name: &str, args: &[&str], expected: &str) {
+    let directory = cluster.home().join("backups");
+    let mut words = [&[directory.to_str().unwrap()], args].concat();
+    if name.starts_with("restore-cluster") {
+        words.extend(["--dry-run", "--allow", "cluster_serves"]);
+    }
+    let output = run_script(cluster, name, false, &words);
+    assert!(output.status.success() && output_text(&output).contains(expected), "{args:?}: {}", output_text(&output));
+}
+
+#[rstest]
+fn scripts_read_the_change_log_up_to_a_time(#[values("nu", "rhai")] language: &str) {
+    let (cluster, revision, time) = record_change_log();
+    let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
+    let rows = cluster.call("backup list", json!({ "folder": cluster.home().join("backups") })).unwrap();
+    let (id, planned) = (rows[0]["cluster_id"].as_str().unwrap(), format!("revision {revision}, bumped"));
+    check_script(&cluster, &restore, &["--at", &time], &planned);
+    check_script(&cluster, &restore, &["--at", &time, "--cluster", id], &planned);
+    // Only the ordinary backup existed before the change log began.
+    let (before, path) = (rows[1]["time"].as_str().unwrap(), rows[1]["path"].as_str().unwrap());
+    check_script(&cluster, &restore, &["--at", before], path);
+    check_script(&cluster, &drill, &["--at", &time], &format!("ok revision: expected {revision},"));
+    check_script(&cluster, &object, &["configmap", "app", "--at", &time], "first");
+}
+
+#[rstest]
+fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai")] language: &str) {
+    let (cluster, revision, _) = record_change_log();
+    let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
+    let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let number = revision.to_string();
+    for (args, expected, value) in [(&["--revision", &number][..], revision, "first"), (&[], revision + 1, "second")] {
+        let planned = format!("revision {expected}, bumped");
+        check_script(&cluster, &restore, args, &planned);
+        check_script(&cluster, &restore, &[args, &["--cluster", &id]].concat(), &planned);
+        check_script(&cluster, &drill, args, &format!("ok revision: expected {expected},"));
+        check_script(&cluster, &object, &[&["configmap", "app"], args].concat(), value);
+    }
 }
