@@ -24,18 +24,19 @@ def main [
     --wait: duration = 2min # Time limit for the members to become healthy.
     --dry-run # Show which backup would be tested, without starting anything.
 ]: nothing -> nothing {
-    let newest = if (is-file $folder) {
-        [{path: $folder}]
+    let location = $folder
+    let newest = if (is-file $location) {
+        [{path: $location}]
     } else {
         # The list is sorted newest first.
-        etcd backup list $folder | where verified and error == null | uniq-by cluster_id
+        etcd backup list $location | where verified and error == null | uniq-by cluster_id
     }
     if ($newest | is-empty) {
-        let other_files = etcd backup list $folder --others
+        let other_files = etcd backup list $location --others
         if ($other_files | all {|row| $row.cluster_id == null and $row.error == null }) and ($other_files | is-not-empty) {
-            error make {msg: $"no backup in ($folder) was made by `etcd backup run`; pass a snapshot file instead:\n($other_files.0.path)"}
+            error make {msg: $"no backup in ($location) was made by `etcd backup run`; pass a snapshot file instead:\n($other_files.0.path)"}
         }
-        error make {msg: $"there is no verified backup in ($folder)"}
+        error make {msg: $"there is no verified backup in ($location)"}
     }
     let results = $newest | each {|backup|
         print (if "time" in $backup { $"($backup.path), saved at ($backup.time), revision ($backup.revision)" } else { $backup.path })

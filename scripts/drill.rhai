@@ -14,17 +14,17 @@
 //! cluster is always removed.
 
 let params = options(["folder"], #{ etcd: (), members: 1, wait: "2min", dry_run: false });
-let folder = params.remove("folder");
+let location = params.remove("folder");
 let dry_run = params.remove("dry_run");
 let newest = #{};
 let backups = [];
 try {
-    backups = etcd.backup_list(folder);
+    backups = etcd.backup_list(location);
 } catch (error) {
     if error.code != "not_a_folder" {
         throw error;
     }
-    newest[""] = #{ path: folder };
+    newest[""] = #{ path: location };
 }
 // The list is sorted newest first.
 for row in backups {
@@ -33,11 +33,11 @@ for row in backups {
     }
 }
 if newest.is_empty() {
-    let other_files = etcd.backup_list(folder, #{ others: true });
+    let other_files = etcd.backup_list(location, #{ others: true });
     if !other_files.is_empty() && other_files.all(|row| row.cluster_id == () && row.error == ()) {
-        throw `no backup in ${folder} was made by etcd.backup_run(); pass a snapshot file instead:` + "\n" + other_files[0].path;
+        throw `no backup in ${location} was made by etcd.backup_run(); pass a snapshot file instead:` + "\n" + other_files[0].path;
     }
-    throw `there is no verified backup in ${folder}`;
+    throw `there is no verified backup in ${location}`;
 }
 let all_ok = true;
 for backup in newest.values() {

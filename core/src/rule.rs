@@ -677,7 +677,7 @@ impl RuleErrorKind {
             RuleErrorKind::IncomparableTypes(..) => "compare numbers with numbers, and strings with strings",
             RuleErrorKind::InvalidVersion(_) => "write a version such as \"3.5.6\"",
             RuleErrorKind::InvalidRole(_) => "the roles are leader, follower, learner, unstarted and unknown",
-            RuleErrorKind::DivisionByZero => "use another divisor",
+            RuleErrorKind::DivisionByZero => "use a divisor other than zero",
             RuleErrorKind::NotACondition(_) => "compare the value, for example db_free > 200MB",
         };
         help.to_owned()

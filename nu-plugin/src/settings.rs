@@ -104,7 +104,7 @@ pub(crate) fn wrap_shell_error(error: ShellError) -> Error {
 #[error("$env.config.plugins.etcd should be a record, not {0}")]
 #[info(code = "invalid_config")]
 #[help(
-    "set it to a record such as {{endpoints: [\"10.0.0.1:2379\"], profiles: {{prod: {{endpoints: [\"10.1.0.1:2379\"]}}}}}}"
+    "set the variable to a record such as {{endpoints: [\"10.0.0.1:2379\"], profiles: {{prod: {{endpoints: [\"10.1.0.1:2379\"]}}}}}}"
 )]
 struct ConfigNotRecord(&'static str);
 

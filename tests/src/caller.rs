@@ -1,4 +1,4 @@
-//! A user of the product with separate folders, who runs operations through core.
+//! A user of the product with separate directories, who runs operations through core.
 
 use std::path::Path;
 
@@ -16,9 +16,9 @@ use etcdsh_core::value::{Record, Value};
 use crate::cluster::{shared_runner, value_to_json};
 use crate::home::TestHome;
 
-/// A user of the product. The home folder is removed on drop.
+/// A user of the product. The home directory is removed on drop.
 pub struct TestCaller {
-    /// The user's folders.
+    /// The user's directories.
     pub dirs: CallerDirs,
     home: TestHome,
 }
@@ -30,7 +30,7 @@ impl TestCaller {
         TestCaller { dirs: home.caller_dirs(), home }
     }
 
-    /// Returns the user's home, which is also the current folder.
+    /// Returns the user's home, which is also the current directory.
     pub fn home(&self) -> &Path {
         self.home.path()
     }

@@ -37,7 +37,7 @@ pub struct CertFiles {
     pub key: PathBuf,
 }
 
-/// A certificate authority that writes its files to a folder.
+/// A CA that writes its files to a directory.
 pub struct CertAuthority {
     directory: PathBuf,
     name: String,
@@ -45,7 +45,7 @@ pub struct CertAuthority {
 }
 
 impl CertAuthority {
-    /// Creates an authority. Its file names begin with `name`.
+    /// Creates a CA. Its file names begin with `name`.
     pub fn new(directory: &Path, name: &str, validity: CertValidity) -> Self {
         let mut params = with_common_name(name);
         validity.set_dates(&mut params);
@@ -56,7 +56,7 @@ impl CertAuthority {
         CertAuthority { directory: directory.to_owned(), name: name.to_owned(), issuer }
     }
 
-    /// Writes the authority's certificate, and returns its path.
+    /// Writes the CA's certificate, and returns its path.
     pub fn write_cacert(&self) -> PathBuf {
         write_file(&self.directory, &format!("{}-ca.crt", self.name), &self.issuer.pem())
     }
@@ -109,6 +109,6 @@ fn with_common_name(name: &str) -> CertificateParams {
 /// Writes a file, and returns its path.
 pub fn write_file(directory: &Path, name: &str, content: &str) -> PathBuf {
     let path = directory.join(name);
-    std::fs::write(&path, content).expect("a file in the test's own folder");
+    std::fs::write(&path, content).expect("a file in the test's own directory");
     path
 }

@@ -1,4 +1,4 @@
-//! Removes the processes and folders of a test binary that was killed. A killed process does not drop the guards of its sandboxes. So a
+//! Removes the processes and directories of a test binary that was killed. A killed process does not drop the guards of its sandboxes. So a
 //! shell waits for the end of this process, and then kills what was started from its homes.
 
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Reads folders until their writer has exited. Each process of a sandbox has a path below its home among its arguments. The name of a
+/// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its arguments. The name of a
 /// home is unique, so no other process has it.
 const CLEANUP_SCRIPT: &str = r#"
 while read -r home; do set -- "$@" "$home"; done
@@ -19,7 +19,7 @@ for home; do
 done
 "#;
 
-/// Makes sure that a folder, and all processes that were started from it, are removed when this process ends.
+/// Makes sure that a directory, and all processes that were started from it, are removed when this process ends.
 pub(crate) fn clean_up_at_exit(home: &Path) {
     static CLEANER: OnceLock<Mutex<Child>> = OnceLock::new();
     let cleaner = CLEANER.get_or_init(|| {

@@ -22,10 +22,10 @@ use crate::home::TestHome;
 use crate::programs::{EtcdPrograms, etcdctl_command, find_etcd};
 use crate::wait::wait_until;
 
-/// A running cluster with separate folders, so that tests do not affect each other. It is stopped on drop.
+/// A running cluster with separate directories, so that tests do not affect each other. It is stopped on drop.
 pub struct TestCluster {
     pub sandbox: SandboxGuard,
-    /// The folders of its user.
+    /// The directories of its user.
     pub dirs: CallerDirs,
     /// The programs of its etcd version.
     pub tools: EtcdPrograms,
@@ -34,12 +34,12 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts three members of a minor version, with TLS. Returns none if this machine cannot have the version.
+    /// Starts three members of a minor version, with TLS. Returns none if this host cannot have the version.
     pub fn start_three(minor: &str) -> Option<Self> {
         Self::start(minor, SandboxOptions::default())
     }
 
-    /// Starts a cluster of a minor version. Returns none if this machine cannot have the version.
+    /// Starts a cluster of a minor version. Returns none if this host cannot have the version.
     pub fn start(minor: &str, options: SandboxOptions) -> Option<Self> {
         let tools = find_etcd(minor)?;
         let caller = TestCaller::new();

@@ -16,7 +16,7 @@ type ProxyResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// Settings and counter of a [`DenyingProxy`].
 #[derive(Default)]
 pub struct DenialRules {
-    /// The port of the member, on this machine and without TLS.
+    /// The port of the member, on this host and without TLS.
     pub target: u16,
     /// The denied methods, such as `/Status`.
     pub methods: &'static [&'static str],

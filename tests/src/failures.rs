@@ -84,7 +84,7 @@ pub fn expect_snapshot_error(caller: &TestCaller, profile: &Profile, bound: Dura
     error
 }
 
-/// Returns the names of the files in a folder.
+/// Returns the names of the files in a directory.
 pub fn file_names(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).expect("a fixture");
     entries.map(|entry| entry.expect("a fixture").file_name().into_string().expect("a fixture")).collect()

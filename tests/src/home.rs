@@ -1,4 +1,4 @@
-//! A home folder for one test, and the programs that run with it.
+//! A home directory for one test, and the programs that run with it.
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::cleanup::clean_up_at_exit;
 use crate::programs::{find_nu, find_program};
 
-/// A temporary home folder. Programs that are started from it do not see the configuration of the real user.
+/// A temporary home directory. Programs that are started from it do not see the configuration of the real user.
 pub struct TestHome(TempDir);
 
 impl Default for TestHome {
@@ -25,17 +25,17 @@ impl Default for TestHome {
 impl TestHome {
     /// Creates an empty home.
     pub fn new() -> Self {
-        let directory = tempfile::Builder::new().prefix("etcdsh-").tempdir().expect("a temporary folder");
+        let directory = tempfile::Builder::new().prefix("etcdsh-").tempdir().expect("a temporary directory");
         clean_up_at_exit(directory.path());
         TestHome(directory)
     }
 
-    /// Returns the folder.
+    /// Returns the directory.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
 
-    /// Returns the folders that core uses for this user.
+    /// Returns the directories that core uses for this user.
     pub fn caller_dirs(&self) -> CallerDirs {
         let home = self.path();
         let text = |path: PathBuf| Some(path.to_string_lossy().into_owned());
@@ -50,7 +50,7 @@ impl TestHome {
         dirs
     }
 
-    /// Returns the folder for programs that replace those of the system. It comes first in `PATH`.
+    /// Returns the directory for programs that replace those of the system. It comes first in `PATH`.
     pub fn bin(&self) -> PathBuf {
         self.path().join("bin")
     }
@@ -58,7 +58,7 @@ impl TestHome {
     /// Writes a file below this home, for example `config/etcdsh/config.toml`.
     pub fn write_file(&self, path: &str, text: &str) {
         let path = self.path().join(path);
-        std::fs::create_dir_all(path.parent().expect("a file has a folder")).expect("a folder");
+        std::fs::create_dir_all(path.parent().expect("a file has a directory")).expect("a directory");
         std::fs::write(path, text).expect("a file");
     }
 
@@ -73,7 +73,7 @@ impl TestHome {
         let home = self.path();
         let path = std::env::var_os("PATH").unwrap_or_default();
         let directories = std::iter::once(self.bin()).chain(std::env::split_paths(&path));
-        command.env("PATH", std::env::join_paths(directories).expect("folders of PATH"));
+        command.env("PATH", std::env::join_paths(directories).expect("directories of PATH"));
         command.env("HOME", home).env("XDG_STATE_HOME", home.join("state")).env("XDG_CONFIG_HOME", home.join("config"));
         command.env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
         command.current_dir(home).stdin(Stdio::null());

@@ -56,7 +56,7 @@ impl RealMachines {
     pub fn boot(version: &str) -> Option<Self> {
         let (debian, tools, home) = (find_debian()?, find_etcd(version)?, TestHome::new());
         home.write_file("config/etcdsh/config.toml", PROFILE);
-        std::fs::create_dir(home.path().join("tls")).expect("a folder");
+        std::fs::create_dir(home.path().join("tls")).expect("a directory");
         let authority = CertAuthority::new(&home.path().join("tls"), "lab", CertValidity::Current);
         authority.write_cacert();
         authority.issue_client("client", CertValidity::Current);
@@ -80,12 +80,12 @@ impl RealMachines {
         command
     }
 
-    /// Runs a plain command of etcdsh, with its result in JSON.
+    /// Runs a CLI command of etcdsh, with its result in JSON.
     pub fn run_etcdsh(&self, line: &str) -> ProgramOutput {
         ProgramOutput::run(self.command(find_program("etcdsh")).args(line.split_whitespace()).args(["-o", "json"]))
     }
 
-    /// Returns the result of a plain command, whatever its exit code says about the cluster.
+    /// Returns the result of a CLI command, whatever its exit code says about the cluster.
     pub fn read_result(&self, line: &str) -> Json {
         let output = self.run_etcdsh(line);
         serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
@@ -111,7 +111,7 @@ impl RealMachines {
         output.stdout.trim().to_owned()
     }
 
-    /// Removes the settings of the first start, as the manual asks. From then on, an etcd without data founds a cluster of its own.
+    /// Removes the settings of the first start, as the manual asks. From then on, an etcd without data bootstraps a new cluster.
     pub fn remove_initial_cluster(&self) {
         let files = ["/etc/etcd/etcd.env", "/etc/etcd/etcd.yaml", "/etc/systemd/system/etcd.service"];
         for (machine, file) in MACHINES.into_iter().zip(files) {

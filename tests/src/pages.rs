@@ -7,7 +7,7 @@ pub fn work_tree_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the work tree can be read and written").to_owned()
 }
 
-/// Returns every Rust file below a folder, with its text.
+/// Returns every Rust file below a directory, with its text.
 pub fn read_sources(directory: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     let mut directories = vec![work_tree_root().join(directory)];

@@ -80,10 +80,10 @@ pub fn find_tool(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the path of a program of this workspace. It was built into the folder above that of the test.
+/// Returns the path of a program of this workspace. It was built into the directory above that of the test.
 pub fn find_program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
-    let directory = test.parent().and_then(Path::parent).expect("a test lies below the target folder");
+    let directory = test.parent().and_then(Path::parent).expect("a test lies below the target directory");
     let path = directory.join(name);
     assert!(path.exists(), "{} is missing: run `cargo build --workspace --bins`", path.display());
     path

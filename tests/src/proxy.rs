@@ -105,7 +105,7 @@ impl FaultProxy {
         FaultProxy { port, shared, _work: work }
     }
 
-    /// Starts a proxy to a port of this machine.
+    /// Starts a proxy to a port of this host.
     pub fn start_to(port: u16) -> Self {
         let proxy = FaultProxy::new();
         proxy.set_target(port);

@@ -1,4 +1,4 @@
-//! A cluster of real etcd processes that start with data dirs which a test has created.
+//! A cluster of real etcd processes that start with data directories which a test has created.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ pub struct MemberConfig {
     /// Its client URLs, separated by commas. It advertises the first one.
     pub client_url: String,
     pub data_dir: PathBuf,
-    /// Its WAL dir, if the WAL is not in the data dir.
+    /// Its WAL directory, if the WAL is not in the data directory.
     pub wal_dir: Option<PathBuf>,
 }
 
 impl MemberConfig {
-    /// Returns configurations with free ports for a number of members, with their data dirs in a folder. With `wal_dirs`, each has a separate
-    /// WAL dir.
+    /// Returns configurations with free ports for a number of members, with their data directories in a directory. With `wal_dirs`, each has a separate
+    /// WAL directory.
     pub fn for_members(members: usize, directory: &Path, wal_dirs: bool) -> Vec<Self> {
         let url = || format!("http://127.0.0.1:{}", find_free_port());
         let config = |number: usize| MemberConfig {

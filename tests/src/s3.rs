@@ -25,7 +25,7 @@ const REGION: &str = "us-east-1";
 pub struct S3Server {
     /// The port on 127.0.0.1.
     pub port: u16,
-    /// The certificate of its authority, if it serves TLS.
+    /// The certificate of its CA, if it serves TLS.
     pub cacert: Option<PathBuf>,
     process: Child,
     home: TestHome,
@@ -37,7 +37,7 @@ impl S3Server {
         S3Server::start_with(false)
     }
 
-    /// Starts a server with a certificate of a private authority, for `127.0.0.1` and `localhost`.
+    /// Starts a server with a certificate of a private CA, for `127.0.0.1` and `localhost`.
     pub fn start_with_tls() -> Self {
         S3Server::start_with(true)
     }
@@ -46,7 +46,7 @@ impl S3Server {
         let (home, port) = (TestHome::new(), find_free_port());
         let [data, versions, attributes] = ["data", "versions", "attributes"].map(|name| home.path().join(name));
         for directory in [&data.join("bucket"), &versions, &attributes] {
-            std::fs::create_dir_all(directory).expect("a folder");
+            std::fs::create_dir_all(directory).expect("a directory");
         }
         let mut command = home.command(find_tool("versitygw"));
         command.args(["--access", ACCESS_KEY, "--secret", SECRET_KEY, "--quiet"]);
@@ -82,7 +82,7 @@ impl S3Server {
         list_variables(self.endpoint()).into_iter().chain(cacert).collect()
     }
 
-    /// Returns the file or folder in which the server keeps an address such as `s3://bucket/prod/a.db`. Its time is that of the object.
+    /// Returns the file or directory in which the server keeps an address such as `s3://bucket/prod/a.db`. Its time is that of the object.
     pub fn path_of(&self, address: impl AsRef<Path>) -> PathBuf {
         let address = address.as_ref().to_string_lossy();
         self.home.path().join("data").join(address.strip_prefix("s3://").expect("an address"))
@@ -203,7 +203,7 @@ pub enum S3Fault {
     FlipRequest,
     /// Flips a bit in the body of the answer.
     FlipAnswer,
-    /// Stays silent until the client has gone. The server sees nothing. [`S3Proxy::run_until_held`] kills the program there.
+    /// Does not respond until the client has gone. The server sees nothing. [`S3Proxy::run_until_held`] kills the program there.
     HoldBefore,
     /// The same, after the server has done it.
     HoldAfter,
@@ -381,7 +381,7 @@ impl S3ProxyState {
         };
         let now = Instant::now();
         let mut free = self.link_free.lock().expect("the link");
-        // A link has a queue, and goes on sending while this thread waits for a processor.
+        // A link has a queue, and goes on sending while this thread waits for a CPU.
         let queued = now - Duration::from_millis(10);
         let end = free.map_or(now, |free| free.max(queued)) + Duration::from_nanos(nanos);
         *free = Some(end);

@@ -19,10 +19,10 @@ pub struct UpgradableCluster {
 }
 
 impl UpgradableCluster {
-    /// Starts a cluster of a minor version, and waits for its storage version. Returns none if this machine cannot have the version.
+    /// Starts a cluster of a minor version, and waits for its storage version. Returns none if this host cannot have the version.
     pub fn start(version: &str, options: SandboxOptions) -> Option<Self> {
         let program = find_etcd(version)?.program("etcd");
-        let links = tempfile::tempdir().expect("a folder for the links");
+        let links = tempfile::tempdir().expect("a directory for the links");
         let mut only = options.only;
         for number in 1..=options.members {
             let (name, path) = (format!("infra{number}"), links.path().join(format!("infra{number}")));

@@ -26,7 +26,7 @@ impl VersionSetup {
 }
 
 /// Returns the versions for a long test that hardly depends on the version: this one, or all of `versions` with `cargo xtask test --full`.
-/// Each test names another version, so that all are tested. If this machine cannot have the version, all are returned too.
+/// Each test names another version, so that all are tested. If this host cannot have the version, all are returned too.
 pub fn select_versions(version: &str, versions: &'static [&'static str]) -> &'static [&'static str] {
     let position = versions.iter().position(|known| *known == version).filter(|_| find_etcd(version).is_some());
     match position {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// The usual timeout. It is long, because two cores may run many clusters at once.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest and the longest pause between two checks. The pauses grow with the time that has passed. So they delay a test by a tenth at
-/// most, and a long wait leaves the processors to other tests.
+/// most, and a long wait leaves the CPUs to other tests.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
 /// Repeats a check until it succeeds, and returns its result. `condition` completes the sentence "waited until …".

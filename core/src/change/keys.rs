@@ -585,7 +585,7 @@ impl ChangeSink for FirstChange {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the store was compacted while its history was read")]
+#[error("the history was compacted while it was being read")]
 #[info(code = "compacted", retryable)]
 #[help("run the command again to read the remaining history")]
 struct CompactedDuringScan;

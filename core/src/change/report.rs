@@ -284,7 +284,8 @@ impl ChangeReport {
             _ if self.after.voters == self.before.voters => String::new(),
             ..0 => format!("; the cluster would have {voters} and no quorum"),
             0 => format!("; the cluster would have {voters} and tolerate no failures"),
-            tolerance => format!("; the cluster would have {voters} and tolerate the failure of {tolerance}"),
+            1 => format!("; the cluster would have {voters} and tolerate 1 failure"),
+            tolerance => format!("; the cluster would have {voters} and tolerate {tolerance} failures"),
         }
     }
 }

@@ -79,7 +79,12 @@ impl ClusterChange for CompactOperation {
             }
             _ => {
                 let help = "pass exactly one of `--revision`, `--keep` and `--age`";
-                return Err(BadArgument::invalid("revision", "is missing or conflicts with keep or age", help).into());
+                return Err(BadArgument::invalid(
+                    "revision",
+                    "is missing, or is combined with `--keep` or `--age`",
+                    help,
+                )
+                .into());
             }
         };
         if args.revision.is_some_and(|revision| revision < 1) {

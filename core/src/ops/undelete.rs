@@ -72,7 +72,7 @@ impl ClusterChange for UndeleteOperation {
             > 1
         {
             let help = "pass only one of `--revision`, `--at` and `--snapshot`";
-            return Err(BadArgument::invalid("revision", "conflicts with at or snapshot", help).into());
+            return Err(BadArgument::invalid("revision", "cannot be combined with `--at` or `--snapshot`", help).into());
         }
         let (observed, _) = observe_keys(ctx, &keys).await?;
         // Checked first, because searching the history can take a long time.

@@ -36,16 +36,16 @@ fn invalid_arguments() {
     ];
     insta::assert_snapshot!(format_errors(errors.map(Into::into)), @r#"
     invalid_argument (member): the argument member is missing
-      help: give member: The member to remove.
+      help: specify member: The member to remove.
     invalid_argument (membr): there is no argument named membr
       help: did you mean member?
     invalid_argument (membr): there is no argument named membr
-      help: it takes wait
+      help: valid names: wait
     invalid_argument (membr): there is no argument named membr
-      help: it takes no named arguments
+      help: no named arguments are accepted
     invalid_argument: too many positional arguments: `member remove` takes 1, not 2
     invalid_argument: too many positional arguments: `keys` takes 0, not 1
-      help: give it by name: `keys --prefix`
+      help: pass the value as an option: `keys --prefix`
     invalid_argument (wait): the argument wait should be a duration, not the text "x"
     invalid_argument: the value should be a boolean, not the integer 3
     invalid_argument (action): the argument action should be one of remove, restart, not "remov"
@@ -63,7 +63,7 @@ fn argument_given_twice() {
         get.param_list.merge_args("get", vec![Value::from("a")], [("key", Value::from("a"))].into_iter().collect());
     insta::assert_snapshot!(format_errors([twice.unwrap_err().into()]), @"
     invalid_argument (key): the argument key is given twice
-      help: give it once, by position or by name
+      help: pass the argument once, either by position or by name
     ");
 }
 
@@ -72,23 +72,23 @@ fn invalid_endpoints() {
     let bad = ["", "unix://", "ftp://a:1", "https://root:hunter2@a:1", "http://a:1/path", "a b:1", "a:0", "a:x", ":1"];
     let errors = bad.map(|text| Endpoint::parse(text, false).unwrap_err().into());
     insta::assert_snapshot!(format_errors(errors), @r#"
-    invalid_argument (endpoints): the argument endpoints has an empty entry
+    invalid_argument (endpoints): the argument endpoints contains an empty entry
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "unix://", which has no socket path
+    invalid_argument (endpoints): the argument endpoints contains "unix://", which has no socket path
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "ftp://a:1", which has an unknown scheme
+    invalid_argument (endpoints): the argument endpoints contains "ftp://a:1", which has an unknown scheme
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "(hidden, because it may contain a password)", which contains a user; pass user and password as `--user NAME:PASSWORD` instead
+    invalid_argument (endpoints): the argument endpoints contains "(hidden, because it may contain a password)", which includes credentials; pass them as `--user NAME:PASSWORD` instead
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "http://a:1/path", which contains a path
+    invalid_argument (endpoints): the argument endpoints contains "http://a:1/path", which includes a path
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "a b:1", which is not a host and port
+    invalid_argument (endpoints): the argument endpoints contains "a b:1", which is not a valid host and port
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "a:0", which has port 0
+    invalid_argument (endpoints): the argument endpoints contains "a:0", which has port 0
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has "a:x", which has a port that is not a number up to 65535
+    invalid_argument (endpoints): the argument endpoints contains "a:x", which has an invalid port (expected a number from 1 to 65535)
       help: use host:port, http://host:port or https://host:port, separated by commas
-    invalid_argument (endpoints): the argument endpoints has ":1", which has no host
+    invalid_argument (endpoints): the argument endpoints contains ":1", which has no host
       help: use host:port, http://host:port or https://host:port, separated by commas
     "#);
 }
@@ -166,21 +166,21 @@ fn invalid_settings() {
     invalid_config (profile): there is no profile named "xyz"
       help: the profiles are dev; add others to [home]/.config/etcdsh/config.toml as [profiles.NAME]
     invalid_config (profile): the profile "dev" should be a record of settings, not an integer
-      help: add settings such as endpoints to it
-    invalid_config: [home]/.config/etcdsh/config.toml cannot be used
+      help: define the profile as a record of settings such as endpoints
+    invalid_config: invalid configuration in [home]/.config/etcdsh/config.toml
       because: there is no argument named endpoint
       help: did you mean endpoints?
     invalid_config: [home]/.config/etcdsh/config.toml is not valid TOML: line 1: unclosed array, expected `]`
-    invalid_config: [home]/.config/etcdsh/config.toml cannot be used
+    invalid_config: invalid configuration in [home]/.config/etcdsh/config.toml
       because: the argument timeout must be greater than 0
       help: use a duration such as "5s"
-    invalid_config: [home]/.config/etcdsh/config.toml cannot be used
-      because: the argument cacert should be text, not the integer 5
-    invalid_config: the variable ETCDCTL_DIAL_TIMEOUT cannot be used
-      because: the argument connect_timeout should be a duration such as "250ms", "30s" or "5min", not the text "soon"
-    invalid_config: the variable ETCDCTL_INSECURE_SKIP_TLS_VERIFY cannot be used
+    invalid_config: invalid configuration in [home]/.config/etcdsh/config.toml
+      because: the argument cacert should be a string, not the integer 5
+    invalid_config: invalid configuration in the variable ETCDCTL_DIAL_TIMEOUT
+      because: the argument connect_timeout should be a duration such as "250ms", "30s" or "5min", not the string "soon"
+    invalid_config: invalid configuration in the variable ETCDCTL_INSECURE_SKIP_TLS_VERIFY
       because: the value is "yes", not true or false
-      help: set it to true or false, or unset it
+      help: set the variable to true or false, or unset it
     invalid_argument (cluster_id): the argument cluster_id should be an ID in hex such as 8e9e05c52164694d, not "xyz"
     invalid_argument (user): the argument user has no name
       help: pass `--user` as NAME or NAME:PASSWORD
@@ -188,8 +188,8 @@ fn invalid_settings() {
       help: pass `--user` as NAME:PASSWORD, pass `--password-file`, or set ETCDCTL_PASSWORD
     invalid_argument (user): the argument user is missing, but a password is given
       help: pass `--user` too
-    invalid_argument (password): the argument password should be text
-      help: put it in quotes
+    invalid_argument (password): the argument password should be a string
+      help: put the value in quotes
     invalid_config (password_file): cannot read /none
       because: No such file or directory (os error 2)
       help: pass the path of a readable file

@@ -198,15 +198,15 @@ fn invalid_arguments_of_changes() {
     insta::assert_snapshot!(format_errors(errors), @r#"
     invalid_argument (member): the argument member is missing, and there is no healthy follower to choose
       help: run `health` to see which voters serve linearizable reads
-    invalid_argument (member): the argument member names infra1, which is already a voter
+    invalid_argument (member): the argument member refers to infra1, which is already a voter
       help: run `member list` to find the learners
     invalid_argument (peer_urls): the argument peer_urls is empty
       help: use URLs such as https://host:2380, with scheme and port
     invalid_argument (name): the argument name cannot be "infra 4"
-      help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
+      help: use a name such as infra4, without spaces, commas, equals signs, quotes or slashes
     invalid_argument (peer_urls): the argument peer_urls contains "a:2380", which has no scheme
       help: use URLs such as https://host:2380, with scheme and port
-    invalid_argument (peer_urls): the argument peer_urls contains "ftp://a:1", whose scheme is "ftp"
+    invalid_argument (peer_urls): the argument peer_urls contains "ftp://a:1", which has the unsupported scheme "ftp"
       help: use URLs such as https://host:2380, with scheme and port
     invalid_argument (peer_urls): the argument peer_urls contains "http://a", which is not of the form scheme://host:port
       help: use URLs such as https://host:2380, with scheme and port
@@ -265,8 +265,8 @@ fn stopped_changes_name_cause_and_next_command() {
     no_quorum: member remove stopped after 1 of 2 steps
       because: no healthy voter is available
       help: restart the voters first; `health` shows which ones are down
-    it was not sent, so it was not applied
-    it was sent and no answer came, so it may have been applied
+    the request was not sent, so it was not applied
+    the request was sent but got no response, so it may have been applied
     ");
 }
 

@@ -106,71 +106,71 @@ fn invalid_host_settings() {
         call_error(),
     ];
     insta::assert_snapshot!(format_errors(errors), @r#"
-    invalid_config: hosts in the profile "prod" cannot be used
-      because: the argument hosts should be a record, not text
-    invalid_config: hosts in the profile "prod" cannot be used
-      because: the argument members should be a record, not text
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
-      because: the argument infra1 should be a record, not text
-    invalid_config: hosts in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts
+      because: the argument hosts should be a record, not a string
+    invalid_config: invalid configuration in the profile "prod", under hosts
+      because: the argument members should be a record, not a string
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
+      because: the argument infra1 should be a record, not a string
+    invalid_config: invalid configuration in the profile "prod", under hosts
       because: there is no argument named drver
       help: did you mean driver?
-    invalid_config: hosts in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts
       because: the argument driver should be one of systemd, static_pod, command, sandbox, not "system"
       help: did you mean systemd?
-    invalid_config: hosts in the profile "prod" cannot be used
-      because: the argument members cannot be combined with the driver sandbox
-      help: remove members: a sandbox knows its own
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts
+      because: the argument members cannot be combined with the sandbox driver
+      help: remove the members setting; a sandbox defines its own members
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument driver is missing
-      help: set it to systemd, static_pod, command or sandbox
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set driver to systemd, static_pod, command or sandbox
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument driver cannot be sandbox for a single member
-      help: set the driver sandbox for all members, directly under hosts
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set the sandbox driver for all members, directly under hosts
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument unit is missing
-      help: set it to the unit that runs etcd, such as etcd
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set unit to the systemd unit that runs etcd, such as etcd
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument manifest is missing
-      help: set it to the static pod's file, such as /etc/kubernetes/manifests/etcd.yaml
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set manifest to the static pod's file, such as /etc/kubernetes/manifests/etcd.yaml
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument data_dir is missing
-      help: set it to etcd's --data-dir, such as /var/lib/etcd
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
-      because: the argument data_dir should be text, not the integer 5
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set data_dir to etcd's --data-dir, such as /var/lib/etcd
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
+      because: the argument data_dir should be a string, not the integer 5
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: there is no argument named data-dir
       help: did you mean data_dir?
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument data_dir is "d", which is not an absolute path
-      help: use an absolute path on the member's machine
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: use an absolute path on the member's host
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument data_dir is "/", which is not an absolute path
-      help: use an absolute path on the member's machine
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: use an absolute path on the member's host
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument data_dir is "/d/../e", which is not an absolute path
-      help: use an absolute path on the member's machine
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: use an absolute path on the member's host
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument wal_dir is the same as data_dir
-      help: set it to etcd's --wal-dir, or remove it if etcd has none
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set wal_dir to etcd's --wal-dir, or remove the setting if etcd does not use that flag
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument host is "-oProxyCommand=x", which is not a valid SSH destination
-      help: set it to user@host, host, or a name from the SSH configuration
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set host to user@host, a host name, or a name from the SSH configuration
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument host is "", which is not a valid SSH destination
-      help: set it to user@host, host, or a name from the SSH configuration
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+      help: set host to user@host, a host name, or a name from the SSH configuration
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument unit is "-a", which is not a valid unit name
       help: use a name such as etcd or etcd.service
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument unit is "../a", which is not a valid unit name
       help: use a name such as etcd or etcd.service
-    invalid_config: hosts.members.infra1 in the profile "prod" cannot be used
+    invalid_config: invalid configuration in the profile "prod", under hosts.members.infra1
       because: the argument peer_urls contains "a:1", which has no scheme
       help: use URLs such as https://host:2380, with scheme and port
-    invalid_config: hosts cannot be used
+    invalid_config: invalid configuration in hosts
       because: the argument sandbox is missing, and the profile has no name
-      help: set it to the name of the sandbox
+      help: set sandbox to the name of the sandbox
     "#);
 }
 
@@ -194,25 +194,25 @@ fn invalid_commands() {
     let text = format_errors(errors);
     insta::assert_snapshot!(text.lines().filter(|line| line.starts_with(' ')).map(str::trim).collect::<Vec<_>>().join("\n"), @"
     because: the argument start is missing
-    help: set it to a command such as '/usr/local/bin/etcd-member start {name}'
+    help: set start to a command such as '/usr/local/bin/etcd-member start {name}'
     because: the argument stop is missing
-    help: set it to a command such as '/usr/local/bin/etcd-member stop {name}'
+    help: set stop to a command such as '/usr/local/bin/etcd-member stop {name}'
     because: the argument start is empty
-    help: give a command such as '/usr/local/bin/etcd-member start {name}'
-    because: the argument start has the unknown field {nam}
+    help: specify a command such as '/usr/local/bin/etcd-member start {name}'
+    because: the argument start has the unknown placeholder {nam}
     help: did you mean {name}?
-    because: the argument start has &&, but no shell runs it
-    help: put it into a script, or write sh -c '…'
-    because: the argument start has >/log, but no shell runs it
-    help: put it into a script, or write sh -c '…'
-    because: the argument start begins with A=1, which is no program
-    help: write env before variables
+    because: the argument start contains &&, but is not run by a shell
+    help: put the command in a script, or use sh -c '…'
+    because: the argument start contains >/log, but is not run by a shell
+    help: put the command in a script, or use sh -c '…'
+    because: the argument start begins with A=1, which is not a command
+    help: to set variables, start the command with env
     because: the argument start begins with ./a, which is not an absolute path
-    help: use an absolute path on the member's machine
+    help: use an absolute path on the member's host
     because: the argument start begins with ssh
-    help: set `host` instead: the commands run on that machine, where the process and its data are checked
+    help: set `host` instead: etcdsh then runs the commands on that host, and checks the process and its data there
     because: the argument config_file cannot be combined with env_file
-    help: remove env_file: with a config file, etcd ignores its variables
+    help: remove env_file: with a config file, etcd ignores environment variables
     ");
 }
 
@@ -354,9 +354,9 @@ fn errors_of_hosts_have_codes() {
     disk_full: /var/lib/etcd 4 5 root@10.0.0.1
       help: `doctor`
     host_failed: /aside /var/lib/etcd/member root@10.0.0.1
-      help:
+      help: /var/lib/etcd/member
     host_failed: /var/lib/etcd/member root@10.0.0.1
-      help:
+      help: /var/lib/etcd/member
     interrupted:
     wait_timeout: 10.0.0.1
       because: 6s

@@ -51,22 +51,22 @@ fn replace_refuses_wrong_names_and_peer_urls() {
         replace_error(&view, to("-x", &[4])).unwrap_err(),
     ];
     insta::assert_snapshot!(format_errors(errors), @r#"
-    invalid_argument (peer_urls): the argument peer_urls has the peer URLs of infra1 (1)
+    invalid_argument (peer_urls): the argument peer_urls conflicts with the peer URLs of infra1 (1)
       help: use peer URLs that no other member has
-    invalid_argument (peer_urls): the argument peer_urls has the peer URLs of infra1 (1)
+    invalid_argument (peer_urls): the argument peer_urls conflicts with the peer URLs of infra1 (1)
       help: use peer URLs that no other member has
-    not_a_member: member replace was refused: infra4 is not a member, and 4 voters tolerate no more failures than 3
+    not_a_member: member replace was refused: infra4 is not a member; adding it would result in 4 voters, which tolerate no more failures than 3
       help: check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a member, use `member add`. To override, pass `--allow not_a_member`
-    not_a_member: member replace was refused: infr2 is not a member, and 4 voters tolerate no more failures than 3
+    not_a_member: member replace was refused: infr2 is not a member; adding it would result in 4 voters, which tolerate no more failures than 3
       help: check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a member, use `member add`. To override, pass `--allow not_a_member`
     invalid_argument (name): the argument name cannot be ""
-      help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
+      help: use a name such as infra4, without spaces, commas, equals signs, quotes or slashes
     invalid_argument (name): the argument name cannot be "a,b=c"
-      help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
+      help: use a name such as infra4, without spaces, commas, equals signs, quotes or slashes
     invalid_argument (name): the argument name cannot be "../../evil"
-      help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
+      help: use a name such as infra4, without spaces, commas, equals signs, quotes or slashes
     invalid_argument (name): the argument name cannot be "-x"
-      help: use a name such as infra4, without blanks, commas, equals signs, quotes and slashes
+      help: use a name such as infra4, without spaces, commas, equals signs, quotes or slashes
     "#);
     // Two members have the same name, and neither is gone.
     let mut twins = three_members();
@@ -190,7 +190,7 @@ fn stopped_member_is_started_without_quorum() {
     };
     let (stopped, running, unknown) = (HostProcessState::Stopped, HostProcessState::Running, HostProcessState::Unknown);
     let refused = |remedy: &str| Err((RefusalCode::NoQuorum, format!("rolling-restart --members {remedy}")));
-    let reason = "its process is stopped, so it is only started".to_owned();
+    let reason = "the member is stopped, so it only needs to be started".to_owned();
     assert_eq!(restart([stopped, stopped], &["infra2", "infra3"]), Ok(reason.clone()));
     assert_eq!(restart([stopped, stopped], &["infra3"]), Ok(reason));
     // A running member would go down, and one in an unknown state might.
@@ -260,14 +260,14 @@ fn invalid_numbers_are_refused() {
     invalid_argument (revision): the argument revision is 1000000, but the newest revision is 1
       help: use a revision that the cluster has reached
     invalid_argument (revision): the argument revision is 0, but revisions start at 1
-      help: use the oldest revision to keep
+      help: pass the oldest revision to keep
     invalid_argument (quota): the argument quota must be greater than 0
       help: use the value of --quota-backend-bytes, which is 2 GiB by default
     invalid_argument (revision): the argument revision is 0, but revisions start at 1
-      help: use the oldest revision to keep
+      help: pass the oldest revision to keep
     invalid_argument (revision): the argument revision is -5, but revisions start at 1
-      help: use the oldest revision to keep
-    invalid_argument (members): the argument members names no member that has started
+      help: pass the oldest revision to keep
+    invalid_argument (members): the argument members includes no member that has started
       help: run `member list` to see which members have started
     ");
 }

@@ -119,7 +119,7 @@ fn remaining_steps_follow_from_member_list_and_data() {
     assert_eq!(refused.code(), "member_healthy");
     assert!(approve_plan(plan, &voted, &[RefusalCode::MemberHealthy]).is_ok());
     insta::assert_snapshot!(format_errors([Error::from(refused)]), @"
-    member_healthy: member replace was refused: infra2 (7) is healthy: its data was not compared; run `hash` to compare them
+    member_healthy: member replace was refused: infra2 (7) is healthy: its data was not compared with the other members; run `hash` to compare it
       help: run `health` and `hash` to find the member to replace. To override, pass `--allow member_healthy`
     ");
 }
@@ -231,14 +231,14 @@ fn change_without_host_access_is_refused() {
     no_host: no host driver is configured for infra2
       help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (member): no member is named "infra5"; the members are infra1 (1), infra2 (2)
-      help: use the name, ID in hex, or URL of a member; if an interrupted replacement has removed it, pass `--name` and `--peer-urls`
+      help: specify a member by name, hex ID or URL; if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`
     invalid_argument (name): the argument name is required, because 7 has never started and has no name
       help: pass the name of the new member with `--name`
     no_host: no host driver is configured for infra2
       help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (members): no member is named "infra9"; the members are infra1 (1), infra2 (2)
-      help: use the name, ID in hex, or URL of a member
-    invalid_argument (members): the argument members names no member that has started
+      help: specify a member by name, hex ID or URL
+    invalid_argument (members): the argument members includes no member that has started
       help: run `member list` to see which members have started
     "#);
 }
@@ -256,10 +256,10 @@ fn followers_are_restarted_before_the_leader() {
         .map(|step| format!("{} {}: {}", step.action.word(), step.action.target_label(&all), step.reason))
         .collect();
     insta::assert_snapshot!(steps.join("\n"), @"
-    restart_member infra1 (1): it is a follower, and the others have a quorum without it
-    restart_member infra3 (3): it is a follower, and the others have a quorum without it
-    move_leader infra1 (1): transfer leadership before the leader goes down; this healthy follower has the smallest lag, 0 entries
-    restart_member infra2 (2): it was the leader at planning time, so it comes last
+    restart_member infra1 (1): the member is a follower, and the other voters have quorum without it
+    restart_member infra3 (3): the member is a follower, and the other voters have quorum without it
+    move_leader infra1 (1): transfer leadership to the healthy follower with the smallest lag (0 entries) before the leader goes down
+    restart_member infra2 (2): the member was the leader at planning time, so it comes last
     ");
     assert!(approve_plan(plan, &all, &[]).is_ok());
     let only = rolling_restart::Args { members: Some(vec![MemberRef("infra3".to_owned())]), ..restart() };

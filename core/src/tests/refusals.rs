@@ -207,15 +207,15 @@ fn replace_refuses_learners_unknown_members_and_unknown_processes() {
         refuse_replacement(&gone, elsewhere),
     ];
     insta::assert_snapshot!(all.join("--\n"), @"
-    not_a_voter: infra4 (4) is a learner, its replacement would be a voter, and 4 voters tolerate no more failures than 3
-      remedy: to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`
+    not_a_voter: infra4 (4) is a learner, but its replacement would be a voter; that would result in 4 voters, which tolerate no more failures than 3
+      remedy: to replace the learner with another learner, use `member remove` and `member add`. To make the learner a voter, use `member promote`
     --
-    not_a_member: dead is not a member, and 4 voters tolerate no more failures than 3
+    not_a_member: dead is not a member; adding it would result in 4 voters, which tolerate no more failures than 3
       remedy: check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a member, use `member add`
     --
     --
-    process_unknown: it is unknown whether the process of infra2 runs: ssh said no
-      remedy: make its host reachable, or make sure that the process is stopped and pass `--allow process_unknown`
+    process_unknown: cannot determine whether the process of infra2 is running: ssh said no
+      remedy: make the member's host reachable, or make sure that the process is stopped and pass `--allow process_unknown`
     ");
 }
 
@@ -323,8 +323,8 @@ fn space_that_cannot_be_freed_is_refused() {
     space_not_free: the current values alone use 91 B of a quota of 100 B
       remedy: delete keys, or raise --quota-backend-bytes on all members; then run the command again
     --
-    space_not_free: the learner infra3 is full, and etcd does not defragment learners
-      remedy: promote it first; or remove it, and add it again after the recovery
+    space_not_free: the database of learner infra3 is full, and etcd does not defragment learners
+      remedy: promote the learner first, or remove it and add it again after the recovery
     quorum_at_risk: defragmenting the member would leave 1 of 2 voters healthy, but a quorum requires 2
       remedy: the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`
     ");

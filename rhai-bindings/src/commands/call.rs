@@ -159,7 +159,7 @@ fn find_operation_matches(matches: &ArgMatches) -> Option<(String, &ArgMatches)>
     Some((name, matches))
 }
 
-/// Refuses a misspelled `--dry-run`, such as one with a long dash from a word processor. It would be read as a name.
+/// Refuses a misspelled `--dry-run`, such as one with a long dash pasted from a document. It would be read as a name.
 ///
 /// # Errors
 /// There is such a word.

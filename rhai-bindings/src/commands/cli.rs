@@ -72,13 +72,14 @@ pub enum CliCommand {
         #[command(flatten)]
         connection: ConnectionFlags,
         /// Output format.
-        #[arg(short, long, value_enum, default_value = "table", help_heading = OUTPUT_HEADING)]
+        #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table", help_heading = OUTPUT_HEADING)]
         output: OutputFormat,
         /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
         /// thrown map.
         #[arg(long, help_heading = OUTPUT_HEADING)]
         events: bool,
         /// Expression or statements to evaluate.
+        #[arg(value_name = "EXPRESSION")]
         expr: String,
     },
     /// Check Rhai scripts for mistakes without running them.
@@ -95,7 +96,7 @@ pub enum CliCommand {
         #[command(flatten)]
         allow: AllowFlag,
         /// Script files.
-        #[arg(required = true)]
+        #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
     /// Run the tests of Rhai scripts against a recording or a sandbox.
@@ -161,7 +162,7 @@ impl CliCommand {
 #[derive(Debug, Args)]
 pub struct TestOptions {
     /// Script files, or directories that contain them.
-    #[arg(default_value = ".")]
+    #[arg(default_value = ".", value_name = "PATH")]
     pub files: Vec<PathBuf>,
     /// Run only the tests whose name contains this string.
     #[arg(long, value_name = "STRING")]
@@ -170,7 +171,7 @@ pub struct TestOptions {
     #[arg(long)]
     pub sandbox: bool,
     /// etcd version or binary for the sandbox.
-    #[arg(long, requires = "sandbox", value_name = "VERSION")]
+    #[arg(long, requires = "sandbox", value_name = "VERSION|PATH")]
     pub etcd: Option<String>,
     /// Also show the output of passing tests.
     #[arg(long)]

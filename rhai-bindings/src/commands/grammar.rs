@@ -11,7 +11,9 @@ use etcdsh_core::report::{ColumnRole, ReportShape, Row};
 use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
-use super::help::{CONNECTION_HEADING, OPTIONS_COMMAND, OUTPUT_HEADING, WIDTH, describe_first_word, format_heading};
+use super::help::{
+    CONNECTION_HEADING, OPTIONS_COMMAND, OUTPUT_HEADING, WIDTH, describe_first_word, format_heading, wrap_example,
+};
 use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::commands::cli::CliArgs;
 use crate::render::cli_syntax::{format_command, translate_text};
@@ -63,6 +65,8 @@ fn build_options_command(options: &GrammarOptions) -> Command {
              Connection options override the ETCDCTL_* variables and the profile.",
         )
         .help_template("{about}\n\n{all-args}{after-help}")
+        .disable_help_flag(true)
+        .arg(Arg::new("help").short('h').long("help").action(ArgAction::HelpLong).hide(true))
         .args(arguments.chain(build_verdict_options()))
         .args(before_command.map(|arg| arg.clone().help_heading("Options for scripts, before the command")))
         .after_help(format!("{}\n{EXIT_CODES}", format_heading("Exit codes")))
@@ -189,22 +193,10 @@ fn describe_examples(entry: &CatalogueEntry) -> String {
     let mut examples = Vec::new();
     for example in entry.spec.examples {
         let command = format_command(&TextCommand::from_example(entry, example));
-        examples.push(format!(
-            "  # {}
-  {command}",
-            translate_text(example.about)
-        ));
+        let about = wrap_text(&translate_text(example.about), Some(WIDTH - 4), 0).replace('\n', "\n  # ");
+        examples.push(format!("  # {about}\n{}", wrap_example(&command)));
     }
-    format!(
-        "{}
-{}",
-        format_heading("Examples"),
-        examples.join(
-            "
-
-"
-        )
-    )
+    format!("{}\n{}", format_heading("Examples"), examples.join("\n\n"))
 }
 
 fn describe_columns(entry: &CatalogueEntry) -> String {
@@ -213,11 +205,7 @@ fn describe_columns(entry: &CatalogueEntry) -> String {
     let mut text = format_heading("Columns");
     for column in columns {
         let line = format!("  {:width$}  {}", column.name, translate_text(column.doc.trim()));
-        text += &format!(
-            "
-{}",
-            wrap_text(&line, Some(WIDTH), width + 4)
-        );
+        text += &format!("\n{}", wrap_text(&line, Some(WIDTH), width + 4));
     }
     text
 }

@@ -122,14 +122,14 @@ pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
             overview += &format!("\n  {style}{name:16}{style:#} {about}");
         }
     }
-    let flags = list_flags(grammar.get_arguments());
+    let flags = wrap_flags(
+        &[list_flags(grammar.get_arguments()), ["-h", "--help", "-V", "--version"].map(String::from).into()].concat(),
+    );
     let options = format!("{}\n{flags}", format_heading("Options (see `etcdsh options`)"));
-    let usage = "etcdsh COMMAND [ARGS]   run a command; `etcdsh COMMAND --help` describes it\n       \
+    let usage = "etcdsh COMMAND [ARGS]   run a command; add --help for its description\n       \
                  etcdsh                  start the interactive shell";
     grammar
-        .help_template(format!(
-            "{{about}}\n\n{{usage-heading}} {usage}{overview}\n\n{options}, -h, --help, -V, --version\n"
-        ))
+        .help_template(format!("{{about}}\n\n{{usage-heading}} {usage}{overview}\n\n{options}\n"))
         .long_about(Resettable::Reset)
         .mut_subcommands(
             |command| if command.get_name() == OPTIONS_COMMAND { command } else { lay_out(command, is_long) },
@@ -143,7 +143,8 @@ fn lay_out(command: Command, is_long: bool) -> Command {
     for heading in [CONNECTION_HEADING, OUTPUT_HEADING] {
         let flags = list_flags(command.get_arguments().filter(|arg| arg.get_help_heading() == Some(heading)));
         if !flags.is_empty() {
-            after.push(format!("{}\n{flags}", format_heading(&format!("{heading} (see `etcdsh options`)"))));
+            let heading = format_heading(&format!("{heading} (see `etcdsh options`)"));
+            after.push(format!("{heading}\n{}", wrap_flags(&flags)));
         }
     }
     after.extend(command.get_after_long_help().filter(|_| is_long).map(|columns| columns.ansi().to_string()));
@@ -155,18 +156,46 @@ fn lay_out(command: Command, is_long: bool) -> Command {
         // With any long text, clap would give each option three lines.
         .long_about(Resettable::Reset)
         .after_long_help(Resettable::Reset)
-        .mut_args(|arg| if is_shared(&arg) { arg.hide(true).hide_possible_values(true) } else { arg })
+        .mut_args(|arg| {
+            // Described values count as a long text, even those of a hidden option.
+            let takes_value = arg.get_action().takes_values();
+            if is_shared(&arg) { arg.hide(true).hide_possible_values(takes_value) } else { arg }
+        })
         .mut_subcommands(|command| lay_out(command, is_long))
 }
 
-/// Lists the names of options in a few indented lines.
-fn list_flags<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
+fn list_flags<'a>(arguments: impl Iterator<Item = &'a Arg>) -> Vec<String> {
     let mut names = Vec::new();
     for arg in arguments.filter(|arg| !arg.is_hide_set()) {
         names.extend(arg.get_short().map(|short| format!("-{short}")));
         names.extend(arg.get_long().map(|long| format!("--{long}")));
     }
-    if names.is_empty() { String::new() } else { wrap_text(&format!("  {}", names.join(", ")), Some(WIDTH), 2) }
+    names
+}
+
+fn wrap_flags(names: &[String]) -> String {
+    wrap_text(&format!("  {}", names.join(", ")), Some(WIDTH), 2)
+}
+
+/// Breaks a long example before its options, with backslashes, so that it can be pasted into a shell.
+pub(super) fn wrap_example(command: &str) -> String {
+    let mut parts: Vec<String> = Vec::new();
+    for part in command.split(" --") {
+        match parts.last_mut() {
+            Some(last) if last.matches('\'').count() % 2 == 1 => *last += &format!(" --{part}"),
+            Some(_) => parts.push(format!("--{part}")),
+            None => parts.push(part.to_owned()),
+        }
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for part in parts {
+        match lines.last_mut() {
+            Some(line) if line.len() + part.len() + "  \\".len() <= usize::from(WIDTH) => *line += &format!(" {part}"),
+            Some(_) => lines.push(format!("    {part}")),
+            None => lines.push(format!("  {part}")),
+        }
+    }
+    lines.join(" \\\n")
 }
 
 #[cfg(test)]
@@ -205,6 +234,14 @@ mod tests {
         assert!(order.map(|text| help.find(text).unwrap_or_else(|| panic!("{text}: {help}"))).is_sorted(), "{help}");
         assert!(!help.contains("--cacert <") && render_help("etcdsh options").contains("--cacert <FILE>"), "{help}");
         assert!(!render_help("etcdsh member replace -h").contains("Examples:"));
+    }
+
+    #[test]
+    fn long_example_is_broken_before_an_option_outside_quotes() {
+        let command =
+            "etcdsh member replace infra2 --name infra4 --host 'ssh {name} member.sh --verbose {task}' --dry-run";
+        let wrapped = "  etcdsh member replace infra2 --name infra4 \\\n    --host 'ssh {name} member.sh --verbose {task}' --dry-run";
+        assert_eq!(wrap_example(command), wrapped);
     }
 
     #[test]

@@ -168,19 +168,34 @@ const VALUE_NAMES: &[(&str, &[&str])] = &[
     ("SHA256", &["tls_pin"]),
     ("TOKEN", &["initial_cluster_token"]),
     ("URL,…", &["endpoints", "peer_urls", "initial_advertise_peer_urls"]),
+    ("USER", &["run_as"]),
     ("VERSION", &["target_version", "expect_version"]),
     ("VERSION|PATH", &["etcd"]),
+];
+
+/// Value names of positional parameters whose own name is not clear, by the beginning of the operation's name.
+const POSITIONAL_NAMES: &[(&str, &str, &str)] = &[
+    ("snapshot diff", "a", "FILE-A"),
+    ("snapshot diff", "b", "FILE-B"),
+    ("backup copy", "from", "SOURCE"),
+    ("backup copy", "to", "DESTINATION"),
+    ("change", "id", "RUN-ID"),
+    ("lease", "lease", "LEASE-ID"),
+    ("user", "name", "USER"),
 ];
 
 fn choose_value_name(group: ParamGroup, spec: Option<&OperationSpec>, param: &Param) -> String {
     let own_name = param.name.replace('_', "-").to_uppercase();
     let listed = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name) && !param.positional);
+    let operation = spec.map_or("", |spec| spec.name);
+    let positional =
+        POSITIONAL_NAMES.iter().find(|(prefix, name, _)| operation.starts_with(prefix) && *name == param.name);
     let name = match (param.kind, listed) {
         (Kind::Closure, _) => "COMMAND",
         // Only the backup commands, which all have a default in the profile, accept a bucket too.
         _ if param.name == "folder" && spec.is_some_and(|spec| spec.target != OperationTarget::Nothing) => "LOCATION",
         _ if param.name == "folder" => "DIR",
-        _ if param.positional => &own_name,
+        _ if param.positional => positional.map_or(own_name.as_str(), |(.., value_name)| value_name),
         _ if param.name == "user" && group == ParamGroup::Connection => "USER[:PASSWORD]",
         (_, Some((name, _))) => name,
         (Kind::Path | Kind::SecretFile, _) => "FILE",
@@ -206,8 +221,7 @@ fn describe(param: &Param) -> String {
     let mut text = translate_text(param.trimmed_doc()).trim_end_matches('.').to_owned();
     if param.kind == Kind::Closure {
         text.push_str(
-            ". On the command line, pass a command instead of a closure. The command runs without a shell, and placeholders such as \
-             {name} and {member_id} are replaced",
+            ". The command runs without a shell, and placeholders such as {name} and {member_id} are replaced",
         );
     }
     match param.default {

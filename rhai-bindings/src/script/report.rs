@@ -186,7 +186,7 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
     text
 }
 
-/// Returns help for strings without quotes, as in a shell, and for characters of word processors and web pages.
+/// Returns help for strings without quotes, as in a shell, and for characters pasted from documents and web pages.
 pub fn wrong_character_help(error: &ParseErrorType) -> Option<String> {
     let help = match error {
         ParseErrorType::BadInput(LexError::MalformedChar(_)) => "put strings and paths in double quotes",
@@ -202,7 +202,7 @@ pub fn wrong_character_help(error: &ParseErrorType) -> Option<String> {
     Some(help.to_owned())
 }
 
-/// Quotes that word processors and web pages write.
+/// Typographic quotes, as pasted from documents and web pages.
 const TYPOGRAPHIC_QUOTES: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{ab}', '\u{bb}'];
 
 /// Returns the markers below the word at a column.

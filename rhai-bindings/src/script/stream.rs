@@ -42,9 +42,9 @@ struct UnreadRows {
 enum RowsError {
     #[error("the rows of {0} were already read by a loop or by len")]
     #[info(code = "stream_taken")]
-    #[help("a stream can be read only once; keep them with .to_array(), or call the operation again")]
+    #[help("a stream can be read only once; keep its rows with .to_array(), or call the operation again")]
     Taken(&'static str),
-    #[error("cannot take {0} rows")]
+    #[error("cannot take {0} rows from a stream")]
     #[info(code = "invalid_argument")]
     #[help("pass a number that is not negative")]
     Negative(INT),

@@ -70,7 +70,7 @@ enum WebhookError {
     Unreachable { origin: String, reason: String },
     #[error("{origin} did not respond to the webhook: {reason}")]
     #[info(sent = SendState::Maybe)]
-    #[help("the webhook may have arrived; pass `timeout` to wait longer")]
+    #[help("the server may have received the webhook; pass `timeout` to wait longer")]
     NoResponse { origin: String, reason: String },
     #[error("{origin} responded to the webhook with status {status}")]
     #[info(sent = SendState::Answered, retryable = status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS)]
@@ -225,7 +225,7 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
         }
     };
     if body.len() > MAX_BODY {
-        return Err(BadArgument::invalid("body", "is larger than 1 MiB", "send a summary"));
+        return Err(BadArgument::invalid("body", "is larger than 1 MiB", "send a smaller body, such as a summary"));
     }
     let request = Request::post(&url.target)
         .header(HOST, url.authority())

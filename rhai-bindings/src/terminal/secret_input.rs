@@ -49,7 +49,7 @@ pub fn read_secret(interrupt: &InterruptState, what: &str) -> Result<SecretText>
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("cannot ask {0:?}, because there is no terminal")]
+#[error("cannot show the prompt {0:?}, because there is no terminal")]
 #[info(code = "no_terminal")]
 #[help("run the script in a terminal, or add an option such as --yes to the script")]
 struct NoTerminal(String);

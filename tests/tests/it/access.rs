@@ -27,7 +27,7 @@ fn code(result: Result<Json>) -> &'static str {
     result.map_or_else(|error| error.code(), |report| panic!("{report}"))
 }
 
-/// Checks that no file below a folder has one of these texts, except the password files themselves.
+/// Checks that no file below a directory has one of these texts, except the password files themselves.
 fn check_no_secret(directory: &Path, secrets: &[&str]) {
     for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
@@ -61,7 +61,7 @@ fn authentication_is_enabled_only_if_root_can_log_in() {
         done(&anyone, "user add", json!({ "name": "root", "new_password_file": password }));
         assert_eq!(code(call(&root, "auth enable", json!({}))), "server_would_refuse");
         done(&anyone, "user grant", json!({ "name": "root", "role": "root" }));
-        // Nobody is locked out: neither without a password, nor with a wrong one.
+        // The caller must not be locked out, whether its password is missing or wrong.
         assert_eq!(code(call(&anyone, "auth enable", json!({}))), "login_unverified");
         let wrong = profile_of(cluster, "root", "wrong-canary");
         assert_eq!(code(call(&wrong, "auth enable", json!({}))), "login_unverified");
@@ -148,7 +148,7 @@ fn revoked_lease_takes_its_keys() {
         };
         let (lease, kubernetes) = (grant("/session/1"), grant("/registry/events/x"));
         let plan = cluster.call("lease revoke", json!({ "lease": lease, "dry_run": true })).unwrap();
-        assert_eq!(plan["plan"][0]["reason"], "1 key is deleted with it: /session/1");
+        assert_eq!(plan["plan"][0]["reason"], "1 key is deleted with the lease: /session/1");
         assert_eq!(cluster.call("lease revoke", json!({ "lease": lease })).unwrap()["ok"], true);
         assert_eq!(cluster.run_etcdctl(&["get", "/session/1"]), "");
         assert_eq!(code(cluster.call("lease revoke", json!({ "lease": lease }))), "lease_not_found");
@@ -174,9 +174,9 @@ fn front_ends_read_new_passwords() {
     assert_eq!(nu.stdout.trim(), "true", "{nu:?}");
     // On a terminal it is entered twice, and never shown.
     let mut terminal = TestTerminal::start(&etcdsh(&["user", "add", "typed"]), 24, 100);
-    terminal.wait_for_text("New password of the user typed: ");
+    terminal.wait_for_text("New password for user typed: ");
     terminal.type_in("typed-canary\r");
-    terminal.wait_for_text("The same again: ");
+    terminal.wait_for_text("Enter it again: ");
     terminal.type_in("typed-canary\r");
     assert_eq!(terminal.wait_for_exit(), 0, "{}", terminal.read_screen());
     assert!(!terminal.read_output().contains("canary"), "{}", terminal.read_output());

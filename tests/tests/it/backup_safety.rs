@@ -1,4 +1,4 @@
-//! Backups of a cluster that lost its data, and backups that are damaged.
+//! Backups of a cluster that lost its data, and backups that are corrupt.
 
 use std::cell::RefCell;
 
@@ -76,7 +76,7 @@ fn the_last_backup_before_a_data_loss_is_kept() {
 }
 
 #[test]
-fn a_damaged_backup_is_kept_with_a_warning() {
+fn a_corrupt_backup_is_kept_with_a_warning() {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
     cluster.run_etcdctl(&["put", "/k", "value 2"]);
@@ -154,7 +154,7 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
 }
 
 #[test]
-fn damaged_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
+fn corrupt_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
     let (server, caller) = (FakeEtcd::new(), TestCaller::new());
     let directory = caller.home().join("backups");
     let mut data = std::fs::read(save_snapshot(&start_with_data("3.6", SandboxOptions::default()), "good.db")).unwrap();
@@ -166,7 +166,7 @@ fn damaged_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
         caller.call(&profile, "backup run", args)
     };
     server.set_answer("Snapshot", send_database(&data));
-    let sound = [(); 2].map(|()| back_up(json!({})).unwrap()["saved"].clone());
+    let valid = [(); 2].map(|()| back_up(json!({})).unwrap()["saved"].clone());
     // Each value gets a length beyond the end of its row.
     let dirs: Vec<_> = (1..data.len() - 7).filter(|at| &data[*at..at + 7] == b"value 2").collect();
     dirs.iter().for_each(|at| data[at - 1] = 100);
@@ -188,7 +188,7 @@ fn damaged_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
     };
     let args = json_to_record(json!({ "folder": directory, "at": format_rfc3339(UtcTimestamp::now().0) }));
     let found = shown(&caller.call_for_value_with_events(&profile, "backup list", args, &events).unwrap());
-    assert_eq!(found, json!([sound[1]]));
+    assert_eq!(found, json!([valid[1]]));
     let warnings = warnings.into_inner();
     assert!(matches!(&warnings[..], [only] if only.contains(rows[0]["path"].as_str().unwrap())), "{warnings:?}");
 }

@@ -68,7 +68,7 @@ fn backups_are_saved_and_expired_by_the_rules() {
             json!([second["saved"]])
         );
         assert_eq!(list_backups(&cluster, &directory, json!({ "at": "2020-01-01T00:00:00Z" })), json!([]));
-        // The folder has no other files, and a dry run adds none.
+        // The directory has no other files, and a dry run adds none.
         let files = file_names(&directory);
         assert_eq!(files.iter().filter(|name| !name.ends_with(".lock")).count(), 2, "{files:?}");
         let dry = run_backup(&cluster, &directory, json!({ "keep_daily": 1, "dry_run": true }));
@@ -97,7 +97,7 @@ fn check_metadata_file(saved: &Json) {
 }
 
 #[test]
-fn a_killed_run_leaves_no_damaged_backup_and_no_lock() {
+fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
     let (log, args) = (cluster.home().join("strace.log"), json!({ "folder": directory, "keep_last": 2 }));
@@ -192,7 +192,7 @@ fn renamed_backups_and_links_are_kept_and_not_counted() {
 }
 
 #[test]
-fn damaged_backups_are_listed_with_an_error_and_kept() {
+fn corrupt_backups_are_listed_with_an_error_and_kept() {
     let cluster = start_with_data("3.6", SandboxOptions::default());
     let directory = cluster.home().join("backups");
     let path = backup_path(&run_backup(&cluster, &directory, json!({}))["saved"]);
@@ -220,8 +220,8 @@ fn damaged_backups_are_listed_with_an_error_and_kept() {
     std::fs::write(path.with_extension("json"), text.replace("\"total_keys\": ", "\"total_keys\": 1")).unwrap();
     let rows = list_backups(&cluster, &directory, json!({ "check": true }));
     let problems = owned_column(&rows, "error");
-    let [Json::String(other_note), Json::String(no_note)] = &problems[..] else { panic!("{rows}") };
-    assert_ne!(other_note, no_note);
+    let [Json::String(other_metadata), Json::String(no_metadata)] = &problems[..] else { panic!("{rows}") };
+    assert_ne!(other_metadata, no_metadata);
     // `--at` does not return them, but warns.
     let warnings = std::cell::RefCell::new(Vec::new());
     let events = |event: &OperationEvent| {
@@ -233,8 +233,8 @@ fn damaged_backups_are_listed_with_an_error_and_kept() {
     cluster.caller.call_for_value_with_events(&cluster.profile(), "backup list", args, &events).unwrap();
     let warnings = warnings.into_inner();
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(warning.contains(newest.to_str().unwrap()) && warning.contains(no_note), "{warning}");
-    // A backup that another run removes during the check is not damaged.
+    assert!(warning.contains(newest.to_str().unwrap()) && warning.contains(no_metadata), "{warning}");
+    // A backup that another run removes during the check is not corrupt.
     let events = |_: &OperationEvent| drop(std::fs::remove_file(&path));
     let args = json_to_record(json!({ "folder": directory, "check": true }));
     let rows = cluster.caller.call_for_value_with_events(&cluster.profile(), "backup list", args, &events).unwrap();
@@ -335,7 +335,7 @@ fn a_failed_backup_removes_no_file() {
     assert_eq!((error.code(), error.argument_name()), ("file_failed", Some("folder")), "{}", error_text(&error));
     let error = cluster.call("backup list", json!({ "folder": file })).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("not_a_folder", Some("folder")), "{}", error_text(&error));
-    // A dry run does not create the folder.
+    // A dry run does not create the directory.
     let dry = cluster.call("backup run", json!({ "folder": cluster.home().join("new"), "dry_run": true })).unwrap();
     assert_eq!((&dry["kept"], cluster.home().join("new").exists()), (&json!([]), false));
     assert!(file_names(&directory).iter().all(|name| name.ends_with(".lock")), "{:?}", file_names(&directory));

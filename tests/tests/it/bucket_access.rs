@@ -1,4 +1,4 @@
-//! The way to a real S3 server: CAs, proxies, credentials, headers, and a store that is silent or damages what it sends.
+//! Access to a real S3 server: CAs, proxies, credentials, headers, and a server that does not respond or sends corrupt data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -13,7 +13,7 @@ type Variables = Vec<(&'static str, String)>;
 const BACKUPS: &str = "tests/stored/10ea7a7/backups";
 const OBJECT: &str = "s3://bucket/a b+c/old.db";
 
-/// Puts a snapshot into the store.
+/// Puts a snapshot into the bucket.
 fn put_snapshot(server: &S3Server) {
     let path = server.path_of(OBJECT);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -57,7 +57,7 @@ fn start_server(serve: impl Fn(&str, TcpStream) + Clone + Send + 'static) -> (u1
     (port, heads)
 }
 
-/// Starts an HTTP proxy for one port of this machine.
+/// Starts an HTTP proxy for one port of this host.
 fn start_proxy(target: u16) -> (u16, Receiver<String>) {
     start_server(move |head, client| {
         let server = TcpStream::connect(("127.0.0.1", target)).unwrap();
@@ -78,7 +78,7 @@ fn start_proxy(target: u16) -> (u16, Receiver<String>) {
 }
 
 #[test]
-fn store_with_a_private_ca_is_reached_directly_and_through_a_proxy() {
+fn storage_with_a_private_ca_is_reached_directly_and_through_a_proxy() {
     let server = S3Server::start_with_tls();
     put_snapshot(&server);
     let (variables, cacert) = (server.variables(), format!("cacert = {:?}", server.cacert.as_ref().unwrap()));
@@ -140,7 +140,7 @@ fn credentials_come_from_files_or_a_web_identity() {
 }
 
 #[test]
-fn encryption_by_the_store_is_asked_for_in_headers() {
+fn server_side_encryption_is_requested_in_headers() {
     let (server, home) = (S3Server::start(), TestHome::new());
     let (proxy, directory) = (S3Proxy::start(&server), work_tree_root().join(BACKUPS));
     home.write_file("key", &"k".repeat(32));
@@ -162,10 +162,10 @@ fn encryption_by_the_store_is_asked_for_in_headers() {
 }
 
 #[test]
-fn silent_store_is_given_up_and_a_copy_that_was_damaged_on_its_way_is_not_kept() {
-    let (server, home, silent) = (S3Server::start(), TestHome::new(), UnresponsiveServer::new());
+fn unresponsive_storage_times_out_and_a_copy_corrupted_in_transit_is_not_kept() {
+    let (server, home, unresponsive) = (S3Server::start(), TestHome::new(), UnresponsiveServer::new());
     put_snapshot(&server);
-    let variables = with(&server.variables(), "AWS_ENDPOINT_URL", &silent.endpoint);
+    let variables = with(&server.variables(), "AWS_ENDPOINT_URL", &unresponsive.endpoint);
     assert_eq!(read(None, "timeout = '200ms'", &variables), "store_unreachable");
 
     let (port, heads) = start_proxy(server.port);

@@ -16,16 +16,16 @@ use crate::kube::put_objects;
 pub(crate) const HOURS: Duration = Duration::from_secs(2 * 3600);
 
 /// A cluster of one member, and a store behind a proxy.
-pub(crate) struct StoreSetup {
+pub(crate) struct BucketSetup {
     pub(crate) cluster: TestCluster,
     pub(crate) server: S3Server,
     pub(crate) proxy: S3Proxy,
 }
 
-impl StoreSetup {
+impl BucketSetup {
     pub(crate) fn start() -> Self {
         let server = S3Server::start();
-        StoreSetup { cluster: start_plain_member("3.6"), proxy: S3Proxy::start(&server), server }
+        BucketSetup { cluster: start_plain_member("3.6"), proxy: S3Proxy::start(&server), server }
     }
 
     fn program(&self, program: PathBuf) -> Command {
@@ -36,7 +36,7 @@ impl StoreSetup {
         command
     }
 
-    /// Returns a plain command with JSON as its output.
+    /// Returns a CLI command with JSON as its output.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = self.program(find_program("etcdsh"));
         command.args(line.split(' ')).args(["-o", "json"]);
@@ -96,7 +96,7 @@ pub(crate) fn path_of(row: &Json) -> String {
     row["path"].as_str().unwrap_or_else(|| panic!("{row}")).to_owned()
 }
 
-pub(crate) fn note_of(address: &str) -> String {
+pub(crate) fn metadata_of(address: &str) -> String {
     format!("{}.json", address.trim_end_matches(".age").trim_end_matches(".db"))
 }
 
@@ -105,9 +105,9 @@ pub(crate) fn hash_file(path: &Path) -> String {
 }
 
 #[test]
-fn backups_in_a_store_expire_unless_there_is_doubt() {
-    let setup = StoreSetup::start();
-    let StoreSetup { cluster, server, proxy } = &setup;
+fn backups_in_a_bucket_expire_unless_there_is_doubt() {
+    let setup = BucketSetup::start();
+    let BucketSetup { cluster, server, proxy } = &setup;
     let first = setup.save("s3://bucket/prod");
     let neighbour = setup.save("s3://bucket/prod-2/");
     let dry = setup.call("backup run s3://bucket/prod --keep-last 1 --dry-run");
@@ -119,15 +119,15 @@ fn backups_in_a_store_expire_unless_there_is_doubt() {
         assert!(output.parse_json()["removed"] == json!([]) && output.stderr.contains("clock"), "{output:?}");
     }
     proxy.shift_clock(0);
-    // The listing fails, or a note cannot be fetched.
-    for part in ["list-type=2".to_owned(), note_of(&first).replace("s3:/", "")] {
+    // The listing fails, or a metadata file cannot be fetched.
+    for part in ["list-type=2".to_owned(), metadata_of(&first).replace("s3:/", "")] {
         proxy.set_rule(move |request| request.target.contains(&part).then_some(S3Fault::Refuse(403)));
         setup.check_failure("backup run s3://bucket/prod --keep-last 1", &["saved s3://bucket/prod/", "store_denied"]);
     }
     proxy.clear();
     let all = setup.list_paths("s3://bucket/prod");
     assert_eq!((all.len(), all.last()), (5, Some(&first)));
-    server.put_object(&note_of(&all[1]), b"{\"form\": 1");
+    server.put_object(&metadata_of(&all[1]), b"{\"form\": 1");
     let report = setup.call("backup run s3://bucket/prod --keep-last 1");
     assert_eq!((report["removed"].as_array().unwrap().len(), setup.count_fetches()), (4, 0), "{report}");
     assert_eq!(setup.list_paths("s3://bucket/prod"), [path_of(&report["saved"]), all[1].clone()]);
@@ -147,10 +147,10 @@ fn backups_in_a_store_expire_unless_there_is_doubt() {
 
 #[test]
 fn locked_backups_stay_and_machines_do_not_overwrite_each_other() {
-    let setup = StoreSetup::start();
+    let setup = BucketSetup::start();
     setup.server.create_bucket("locked", true);
     let held = [(); 2].map(|()| setup.save("s3://locked"));
-    let locks = [held[0].clone(), note_of(&held[1])];
+    let locks = [held[0].clone(), metadata_of(&held[1])];
     locks.iter().for_each(|address| setup.server.set_legal_hold(address, true));
     let newest = setup.save("s3://locked --keep-last 1");
     assert_eq!(setup.list_paths("s3://locked --check"), [newest, held[1].clone(), held[0].clone()]);
@@ -168,8 +168,8 @@ fn locked_backups_stay_and_machines_do_not_overwrite_each_other() {
 }
 
 #[test]
-fn copies_reach_other_places_once() {
-    let setup = StoreSetup::start();
+fn copies_reach_other_locations_once() {
+    let setup = BucketSetup::start();
     let (server, home, key) = (&setup.server, setup.cluster.home(), setup.create_key("key.txt"));
     let old = setup.save("local");
     for end in ["db", "json"] {
@@ -217,9 +217,9 @@ fn copies_reach_other_places_once() {
 }
 
 #[test]
-fn all_commands_read_an_encrypted_backup_from_a_store() {
-    let setup = StoreSetup::start();
-    let StoreSetup { cluster, server, proxy } = &setup;
+fn all_commands_read_an_encrypted_backup_from_a_bucket() {
+    let setup = BucketSetup::start();
+    let BucketSetup { cluster, server, proxy } = &setup;
     put_objects(cluster);
     cluster.run_etcdctl(&["put", "/secret", "plain-text-marker"]);
     let keys = ["key.txt", "second.txt"].map(|name| setup.create_key(name));
@@ -247,7 +247,7 @@ fn all_commands_read_an_encrypted_backup_from_a_store() {
     call("snapshot restore FILE --data-dir restored");
     assert_eq!(setup.call("snapshot status restored")["total_keys"], row["total_keys"]);
     // The real tool opens both copies, with either key.
-    let note: Json = serde_json::from_slice(&std::fs::read(server.path_of(note_of(&file))).unwrap()).unwrap();
+    let note: Json = serde_json::from_slice(&std::fs::read(server.path_of(metadata_of(&file))).unwrap()).unwrap();
     for (copy, key) in
         [(server.path_of(&file), "key.txt"), (setup.list_paths("local --check").remove(0).into(), "second.txt")]
     {
@@ -268,8 +268,8 @@ fn all_commands_read_an_encrypted_backup_from_a_store() {
 }
 
 #[test]
-fn doctor_hints_recordings_and_scripts_know_a_store() {
-    let setup = StoreSetup::start();
+fn doctor_hints_recordings_and_scripts_support_object_storage() {
+    let setup = BucketSetup::start();
     let cluster = &setup.cluster;
     put_objects(cluster);
     let has_finding = |code: &str| setup.run("doctor --sample 500ms --backups s3://bucket/prod").stdout.contains(code);
@@ -308,7 +308,7 @@ fn a_full_state_directory_is_explained() {
         eprintln!("NOT TESTED: a full disk, because `unshare` does not work here");
         return;
     }
-    let setup = StoreSetup::start();
+    let setup = BucketSetup::start();
     let endpoint = setup.cluster.member("infra1").client_url().to_owned();
     let mut command = setup.program("unshare".into());
     command.args(["-rm", "sh", "-c", "mount -t tmpfs -o size=12k none /mnt && XDG_STATE_HOME=/mnt \"$@\"", "sh"]);

@@ -9,7 +9,7 @@ use etcdsh_tests::s3::{S3Fault, SECRET_KEY};
 use etcdsh_tests::{ProgramOutput, is_full_run, run_command};
 use serde_json::{Value as Json, json};
 
-use crate::bucket_backups::{HOURS, StoreSetup, hash_file, note_of, path_of};
+use crate::bucket_backups::{BucketSetup, HOURS, hash_file, metadata_of, path_of};
 
 /// A fault, and whether all later requests have it too.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ impl FaultCase {
     }
 
     /// Runs a command with this fault from a request on.
-    fn run(self, setup: &StoreSetup, number: usize, line: &str) -> ProgramOutput {
+    fn run(self, setup: &BucketSetup, number: usize, line: &str) -> ProgramOutput {
         let is_hit = move |seen: usize| seen == number || self.lasts && seen > number;
         setup.proxy.set_rule(move |request| is_hit(request.number).then_some(self.fault));
         let output = setup.proxy.run_until_held(&mut setup.command(line));
@@ -61,7 +61,7 @@ fn list_cases(number: usize) -> Vec<FaultCase> {
 }
 
 /// Writes values of about a megabyte.
-fn put_megabytes(setup: &StoreSetup, count: usize) {
+fn put_megabytes(setup: &BucketSetup, count: usize) {
     let value = "plain-text-marker ".repeat(58_000);
     for number in 0..count {
         setup
@@ -71,12 +71,13 @@ fn put_megabytes(setup: &StoreSetup, count: usize) {
     }
 }
 
-/// Returns the backups that have a note, after checking each against it in the files of the server.
-fn list_whole_backups(setup: &StoreSetup, address: &str) -> Vec<String> {
+/// Returns the backups that have a metadata file, after checking each against it in the files of the server.
+fn list_whole_backups(setup: &BucketSetup, address: &str) -> Vec<String> {
     let all: Vec<_> = setup.server.list_names(address).iter().map(|name| format!("{address}/{name}")).collect();
     let check = |note: &String| {
         let text: Json = serde_json::from_slice(&std::fs::read(setup.server.path_of(note)).unwrap()).unwrap();
-        let file = all.iter().find(|file| *file != note && note_of(file) == *note).unwrap_or_else(|| panic!("{all:?}"));
+        let file =
+            all.iter().find(|file| *file != note && metadata_of(file) == *note).unwrap_or_else(|| panic!("{all:?}"));
         assert_eq!(json!(hash_file(&setup.server.path_of(file))), text["sha256"], "{file}");
         file.clone()
     };
@@ -85,7 +86,7 @@ fn list_whole_backups(setup: &StoreSetup, address: &str) -> Vec<String> {
 
 #[test]
 fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
-    let setup = StoreSetup::start();
+    let setup = BucketSetup::start();
     let (server, key) = (&setup.server, setup.create_key("key.txt"));
     let old = setup.save("s3://bucket/first");
     // The upload has two parts. The number of free pages would depend on the timing of the commits.
@@ -99,7 +100,7 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
         for name in server.list_names(address) {
             server.request("DELETE", &format!("/bucket/prod/{name}"), &[], b"");
         }
-        for (from, to) in [(old.clone(), copy.clone()), (note_of(&old), note_of(&copy))] {
+        for (from, to) in [(old.clone(), copy.clone()), (metadata_of(&old), metadata_of(&copy))] {
             server.put_object(&to, &std::fs::read(server.path_of(from)).unwrap());
         }
     };
@@ -122,7 +123,7 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
             }
         }
     }
-    // Killed between the snapshot and its note. Leftovers stay for an hour, in case that their run lives.
+    // Killed between the snapshot and its metadata file. Leftovers stay for an hour, in case their run is still active.
     setup.proxy.set_rule(|request| request.target.ends_with(".json").then_some(S3Fault::HoldBefore));
     setup.proxy.run_until_held(&mut setup.command(&line));
     setup.proxy.clear();
@@ -138,7 +139,7 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
 
 #[test]
 fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
-    let setup = StoreSetup::start();
+    let setup = BucketSetup::start();
     let (home, file) = (setup.cluster.home(), setup.save("s3://bucket/prod"));
     let line = format!("snapshot restore plan {file} --initial-cluster a=http://127.0.0.1:2380 --data-dirs restored");
     let read_restored =
@@ -166,12 +167,12 @@ fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
 /// What a command has cost.
 struct CommandCost {
     seconds: f64,
-    /// The share of the time in which the processors of the machine were busy, with this command or others.
+    /// The share of the time in which the CPUs were busy, with this command or others.
     busy: f64,
     megabytes: f64,
 }
 
-/// Returns the busy and the total ticks of all processors.
+/// Returns the busy and the total ticks of all CPUs.
 fn read_machine_ticks() -> (f64, f64) {
     let stat = std::fs::read_to_string("/proc/stat").unwrap();
     let ticks: Vec<f64> = stat.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().unwrap()).collect();
@@ -179,7 +180,7 @@ fn read_machine_ticks() -> (f64, f64) {
     (total - ticks[3] - ticks[4], total)
 }
 
-fn measure(setup: &StoreSetup, line: &str) -> CommandCost {
+fn measure(setup: &BucketSetup, line: &str) -> CommandCost {
     // A debug build has far more code. It counts as the 32 MB that a release build uses.
     let (field, code) = if cfg!(debug_assertions) { ("RssAnon:", 32.0) } else { ("VmHWM:", 0.0) };
     run_command(&mut Command::new("sync"), "").unwrap();
@@ -200,14 +201,14 @@ fn measure(setup: &StoreSetup, line: &str) -> CommandCost {
 /// They write a million keys of 300 bytes, or a tenth of them in a debug build.
 const TRANSACTIONS: usize = if cfg!(debug_assertions) { 800 } else { 8_000 };
 
-fn start_with_many_keys() -> StoreSetup {
-    let setup = StoreSetup::start();
+fn start_with_many_keys() -> BucketSetup {
+    let setup = BucketSetup::start();
     put_small_keys(&setup, 0..TRANSACTIONS);
     setup
 }
 
 /// Writes 125 keys in each of these transactions.
-fn put_small_keys(setup: &StoreSetup, transactions: std::ops::Range<usize>) {
+fn put_small_keys(setup: &BucketSetup, transactions: std::ops::Range<usize>) {
     let list_keys = |number: usize| {
         let directory = transactions.start + number;
         (0..125).map(|key| (format!("/small/{directory}/{key}"), format!("{:0300}", directory * key))).collect()
@@ -215,10 +216,10 @@ fn put_small_keys(setup: &StoreSetup, transactions: std::ops::Range<usize>) {
     setup.cluster.put_together(list_keys, |written| written < transactions.len());
 }
 
-/// The upload alone is a copy of a backup from a folder.
+/// The upload alone is a copy of a backup from a directory.
 #[test]
 #[ignore = "takes minutes, and needs a quiet machine"]
-fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
+fn saving_to_a_bucket_takes_as_long_as_its_slower_half_by_the_clock() {
     let setup = start_with_many_keys();
     let (encrypt, mut misses) = (format!(" --encrypt-to {}", setup.create_key("key.txt")), Vec::new());
     setup.call("backup run local");
@@ -238,7 +239,7 @@ fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
             both.megabytes
         );
         eprintln!("{result}");
-        // Without a limit, etcd, the store and etcdsh wait for the same processors.
+        // Without a limit, etcd, the S3 server and etcdsh compete for the same CPUs.
         let is_slow = ratio > 1.15 && rate > 0 && !cfg!(debug_assertions);
         misses.extend((both.megabytes >= 64.0 || is_slow).then_some(result));
         let directories = ["s3://bucket/a", "s3://bucket/b"].map(|address| setup.server.path_of(address));
@@ -252,7 +253,7 @@ fn saving_to_a_store_takes_as_long_as_its_slower_half_by_the_clock() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn follower_of_many_keys_folds_in_64_mb_by_the_clock() {
+fn continuous_backup_of_many_keys_needs_64_mb_by_the_clock() {
     let setup = start_with_many_keys();
     setup.cluster.run_etcdctl(&["compact", "500"]);
     let line =
@@ -261,7 +262,10 @@ fn follower_of_many_keys_folds_in_64_mb_by_the_clock() {
         scope.spawn(|| put_small_keys(&setup, TRANSACTIONS..TRANSACTIONS * 3 / 2));
         measure(&setup, line)
     });
-    eprintln!("memory of a follower that saves, hashes, folds and joins: {:.0} MB", cost.megabytes);
+    eprintln!(
+        "memory of `backup follow` while it saves, hashes, builds base snapshots and merges segments: {:.0} MB",
+        cost.megabytes
+    );
     let bases = setup.call("backup list s3://bucket/a");
     let is_folded = |base: &Json| base["revision"].as_u64() > u64::try_from(TRANSACTIONS * 5 / 4).ok();
     assert!(cost.megabytes < 64.0 && bases.as_array().unwrap().iter().any(is_folded), "{bases}");

@@ -1,4 +1,4 @@
-//! Operations as plain commands, in real shells and on real clusters.
+//! Operations as CLI commands, in real shells and on real clusters.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -11,22 +11,22 @@ use serde_json::Value;
 
 use crate::terminal::TestTerminal;
 
-/// Runs a plain command on a cluster.
-fn plain(cluster: &TestCluster, args: &[&str]) -> PlainOutput {
+/// Runs a CLI command on a cluster.
+fn plain(cluster: &TestCluster, args: &[&str]) -> CliOutput {
     let mut command = cluster.command(find_program("etcdsh"));
-    PlainOutput::run(command.env("ETCDSH_PROFILE", "sandbox").args(args))
+    CliOutput::run(command.env("ETCDSH_PROFILE", "sandbox").args(args))
 }
 
-struct PlainOutput {
+struct CliOutput {
     code: i32,
     stdout: Vec<u8>,
     stderr: String,
 }
 
-impl PlainOutput {
+impl CliOutput {
     fn run(command: &mut Command) -> Self {
         let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
-        PlainOutput { code: status.code().unwrap(), stdout, stderr: String::from_utf8(stderr).unwrap() }
+        CliOutput { code: status.code().unwrap(), stdout, stderr: String::from_utf8(stderr).unwrap() }
     }
 
     fn text(&self) -> &str {
@@ -43,7 +43,7 @@ fn start_cluster(members: usize) -> TestCluster {
 }
 
 #[test]
-fn plain_commands_return_what_scripts_get() {
+fn cli_commands_return_what_scripts_get() {
     run_on_versions(&["3.4", "3.7"], |setup| {
         let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
         cluster.run_etcdctl(&["put", "/a/1", "x"]);
@@ -87,7 +87,7 @@ fn exit_codes_tell_a_monitoring_job_what_is_wrong() {
 #[test]
 fn mistakes_lead_to_the_right_command() {
     let home = TestHome::new();
-    let run = |args: &[&str]| PlainOutput::run(home.command(find_program("etcdsh")).args(args));
+    let run = |args: &[&str]| CliOutput::run(home.command(find_program("etcdsh")).args(args));
     for (typed, expected) in [
         (&["helth"][..], "health"),
         (&["endpoint", "status"], "etcdsh status"),
@@ -187,7 +187,7 @@ fn etcdctl_runs_with_our_settings_and_without_warnings() {
         etcdsh.display(),
         etcdctl.get_program().display()
     );
-    let output = PlainOutput::run(cluster.command("sh".into()).env("ETCDSH_PROFILE", "sandbox").args(["-c", &script]));
+    let output = CliOutput::run(cluster.command("sh".into()).env("ETCDSH_PROFILE", "sandbox").args(["-c", &script]));
     assert_eq!((output.code, output.text(), output.stderr.as_str()), (0, "OK\n", ""));
 }
 
@@ -233,7 +233,7 @@ fn complete_in_bash(cluster: &TestCluster, line: &str) -> Vec<String> {
         directory.display()
     );
     let mut bash = cluster.command("bash".into());
-    let output = PlainOutput::run(bash.args(["--norc", "-c", &script]));
+    let output = CliOutput::run(bash.args(["--norc", "-c", &script]));
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{line}");
     output.text().lines().map(str::to_owned).collect()
 }
@@ -269,7 +269,7 @@ fn bash_completes_members_profiles_and_changes() {
 fn every_command_has_help_and_a_manual_page() {
     let home = TestHome::new();
     let directory = home.path().join("man1");
-    let run = |args: &[&str]| PlainOutput::run(home.command(find_program("etcdsh")).args(args));
+    let run = |args: &[&str]| CliOutput::run(home.command(find_program("etcdsh")).args(args));
     assert_eq!(run(&["man", directory.to_str().unwrap()]).code, 0);
     for entry in CATALOGUE {
         let name = entry.spec.name;

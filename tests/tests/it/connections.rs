@@ -39,7 +39,7 @@ fn a_member_is_reached_by_its_unix_socket(#[values("3.5", "3.6", "3.7")] version
         assert!(version != "3.7" || status[0]["endpoint"] == url, "{status}");
         assert_eq!(caller.call(&profile, "get", json!({ "key": "a" })).unwrap()["value"], "1", "{endpoint}");
     }
-    // The plugin's current folder is not that of its caller.
+    // The plugin's current directory is not that of its caller.
     let output = caller.test_home().run_nu("cd run; etcd get a --endpoints unix://etcd.sock | get value");
     assert_eq!(output.stdout.trim(), "1", "{output:?}");
 }

@@ -50,7 +50,7 @@ fn etcdsh_command(server: &FakeEtcd) -> Vec<String> {
     words.into()
 }
 
-/// Checks that a program of this machine works. Otherwise the part of the test that needs it is skipped.
+/// Checks that a program of this host works. Otherwise the part of the test that needs it is skipped.
 fn is_supported(what: &str, probe: &[&str]) -> bool {
     let done = Command::new(probe[0]).args(&probe[1..]).stdout(Stdio::null()).stderr(Stdio::null()).status();
     let can = done.is_ok_and(|status| status.success());
@@ -130,7 +130,7 @@ fn failed_flushes_and_renames_are_errors() {
     let unsaved = check_error(&run("fsync:error=EIO:when=1"), "file_failed", "Input/output error (os error 5)");
     let unnamed = check_error(&run("renameat2:error=EXDEV"), "file_failed", "Invalid cross-device link (os error 18)");
     assert_eq!(file_names(&out), [""; 0]);
-    // The folder is flushed last, so the file is complete. Only a power failure could remove it.
+    // The directory is flushed last, so the file is complete. Only a power failure could remove it.
     let complete = check_error(&run("fsync:error=EIO:when=2"), "file_failed", "Input/output error (os error 5)");
     assert_eq!(file_names(&out), ["backup.db"]);
     assert!(unsaved == unnamed && complete != unsaved, "the remedies do not tell whether the file exists: {complete}");
@@ -138,7 +138,7 @@ fn failed_flushes_and_renames_are_errors() {
     std::fs::remove_file(out.join("backup.db")).unwrap();
     let output = run("renameat2,linkat:error=EINVAL");
     assert_eq!(file_names(&out), ["backup.db"], "{output}");
-    // Some network shares cannot flush a folder. That is not an error.
+    // Some network shares cannot flush a directory. That is not an error.
     std::fs::remove_file(out.join("backup.db")).unwrap();
     let output = run("fsync:error=EINVAL:when=2");
     assert!(!output.contains("file_failed") && file_names(&out) == ["backup.db"], "{output}");

@@ -65,8 +65,8 @@ fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
     assert_eq!(find(&examine_quickly(&cluster), "no_quorum")["severity"], "error");
     cluster.pause("infra1");
     // A cluster that does not answer is a finding, and no failure.
-    let silent = Profile { hosts: None, ..cluster.profile() };
-    let rows = cluster.call_with_profile(&silent, "doctor", json!({ "sample": "500ms" })).unwrap();
+    let unresponsive = Profile { hosts: None, ..cluster.profile() };
+    let rows = cluster.call_with_profile(&unresponsive, "doctor", json!({ "sample": "500ms" })).unwrap();
     find(rows.as_array().unwrap(), "no_quorum");
 }
 
@@ -210,7 +210,7 @@ fn backups_and_ignored_codes() {
     assert_eq!(find(&examine(&cluster, args.clone()), "backup_old")["severity"], "error");
     let ignoring = json!({ "sample": "500ms", "backups": directory, "ignore": ["backup_old"] });
     assert!(examine(&cluster, ignoring).iter().all(|row| row["code"] != "backup_old"));
-    // The profile may name the folder, for both commands.
+    // The profile may name the directory, for both commands.
     let profile = Profile { backups: Some(directory.clone()), ..cluster.profile() };
     cluster.call_with_profile(&profile, "backup run", json!({})).unwrap();
     assert_eq!(cluster.call_with_profile(&profile, "backup list", json!({})).unwrap().as_array().unwrap().len(), 1);

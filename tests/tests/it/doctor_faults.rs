@@ -55,7 +55,7 @@ fn faults_of_settings_and_clients_are_found() {
     let flags = flags.map(str::to_owned).to_vec();
     let cluster = start_cluster("3.6", only_second(MemberOptions { flags, ..MemberOptions::default() }));
     let ids = list_member_ids(&cluster);
-    // etcdctl leaves no trace on this machine, unlike `leader move`.
+    // etcdctl leaves no trace on this host, unlike `leader move`.
     for _ in 0..5 {
         let leader = cluster.wait_for_leader();
         let next = ids.iter().find(|(name, _)| **name != leader).unwrap().1;

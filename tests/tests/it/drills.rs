@@ -17,7 +17,7 @@ use etcdsh_tests::failures::{error_fields, error_text, file_names};
 /// The checks of a drill with comparable hashes.
 const CHECKS: [&str; 7] = ["healthy", "hash", "keys", "users", "roles", "leases", "write"];
 
-/// Adds all etcd versions to the user's folders.
+/// Adds all etcd versions to the user's directories.
 fn with_all_versions(mut cluster: TestCluster) -> TestCluster {
     let all = cluster.tools.directory.parent().unwrap().to_owned();
     cluster.caller.dirs.etcd.push(all);
@@ -134,7 +134,7 @@ fn a_drill_accepts_restored_and_stopped_data_dirs() {
     cluster.call("snapshot restore", args).unwrap_or_else(|error| panic!("{}", error_text(&error)));
     let report = run_drill(&cluster, json!({ "file": data_dir }));
     assert_eq!((&report["ok"], report["revision"].as_i64() > Some(1000)), (&json!(true), true), "{report}");
-    // A data dir without keys.
+    // A data directory without keys.
     let empty = start_plain_member("3.6");
     let data_dir = empty.sandbox.directory().join("infra1.data");
     empty.call("sandbox stop", json!({ "keep": true })).unwrap();
@@ -204,11 +204,11 @@ fn a_failed_drill_leaves_nothing() {
         cluster.run_etcdctl(&["put", "/k", &format!("value {round}")]);
     }
     let file = save_snapshot(&cluster, "good.db");
-    let damaged = cluster.home().join("damaged.db");
+    let corrupt = cluster.home().join("damaged.db");
     let mut bytes = std::fs::read(&file).unwrap();
     let value = bytes.windows(7).position(|window| window == b"value 2").unwrap();
     bytes[value] ^= 1;
-    std::fs::write(&damaged, bytes).unwrap();
+    std::fs::write(&corrupt, bytes).unwrap();
     let ends = write_fake_etcd(&cluster, "ends", "echo this etcd does not like it: $*; exit 3");
     let failed = |args: Json| {
         let error = cluster.call("snapshot drill", args).unwrap_err();
@@ -227,7 +227,7 @@ fn a_failed_drill_leaves_nothing() {
         assert_eq!(error_fields(&error), fields, "{}", error_text(&error));
         assert!(error.help().is_some() && error_text(&error).contains(data), "{}", error_text(&error));
     }
-    assert_eq!(failed(json!({ "file": damaged })).code(), "sha256_mismatch");
+    assert_eq!(failed(json!({ "file": corrupt })).code(), "sha256_mismatch");
     let ended = error_text(&failed(json!({ "file": file, "etcd": ends })));
     assert!(ended.starts_with("drill_failed: ") && ended.contains("3.6.99"), "{ended}");
     assert!(["infra1", "exit code 3", "this etcd does not like it"].iter().all(|part| ended.contains(part)), "{ended}");
@@ -367,7 +367,7 @@ fn a_drill_on_a_full_disk_leaves_nothing() {
     let mut command = cluster.command("unshare".into());
     let script = format!("{mount} {0} || exit 90; shift; \"$@\"; ls -A {0}", sandboxes.display());
     command.args(["-rm", "sh", "-c", &script, "sh", "x"]).arg(drill.get_program());
-    // The profile is that of a sandbox, which lies below the folder that is covered now; the drill needs none.
+    // The profile is that of a sandbox, which lies below the directory that is covered now; the drill needs none.
     command.args(drill.get_args().skip(2));
     for (name, value) in drill.get_envs() {
         value.map(|value| command.env(name, value));

@@ -14,7 +14,7 @@ use etcdsh_tests::fake_etcd::server_url;
 #[test]
 fn unreachable_default_endpoint_suggests_a_profile() {
     let caller = TestCaller::new();
-    // Without settings the endpoint is port 2379 of this machine. The test uses a free port, because a server may listen there.
+    // Without settings the endpoint is port 2379 of this host. The test uses a free port, because a server may listen there.
     let nowhere = Endpoint::parse(&format!("127.0.0.1:{}", find_free_port()), false).unwrap();
     let assumed = caller.profile(&[]).unwrap();
     assert_eq!(assumed.endpoints, [Endpoint::parse("http://127.0.0.1:2379", false).unwrap()]);

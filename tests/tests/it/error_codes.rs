@@ -124,7 +124,7 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
     let (secure_port, plain_port) = (secure.profile().endpoints[0].port(), plain.proxy.port);
     let other = CertAuthority::new(caller.home(), "other", CertValidity::Current);
     let garbage = write_file(caller.home(), "garbage.crt", "garbage");
-    let (silent, hole, fake) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
+    let (unresponsive, hole, fake) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
     let (stalled, full) = (FakeEtcd::new(), FakeEtcd::new());
     stalled.set_answer("Snapshot", snapshot_messages().iter().take(2).map(send_step).chain([AnswerStep::Silence]));
     full.set_answer(
@@ -145,7 +145,7 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
         secure_with("foreign client key", &ca, &cert, &foreign.key),
         FailingCall::with_port("http to a TLS port", "http", secure_port),
         FailingCall::with_port("TLS to a plain port", "https", plain_port),
-        FailingCall::with_port("silent port", "http", silent.port).keeping_alive(silent),
+        FailingCall::with_port("silent port", "http", unresponsive.port).keeping_alive(unresponsive),
         FailingCall::with_port("black hole", "http", hole.port).keeping_alive(hole),
         FailingCall::new("dead DNS name", &["https://name.invalid:2379"]),
         secure_with("wrong password", &ca, &cert, &key),

@@ -20,13 +20,13 @@ use etcdsh_tests::failures::{
 #[test]
 fn each_unusable_endpoint_gets_its_own_error_code() {
     let caller = TestCaller::new();
-    let silent = StubServer::start_unresponsive();
+    let unresponsive = StubServer::start_unresponsive();
     let hole = BlackHole::new();
     let web = StubServer::start_replying("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n");
     let ssh = StubServer::start_replying("SSH-2.0-OpenSSH_9.2\r\n");
     let cases = [
         ("a closed port", format!("http://127.0.0.1:{}", find_free_port()), "Connection refused"),
-        ("a silent port", format!("http://127.0.0.1:{}", silent.port), "HTTP/2"),
+        ("an unresponsive port", format!("http://127.0.0.1:{}", unresponsive.port), "HTTP/2"),
         ("a black hole", format!("http://127.0.0.1:{}", hole.port), ""),
         ("an unknown name", "https://name.invalid:2379".to_owned(), "name.invalid"),
         ("a web server", format!("http://127.0.0.1:{}", web.port), "HTTP/1.1 400 Bad Request"),
@@ -38,12 +38,12 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
         table.add_error(case, &expect_error(&caller, &profile, "member list", json!({}), CONNECT_TIMEOUT), data);
         expect_snapshot_error(&caller, &profile, CONNECT_TIMEOUT);
     }
-    for port in [&silent, &web, &ssh] {
+    for port in [&unresponsive, &web, &ssh] {
         assert!(port.accepted_count() > 0, "no connection to port {}", port.port);
     }
     insta::assert_snapshot!(table, @"
     a closed port: unreachable, sent never
-    a silent port: handshake_timeout, sent never
+    an unresponsive port: handshake_timeout, sent never
     a black hole: connect_timeout, sent never
     an unknown name: dns, sent never
     a web server: not_etcd, sent never

@@ -44,7 +44,7 @@ impl<'c> FollowSetup<'c> {
         FollowSetup { cluster, address: cluster.home().join("backups").display().to_string(), variables: Vec::new() }
     }
 
-    /// Returns the same setup with an empty state folder.
+    /// Returns the same setup with an empty state directory.
     fn on_machine(&self, name: &str) -> Self {
         let state = ("XDG_STATE_HOME", self.cluster.home().join(name).display().to_string());
         let variables = self.variables.iter().cloned().chain([state]).collect();
@@ -76,7 +76,7 @@ impl<'c> FollowSetup<'c> {
     fn describe(&self) -> String {
         let output = self.run(&["backup", "list", &self.address]);
         let lines = output.stdout.lines().chain(output.stderr.lines());
-        lines.filter(|line| line.contains("restorable ")).collect()
+        lines.filter(|line| line.contains("recovery window")).collect()
     }
 
     /// Waits until the address has all changes of the cluster.
@@ -291,7 +291,7 @@ fn old_changes_are_folded_joined_and_deleted() {
     });
     let live = put_and_hash(&cluster, "k", "last");
     let log = follower.stop();
-    // The one warning says that the folder had no backup.
+    // The one warning says that the location had no backup.
     assert!(
         log.contains("no gap") && log.matches("saved the base").count() == 1 && log.matches("warning").count() == 1,
         "{log}"

@@ -15,7 +15,7 @@ fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
     let cluster =
         TestCluster::start("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
     cluster.run_etcdctl(&["put", "a", "1"]);
-    // Kubespray's layout: a v2 backup of the data dir, and a snapshot beside it.
+    // Kubespray's layout: a v2 backup of the data directory, and a snapshot beside it.
     let directory = cluster.home().join("etcd-backup");
     let snapshot = save_snapshot(&cluster, "etcd-backup-snapshot.db");
     let member = cluster.sandbox.members().unwrap().remove(0);

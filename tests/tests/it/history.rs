@@ -305,11 +305,11 @@ fn nushell_and_rhai_read_a_history() {
     assert_eq!(rhai(&["--endpoints", &url], &format!("etcd.{rows}")), expected);
     assert_eq!(rhai(&[], &format!("open_db(\"{file}\").{rows}")), expected);
     assert_eq!(rhai(&["--db", &file.to_string()], &format!("etcd.{rows}")), expected);
-    check_damaged_file(&cluster);
+    check_corrupt_file(&cluster);
 }
 
-/// A damaged file is read with `--skip-hash-check` only.
-fn check_damaged_file(cluster: &TestCluster) {
+/// A corrupt file is read with `--skip-hash-check` only.
+fn check_corrupt_file(cluster: &TestCluster) {
     let path = cluster.home().join("h.db");
     let mut bytes = std::fs::read(&path).unwrap();
     // Free pages may contain the value too.

@@ -200,7 +200,7 @@ fn a_static_pod_is_replaced() {
     });
 }
 
-/// After the usual restore of a kubeadm cluster, only `hostPath` has changed. The profile may name the folder of the machine or that of
+/// After the usual restore of a kubeadm cluster, only `hostPath` has changed. The profile may name the directory of the machine or that of
 /// the container, which exists on the machine too and is empty.
 #[rstest]
 #[case::on_the_machine("data")]
@@ -272,7 +272,7 @@ fn special_characters_in_paths_reach_another_machine() {
     assert_eq!(host.last_log().unwrap(), ["told"]);
 }
 
-/// A crash between the two moves of a manifest leaves it in the parking folder. If it was recreated meanwhile, it is in both folders.
+/// A crash between the two moves of a manifest leaves it in the parking directory. If it was recreated meanwhile, it is in both directories.
 #[test]
 fn a_parked_manifest_is_found() {
     let cluster = start_plain_cluster("3.6").unwrap();
@@ -296,7 +296,7 @@ fn a_parked_manifest_is_found() {
     wait_until_healthy(&cluster, "infra4");
 }
 
-/// RKE2 sets the flags in a configuration file. The data dir is read from there, and a start configuration is written there.
+/// RKE2 sets the flags in a configuration file. The data directory is read from there, and a start configuration is written there.
 #[test]
 fn a_static_pod_with_a_configuration_file_is_replaced() {
     let cluster = start_plain_cluster("3.6").unwrap();
@@ -311,7 +311,7 @@ fn a_static_pod_with_a_configuration_file_is_replaced() {
     std::fs::write(&parked, etcd_manifest(&[etcd.clone(), format!("--config-file={}", file.display())])).unwrap();
     host.check_profile_dirs().unwrap();
     check_member_lifecycle(&cluster, &host, "infra4", &kubelet.peer_url);
-    // Without a known data dir, the process could not be found.
+    // Without a known data directory, the process could not be found.
     std::fs::write(&parked, etcd_manifest(&[etcd])).unwrap();
     let error = host.check_profile_dirs().unwrap_err();
     assert_eq!(error.code(), "host_not_found", "{error:?}");

@@ -39,6 +39,6 @@ fn a_cluster_ends_with_its_test_binary() {
     test.wait().unwrap();
     wait_until("the cluster has ended", || {
         let left = Path::new(home).exists();
-        if runs() || left { Err(format!("{pid} runs: {}, its folder is there: {left}", runs())) } else { Ok(()) }
+        if runs() || left { Err(format!("{pid} runs: {}, its directory is there: {left}", runs())) } else { Ok(()) }
     });
 }

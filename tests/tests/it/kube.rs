@@ -229,13 +229,13 @@ fn unreadable_object_is_restored_or_deleted() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let Some(cluster) = start_member(setup.version) else { return };
         put_objects(&cluster);
-        let (edited, damaged, healthy) =
+        let (edited, corrupt, healthy) =
             ["prod/app", "prod/damaged", "default/app"].map(|path| format!("/registry/configmaps/{path}")).into();
         let before = cluster.run_etcdctl(&["get", "--print-value-only", &edited]);
         put_value(&cluster, &edited, b"k8s\0\x0a");
         put_value(&cluster, &edited, b"oops");
         // The envelope is whole, but the object in it is cut off.
-        put_value(&cluster, &damaged, &encode_object("v1", "ConfigMap", &[(1, "damaged")], b"\x12\x7f"));
+        put_value(&cluster, &corrupt, &encode_object("v1", "ConfigMap", &[(1, "damaged")], b"\x12\x7f"));
         let repair = |key: &str| cluster.call("kube repair", json!({ "key": key }));
 
         let report = repair(&edited).unwrap();
@@ -243,10 +243,10 @@ fn unreadable_object_is_restored_or_deleted() {
         assert_eq!(steps, ["save_snapshot", "put_key", "check_object"], "{report}");
         assert_eq!(cluster.run_etcdctl(&["get", "--print-value-only", &edited]), before);
 
-        let report = repair(&damaged).unwrap();
+        let report = repair(&corrupt).unwrap();
         assert!(report["summary"].as_str().unwrap().contains("kubectl get ConfigMap"), "{report}");
-        assert_eq!(cluster.run_etcdctl(&["get", &damaged]), "");
-        assert_eq!(repair(&damaged).unwrap()["steps"], json!([]));
+        assert_eq!(cluster.run_etcdctl(&["get", &corrupt]), "");
+        assert_eq!(repair(&corrupt).unwrap()["steps"], json!([]));
 
         for key in [healthy.as_str(), "/registry/secrets/prod/token"] {
             assert_eq!(repair(key).unwrap_err().code(), "object_readable", "{key}");

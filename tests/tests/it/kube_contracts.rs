@@ -124,7 +124,7 @@ fn check_manifests(user: &CliUser<'_>) {
     };
     let (claim, warning) = read_claim();
     assert_eq!((&claim["metadata"], &claim["spec"]["volumeName"]), (&left, &json!("m")));
-    assert!(warning.contains("volume m is not there"), "{warning}");
+    assert!(warning.contains("volume m does not exist"), "{warning}");
     assert_eq!(read_manifest(user, "v1", "PersistentVolume", json!({ "metadata": metadata })).0["metadata"], left);
     assert!(read_claim().1.contains("Released"));
 
@@ -168,7 +168,7 @@ fn check_other_manifests(user: &CliUser<'_>) {
     }
 }
 
-/// A storage prefix is found behind large folders with near and far names, and in a list.
+/// A storage prefix is found behind large directories with near and far names, and in a list.
 fn check_search(user: &CliUser<'_>) {
     for directory in ["a08", "a09", "a10", "b", "x", "x-y", "y/apis"] {
         put_many(user.0, &format!("/t/{directory}/"), 30);

@@ -13,7 +13,7 @@ use etcdsh_tests::s3::S3Server;
 use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};
 use serde_json::Value as Json;
 
-/// The findings that depend neither on the load of this machine nor on the release of etcd.
+/// The findings that depend neither on the load of this host nor on the release of etcd.
 const STEADY_FINDINGS: [&str; 9] = [
     "no_quorum",
     "member_unhealthy",
@@ -89,7 +89,7 @@ fn start_run(home: &TestHome) -> Child {
 }
 
 #[test]
-fn of_two_runs_one_works_and_a_killed_one_blocks_nobody() {
+fn of_two_runs_one_works_and_a_killed_one_blocks_nothing() {
     let cluster = start_single(&[]);
     let read_revision = || cluster.call("quorum", serde_json::json!({})).unwrap()["revision"].clone();
     let (slow, other, revision) =
@@ -108,7 +108,7 @@ fn of_two_runs_one_works_and_a_killed_one_blocks_nobody() {
     holder.wait().unwrap();
     let report = ProgramOutput::wait_with_timeout(start_run(&other), Duration::from_secs(120)).parse_json();
     assert_eq!(list_steps(&report), ["backup done", "doctor done", "defrag skipped", "verify done"], "{report}");
-    assert!(report["steps"][3]["detail"].as_str().unwrap().contains("no drill"), "{report}");
+    assert!(report["steps"][3]["detail"].as_str().unwrap().contains("the drill was skipped"), "{report}");
     assert!(!cluster.run_etcdctl(&["lease", "list"]).contains(MAINTENANCE_LEASE), "the lock is released");
     assert_eq!(read_revision(), revision, "the lock has written no key");
     std::fs::remove_dir_all(other.path().join("backups")).unwrap();
@@ -129,7 +129,11 @@ fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
     let report = parse_report(&output);
     assert_eq!(list_steps(&report), ["backup done", "doctor done", "defrag skipped", "verify done"], "{report}");
     assert_eq!(list_pairs(&report["news"], "state", "code"), ["new alarm_raised"]);
-    assert!(output.status.code() == Some(4) && report["notes"].to_string().contains("not locked out"), "{output:?}");
+    assert!(
+        output.status.code() == Some(4)
+            && report["notes"].to_string().contains("changes from other hosts are not blocked"),
+        "{output:?}"
+    );
     // Cron mails whatever is written.
     let again = run_line(&home, "maintain --profile prod --quiet");
     assert_eq!((again.status.code(), again.stdout.as_str(), again.stderr.as_str()), (Some(4), "", ""));
@@ -138,7 +142,7 @@ fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
 }
 
 #[test]
-fn report_says_how_far_an_encrypted_backup_in_a_store_was_checked() {
+fn report_says_how_far_an_encrypted_backup_in_a_bucket_was_checked() {
     let (cluster, store) = (start_single(&[]), S3Server::start());
     let home = create_machine(&cluster, "");
     let created = ProgramOutput::run(home.command(find_tool("age-keygen")).args(["-o", "key.txt"]));
@@ -154,7 +158,7 @@ fn report_says_how_far_an_encrypted_backup_in_a_store_was_checked() {
     let blind = run_with("");
     assert_eq!(list_steps(&blind), ["backup done", "doctor done", "defrag skipped", "checksum done"], "{blind}");
     assert!(
-        blind["verdict"] == "done" && blind["steps"][3]["detail"].to_string().contains("neither decrypted"),
+        blind["verdict"] == "done" && blind["steps"][3]["detail"].to_string().contains("not decrypted or restored"),
         "{blind}"
     );
     let without_copy = run_with("identity = \"~/key.txt\"\nbackups_also = \"/dev/null/copies\"");

@@ -139,13 +139,16 @@ fn check_joining_member(version: &str) {
         args
     };
     let before = read_state(cluster);
-    let rehearsed = call(cluster, "member add", add(json!({ "dry_run": true })));
-    assert_eq!(json!([rehearsed["executed"], rehearsed["ok"], rehearsed["journal"]]), json!([false, true, null]));
-    let planned = ["number", "step", "target"].map(|name| get_column(&rehearsed["plan"], name));
+    let dry_run_report = call(cluster, "member add", add(json!({ "dry_run": true })));
+    assert_eq!(
+        json!([dry_run_report["executed"], dry_run_report["ok"], dry_run_report["journal"]]),
+        json!([false, true, null])
+    );
+    let planned = ["number", "step", "target"].map(|name| get_column(&dry_run_report["plan"], name));
     assert_eq!(json!(planned), json!([[1], ["add_member"], ["infra4"]]));
-    assert!(rehearsed["plan"][0]["reason"].as_str().unwrap().contains("learner"), "{rehearsed}");
-    assert_eq!((&rehearsed["steps"], &rehearsed["start"]), (&json!([]), &Json::Null));
-    assert_eq!((&rehearsed["before"]["learners"], &rehearsed["after"]["learners"]), (&json!(0), &json!(1)));
+    assert!(dry_run_report["plan"][0]["reason"].as_str().unwrap().contains("learner"), "{dry_run_report}");
+    assert_eq!((&dry_run_report["steps"], &dry_run_report["start"]), (&json!([]), &Json::Null));
+    assert_eq!((&dry_run_report["before"]["learners"], &dry_run_report["after"]["learners"]), (&json!(0), &json!(1)));
     assert_eq!(read_state(cluster), before);
 
     // A server refuses changes right after its start; the operation waits.
@@ -259,10 +262,10 @@ fn promote_waits_for_lagging_learner(#[values("3.4", "3.5", "3.6", "3.7")] versi
     assert!(proxy.fired_count() > 0, "the learner still receives the log");
     let can = call(&cluster, "can", json!({ "action": "promote", "member": "infra4" }));
     assert_eq!(list_refusal_codes(&can), ["learner_lagging", "server_would_refuse"], "{can}");
-    let rehearsed = call(&cluster, "member promote", json!({ "member": "infra4", "dry_run": true }));
-    assert_eq!((&rehearsed["ok"], list_refusal_codes(&rehearsed)), (&json!(false), list_refusal_codes(&can)));
+    let dry_run_report = call(&cluster, "member promote", json!({ "member": "infra4", "dry_run": true }));
+    assert_eq!((&dry_run_report["ok"], list_refusal_codes(&dry_run_report)), (&json!(false), list_refusal_codes(&can)));
     let limit = MAX_LAG.to_string();
-    assert!(rehearsed["refusals"][0]["message"].as_str().unwrap().contains(&limit), "{rehearsed}");
+    assert!(dry_run_report["refusals"][0]["message"].as_str().unwrap().contains(&limit), "{dry_run_report}");
     let error = expect_error(&cluster, "member promote", json!({ "member": "infra4", "wait": "1s" }));
     assert_eq!(error.code(), "wait_timeout", "{error:?}");
     assert!(error.to_single_line().contains(&limit), "{error:?}");
@@ -304,12 +307,12 @@ fn check_member_removal(version: &str) {
     // One of three is down, so no other can be removed.
     let error = expect_error(cluster, "member remove", json!({ "member": other }));
     assert_eq!(error.code(), "quorum_at_risk");
-    let rehearsed = call(cluster, "member remove", json!({ "member": other, "dry_run": true }));
+    let dry_run_report = call(cluster, "member remove", json!({ "member": other, "dry_run": true }));
     assert_eq!(
-        (&rehearsed["ok"], list_refusal_codes(&rehearsed)),
+        (&dry_run_report["ok"], list_refusal_codes(&dry_run_report)),
         (&json!(false), vec!["quorum_at_risk", "server_would_refuse"])
     );
-    let message = rehearsed["refusals"][0]["message"].as_str().unwrap();
+    let message = dry_run_report["refusals"][0]["message"].as_str().unwrap();
     assert!(message.contains("1 of 2 voters") && error.to_string().contains(message), "{error}");
     let can = call(cluster, "can", json!({ "action": "remove", "member": other }));
     assert_eq!(json!([can["allowed"], can["server_accepts"], can["tolerance_after"]]), json!([false, false, -1]));

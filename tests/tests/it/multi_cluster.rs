@@ -114,7 +114,7 @@ fn every_cluster_has_a_row_in_every_front_end() {
     assert!(code == 4 && output.stdout.contains("infra3"), "{output:?}");
 }
 
-/// Checks that each profile has its own folder, also if two have the same cluster ID.
+/// Checks that each profile has its own directory, also if two have the same cluster ID.
 fn check_backups(home: &TestHome) {
     let (code, output) = run(home, "backup run backups --profiles prod-1,twin --keep-last 1");
     assert!(code == 0 && output.stderr.contains("prod-1, twin have the same cluster ID"), "{output:?}");
@@ -175,7 +175,7 @@ fn wrong_selections_are_refused_before_any_connection() {
         ("health --profiles prd", "did you mean prod?"),
         ("health --profiles prod[", "invalid pattern"),
         ("defrag --profiles=", "is empty"),
-        ("health --label env=test", "the labels are env=prod"),
+        ("health --label env=test", "the defined labels are env=prod"),
         ("health --label prod", "NAME=VALUE"),
         ("health --profiles all --profile prod", "cannot be combined"),
         ("usage --profiles all --db a.db", "cannot be combined"),
@@ -183,15 +183,15 @@ fn wrong_selections_are_refused_before_any_connection() {
         ("health --profiles all --timeout soon", "timeout"),
         ("doctor --profiles all --sample 1ms", "sample"),
         ("health --profile prod --columns cluster", "--profiles"),
-        ("member remove infra1 --profiles all", "only these commands work on many: status, health"),
+        ("member remove infra1 --profiles all", "only these commands support multiple clusters: status, health"),
         ("maintain --profiles all --install --cronjob", "one cluster at a time"),
-        ("--label env=prod sandbox list", "works on one at a time"),
+        ("--label env=prod sandbox list", "works on one cluster at a time"),
     ] {
         let (code, output) = run(&home, line);
         assert!(code == 2 && output.stderr.contains(expected), "{line}: {output:?}");
     }
     for (flags, script, expected) in [
-        (&[][..], "connect(#{ profiles: \"all\" }).compact(#{ keep: 1 })", "works on one at a time"),
+        (&[][..], "connect(#{ profiles: \"all\" }).compact(#{ keep: 1 })", "works on one cluster at a time"),
         (&[], "etcd.health(#{ profiles: \"all\" })", "connect(#{ profiles:"),
         (&[], "connect(#{ profiles: [] }).defrag()", "is empty"),
         (&["--replay", "three.json"], "connect(#{ label: \"env=prod\" }).health()", "not_recorded"),
@@ -248,14 +248,14 @@ fn hundred_profiles_take_ten_seconds_and_100_mb_by_the_clock() {
     let mut live = vec![start_cluster(3)];
     live.extend((1..if is_full_run() { 20 } else { 1 }).map(|_| start_cluster(1)));
     let dead: Vec<_> = (0..3).map(|_| reserve_dead_port()).collect();
-    let silent: Vec<_> = (0..12).map(|_| StubServer::start_unresponsive()).collect();
-    let silent: Vec<_> = silent.iter().map(|server| format!("http://127.0.0.1:{}", server.port)).collect();
+    let unresponsive: Vec<_> = (0..12).map(|_| StubServer::start_unresponsive()).collect();
+    let unresponsive: Vec<_> = unresponsive.iter().map(|server| format!("http://127.0.0.1:{}", server.port)).collect();
     let describe = |number: usize| match number % 5 {
         0 => describe_profile(&format!("live-{number}"), &live[number / 5 % live.len()].profile()),
         1 => describe_endpoints(&format!("dead-{number}"), &dead.iter().map(|it| it.1.clone()).collect::<Vec<_>>()),
-        // The slowest kind: it is also looked for at the members of the last visit.
+        // The slowest kind: the members that an earlier run recorded are tried too.
         2 => describe_profile(&format!("frozen-{number}"), &frozen.profile_of_members(&["infra1"])),
-        _ => describe_endpoints(&format!("silent-{number}"), &silent[number % 10..][..3]),
+        _ => describe_endpoints(&format!("silent-{number}"), &unresponsive[number % 10..][..3]),
     };
     home.write_file("config/etcdsh/config.toml", &(0..100).map(describe).collect::<String>());
     assert_eq!(run(&home, "health --profile frozen-2").0, 0);

@@ -103,19 +103,19 @@ fn files_complete_for_paths_only() {
 
 #[test]
 fn completion_does_not_wait_for_frozen_cluster() {
-    let (home, silent) = (TestHome::new(), UnresponsiveServer::new());
-    let line = format!("etcd member remove --endpoints {} ", silent.endpoint);
+    let (home, unresponsive) = (TestHome::new(), UnresponsiveServer::new());
+    let line = format!("etcd member remove --endpoints {} ", unresponsive.endpoint);
     let begin = Instant::now();
     assert_eq!(list_values(&complete_line(&home, "", &line)), Vec::<&str>::new());
-    silent.wait_for_client();
+    unresponsive.wait_for_client();
     // Completion gives up after half a second; the rest is for Nushell and the plugin to start on a busy machine.
     assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
 }
 
 #[test]
 fn members_of_another_cluster_do_not_complete() {
-    let silent = UnresponsiveServer::new();
-    let before = format!("let x = '{}'; $env.ETCDCTL_ENDPOINTS = $x", silent.endpoint);
+    let unresponsive = UnresponsiveServer::new();
+    let before = format!("let x = '{}'; $env.ETCDCTL_ENDPOINTS = $x", unresponsive.endpoint);
     assert_eq!(
         list_values(&complete_line(&TestHome::new(), &before, "etcd member remove --endpoints $x ")),
         Vec::<&str>::new()

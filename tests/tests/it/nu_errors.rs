@@ -58,11 +58,11 @@ fn invalid_setting_is_named_with_its_source() {
 
 #[test]
 fn frozen_server_times_out() {
-    let silent = UnresponsiveServer::new();
-    let script = format!("etcd member list --endpoints {} --timeout 300ms", silent.endpoint);
+    let unresponsive = UnresponsiveServer::new();
+    let script = format!("etcd member list --endpoints {} --timeout 300ms", unresponsive.endpoint);
     let caught = TestHome::new().catch_nu_error(&script);
     assert_eq!(caught.code, "etcd::timeout", "{caught:#?}");
-    assert!(caught.details.to_string().contains(&silent.endpoint), "{caught:#?}");
+    assert!(caught.details.to_string().contains(&unresponsive.endpoint), "{caught:#?}");
 }
 
 #[test]

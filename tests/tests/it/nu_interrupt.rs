@@ -27,10 +27,10 @@ fn send_ctrl_c(child: &Child) {
 #[case("etcd keys")]
 #[case("etcd member remove infra1")]
 fn ctrl_c_ends_call_to_frozen_cluster(#[case] command: &str) {
-    let (home, silent) = (TestHome::new(), UnresponsiveServer::new());
-    let call = format!("{command} --endpoints {} --timeout 5min --connect-timeout 5min", silent.endpoint);
+    let (home, unresponsive) = (TestHome::new(), UnresponsiveServer::new());
+    let call = format!("{command} --endpoints {} --timeout 5min --connect-timeout 5min", unresponsive.endpoint);
     let child = spawn_nu(&home, "nu_plugin_etcd", &format!("{call} | to json"));
-    silent.wait_for_client();
+    unresponsive.wait_for_client();
     send_ctrl_c(&child);
     let output = ProgramOutput::wait_with_timeout(child, SOON);
     assert!(!output.status.success(), "{output:?}");

@@ -1,4 +1,4 @@
-//! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to the current folder.
+//! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to the current directory.
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{TestCluster, TestHome};

@@ -1,4 +1,4 @@
-//! Operations on snapshots and data dirs. They return the same as on the cluster that the file is from.
+//! Operations on snapshots and data directories. They return the same as on the cluster that the file is from.
 
 use std::path::{Path, PathBuf};
 
@@ -116,18 +116,18 @@ fn operations_return_the_same_on_a_snapshot() {
     });
 }
 
-/// Runs `snapshot verify` on a valid file and a damaged one, alone and compared with the cluster and another file.
+/// Runs `snapshot verify` on a valid file and a corrupt one, alone and compared with the cluster and another file.
 fn check_verify(cluster: &TestCluster, file: &Path) {
     let verify = |args: Json| cluster.call("snapshot verify", args).unwrap();
-    let sound = verify(json!({ "file": file, "live": true }));
+    let valid = verify(json!({ "file": file, "live": true }));
     assert_eq!(
-        (&sound["verdict"], text_column(&sound["findings"], "code").concat().as_str()),
+        (&valid["verdict"], text_column(&valid["findings"], "code").concat().as_str()),
         (&json!("sound"), "same_history"),
-        "{sound}"
+        "{valid}"
     );
     let status = cluster.call("snapshot status", json!({ "file": file })).unwrap();
     for column in ["hash", "revision", "total_keys", "size", "version"] {
-        assert_eq!(sound[column], status[column], "{column}");
+        assert_eq!(valid[column], status[column], "{column}");
     }
     cluster.run_etcdctl(&["put", "/k/new", "v"]);
     cluster.run_etcdctl(&["compact", "40"]);
@@ -142,9 +142,9 @@ fn check_verify(cluster: &TestCluster, file: &Path) {
     bytes[value] ^= 1;
     let flipped = cluster.home().join("flipped.db");
     std::fs::write(&flipped, bytes).unwrap();
-    let damaged = verify(json!({ "file": flipped, "live": true }));
+    let corrupt = verify(json!({ "file": flipped, "live": true }));
     let expected = "sha256_mismatch not_compared";
-    assert_eq!((&damaged["ok"], codes(&damaged).as_str()), (&json!(false), expected), "{damaged}");
+    assert_eq!((&corrupt["ok"], codes(&corrupt).as_str()), (&json!(false), expected), "{corrupt}");
     let error = cluster.call("snapshot status", json!({ "file": flipped })).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("sha256_mismatch", Some("file")), "{}", error_text(&error));
     for args in [json!({ "a": file, "b": flipped }), json!({ "a": flipped, "live": true })] {
@@ -152,11 +152,11 @@ fn check_verify(cluster: &TestCluster, file: &Path) {
         let side = if args["live"] == true { "a" } else { "b" };
         assert_eq!((error.code(), error.argument_name()), ("sha256_mismatch", Some(side)), "{}", error_text(&error));
     }
-    check_damaged_file(cluster, &flipped);
+    check_corrupt_file(cluster, &flipped);
 }
 
-/// Reads a damaged file, which works with `--skip-hash-check` only.
-fn check_damaged_file(cluster: &TestCluster, flipped: &Path) {
+/// Reads a corrupt file, which works with `--skip-hash-check` only.
+fn check_corrupt_file(cluster: &TestCluster, flipped: &Path) {
     let error = cluster.caller.call_on_file(flipped, "keys", json!({})).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("sha256_mismatch", Some("db")), "{}", error_text(&error));
     let flipped = flipped.display();
@@ -206,7 +206,7 @@ fn check_diff(cluster: &TestCluster, file: &Path) {
     assert_eq!(itself["revision_b"], same["revision_b"], "{itself}");
 }
 
-/// Reads the data dir and the WAL of a member, which works after the member has stopped.
+/// Reads the data directory and the WAL of a member, which works after the member has stopped.
 fn check_data_dir(cluster: &TestCluster) {
     let member = cluster.sandbox.members().unwrap().remove(0);
     let directory = member.data_dir();
@@ -239,7 +239,7 @@ fn check_data_dir(cluster: &TestCluster) {
         let problem = message.strip_prefix(path.to_str().unwrap()).unwrap_or_else(|| panic!("{message}"));
         problem.to_owned()
     });
-    assert_ne!(is_file, is_missing, "a file and a missing folder have different messages");
+    assert_ne!(is_file, is_missing, "a file and a missing directory have different messages");
     let log = cluster.call("wal list", json!({ "folder": directory })).unwrap();
     assert_eq!(log["member_id"], ids[0]["member_id"], "{log}");
     assert!(text_column(&log["entries"], "kind").contains(&"put".to_owned()) && log["first_index"] == 1, "{log}");

@@ -1,4 +1,4 @@
-//! Past seconds of a followed cluster: `--at`, `backup extract` and `history`, through plain commands, Nushell and Rhai.
+//! Point-in-time recovery: `--at`, `backup extract` and `history`, through the command line, Nushell and Rhai.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -52,7 +52,7 @@ impl PastUser<'_> {
         output.stderr
     }
 
-    /// Starts a follower, and waits until it has the cluster's revision.
+    /// Starts `backup follow`, and waits until it has the cluster's revision.
     pub(crate) fn follow(&self, address: &str, options: &str) -> RunningFollower {
         let mut command = self.command(&format!("backup follow {address} --profile sandbox{options}"));
         let follower = RunningFollower(command.stdout(Stdio::null()).spawn().unwrap());
@@ -66,7 +66,7 @@ impl PastUser<'_> {
         follower.0.wait().unwrap();
     }
 
-    /// Returns the time at which the follower received a revision.
+    /// Returns the time at which `backup follow` received a revision.
     pub(crate) fn wait_for_revision(&self, address: &str, revision: i64) -> String {
         let line = format!("backup extract {address} waited.db --revision {revision} --force -o json");
         let report = wait_until("the follower has the revision", || run_command(&mut self.command(&line), ""));
@@ -87,7 +87,7 @@ fn start_single(version: &str) -> Option<TestCluster> {
 }
 
 /// The second before an accident.
-struct GoodSecond {
+struct RecoveryTarget {
     time: String,
     revision: i64,
     keys: Json,
@@ -95,7 +95,7 @@ struct GoodSecond {
 }
 
 /// Follows a cluster through an accident and a compaction.
-fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> GoodSecond {
+fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> RecoveryTarget {
     let etcdctl = |line: &str| user.cluster.run_etcdctl(&line.split(' ').collect::<Vec<_>>());
     etcdctl("put /k/a first");
     etcdctl("put /registry/namespaces/kube-system {}");
@@ -114,11 +114,11 @@ fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> GoodSec
     etcdctl("put /k/later v");
     user.stop_follower(address, follower);
     etcdctl(&format!("compact {}", revision + 3));
-    GoodSecond { time, revision, keys, lease }
+    RecoveryTarget { time, revision, keys, lease }
 }
 
 #[test]
-fn past_second_is_read_and_restored() {
+fn point_in_time_is_read_and_restored() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let Some(cluster) = start_single(setup.version) else { return };
         let user = PastUser { cluster: &cluster, variables: vec![("TZ", "XXX-2".to_owned())] };
@@ -133,7 +133,7 @@ fn past_second_is_read_and_restored() {
 }
 
 /// etcd's own tool restores the files, and the server has the keys and the lease.
-fn check_extracted_files(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_extracted_files(user: &PastUser<'_>, good: &RecoveryTarget) {
     let (cluster, at) = (user.cluster, &good.time);
     for (name, option) in [("whole", ""), ("compacted", " --compact")] {
         let report = user.call(&format!("backup extract backups --at {at} {name}.db{option}"));
@@ -186,7 +186,7 @@ fn decode_with_protoc(content: &[u8]) -> String {
     output.stdout
 }
 
-fn check_reads(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_reads(user: &PastUser<'_>, good: &RecoveryTarget) {
     let (at, time_of_day) = (&good.time, good.time.split_once('T').unwrap().1.trim_end_matches('Z'));
     for source in [format!("backups --at {at}"), format!("backups/ --at {time_of_day}"), format!("backups@{at}")] {
         assert_eq!(user.call(&format!("get /k/a --db {source}"))["value"], "second");
@@ -213,7 +213,7 @@ fn check_reads(user: &PastUser<'_>, good: &GoodSecond) {
     assert_eq!(user.cluster.dirs.state.join("unpacked").read_dir().unwrap().count(), 0);
 }
 
-fn check_restores(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_restores(user: &PastUser<'_>, good: &RecoveryTarget) {
     let at = &good.time;
     let plan = user.call(&format!("snapshot restore plan backups --at {at}"));
     let moment = plan["moment"].as_str().unwrap();
@@ -223,7 +223,10 @@ fn check_restores(user: &PastUser<'_>, good: &GoodSecond) {
     // The command of the plan names the same second.
     let command = plan["members"][0]["command"].as_str().unwrap().strip_prefix("etcdsh ").unwrap().replace('\'', "");
     let restored = user.run(&format!("{command} --allow member_answers -o json"));
-    assert!(restored.stderr.contains("a user who was removed") && !restored.stderr.contains("went on"), "{restored:?}");
+    assert!(
+        restored.stderr.contains("a user who was removed") && !restored.stderr.contains("advanced from revision"),
+        "{restored:?}"
+    );
     let restored = restored.parse_json();
     assert_eq!((&restored["revision"], &restored["snapshot_revision"]), (&plan["revision"], &json!(good.revision)));
     let low = user.run(&format!("snapshot restore backups --at {at} --data-dir low --allow member_answers"));
@@ -238,7 +241,7 @@ fn list_changes(rows: &Json) -> Vec<String> {
     rows.as_array().unwrap().iter().map(describe).collect()
 }
 
-fn check_history(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_history(user: &PastUser<'_>, good: &RecoveryTarget) {
     let history = |options: &str| list_changes(&user.call(&format!("history {options} --db backups")));
     assert_eq!(history("/k/a"), ["put /k/a", "put /k/a timed", "delete /k/a timed"]);
     assert_eq!(history(&format!("/k/a --at {}", good.time)), ["put /k/a", "put /k/a timed"]);
@@ -250,7 +253,7 @@ fn check_history(user: &PastUser<'_>, good: &GoodSecond) {
 }
 
 /// With `backups` in the profile, no command needs the address.
-fn check_profile(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_profile(user: &PastUser<'_>, good: &RecoveryTarget) {
     let (cluster, at) = (user.cluster, &good.time);
     let (endpoint, backups) = (&cluster.profile().endpoints[0], cluster.home().join("backups"));
     let config = format!("[profiles.prod]\nendpoints = [\"{endpoint}\"]\nbackups = {backups:?}\n");
@@ -270,25 +273,25 @@ fn check_profile(user: &PastUser<'_>, good: &GoodSecond) {
     assert_eq!(list_changes(&deleted), ["delete /k/a timed", "delete /k/leased timed"]);
 }
 
-fn check_refusals(user: &PastUser<'_>, good: &GoodSecond) {
+fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
     let (cluster, at) = (user.cluster, &good.time);
     let refuse = |time: &str, reason: &str| {
         let error = user.fail(&format!("get /k/a --db backups --at {time}"), "not_restorable");
-        assert!(error.contains(reason) && error.contains("restorable from"), "{error}");
+        assert!(error.contains(reason) && error.contains("recovery window from"), "{error}");
     };
     refuse("1day", "before the first base");
     refuse("2200-01-01", "in the future");
     refuse("0s", "after the last change");
-    // The follower misses a change that is compacted.
+    // The continuous backup misses an event that is compacted.
     cluster.run_etcdctl(&["put", "/k/missed", "1"]);
     let in_gap = etcdsh_core::units::format_rfc3339(etcdsh_core::units::UtcTimestamp::now().0);
     cluster.run_etcdctl(&["put", "/k/missed", "2"]);
     cluster.run_etcdctl(&["compact", &user.read_revision().to_string()]);
     let missing = user.run("history /k/missed --profile prod");
-    assert!(missing.stderr.contains("changes in between are missing"), "{missing:?}");
+    assert!(missing.stderr.contains("events in between are missing"), "{missing:?}");
     user.stop_follower("backups", user.follow("backups", ""));
     refuse(&in_gap, "in a gap");
-    assert!(user.run("history --prefix /k/ --db backups").stderr.contains("have a gap"));
+    assert!(user.run("history --prefix /k/ --db backups").stderr.contains("has a gap"));
     user.fail(&format!("backup extract backups gap.db --revision {}", good.revision + 4), "not_restorable");
     user.fail(&format!("backup extract backups whole.db --at {at}"), "file_exists");
     user.fail(&format!("get /k/a --db whole.db --at {at}"), "invalid_argument");
@@ -306,7 +309,7 @@ fn check_refusals(user: &PastUser<'_>, good: &GoodSecond) {
 }
 
 #[test]
-fn encrypted_second_is_read_from_a_store() {
+fn encrypted_point_in_time_is_read_from_a_bucket() {
     let (cluster, server) = (start_single("3.6").unwrap(), S3Server::start());
     let key = cluster.home().join("key.txt");
     run_command(Command::new(find_tool("age-keygen")).arg("-o").arg(&key), "").unwrap();
@@ -317,7 +320,7 @@ fn encrypted_second_is_read_from_a_store() {
     let at = follow_accident(&user, address, &format!(" --encrypt-to {}", recipient.trim())).time;
     user.variables.pop();
     user.fail(&format!("get /k/a --db {address} --at {at}"), "identity_missing");
-    // A file in place of the folder of temporary snapshots shows that none is written to the disk.
+    // A file in place of the directory of temporary snapshots shows that none is written to the disk.
     let unpacked = cluster.dirs.state.join("unpacked");
     let _ = std::fs::remove_dir(&unpacked);
     std::fs::write(&unpacked, "").unwrap();

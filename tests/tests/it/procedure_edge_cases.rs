@@ -76,7 +76,7 @@ fn resume_replaces_member_whose_data_were_lost() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster = start_cluster(setup.version, setup.options);
         cluster.kill(&["infra2"]);
-        // Step 5 follows the removal, the renaming of the data dir and the adding.
+        // Step 5 follows the removal, the renaming of the data directory and the adding.
         let ended =
             cluster.run_until_crash("sandbox", &["acted"], Some(5), "member replace", &json!({ "member": "infra2" }));
         assert!(matches!(ended, CrashOutcome::Crashed), "{ended:?}");

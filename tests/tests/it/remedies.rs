@@ -56,7 +56,7 @@ fn every_finding_has_a_tested_remedy_or_a_reason() {
     }
 }
 
-/// Runs a plain command, on the sandbox unless it names endpoints.
+/// Runs a CLI command, on the sandbox unless it names endpoints.
 fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     let mut etcdsh = cluster.command(find_program("etcdsh"));
     if !line.contains("--endpoints") {
@@ -65,7 +65,7 @@ fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(etcdsh.args(line.split(' ')))
 }
 
-/// Runs a plain command, checks its exit code, and returns its result.
+/// Runs a CLI command, checks its exit code, and returns its result.
 #[track_caller]
 fn expect_exit(cluster: &TestCluster, line: &str, code: i32) -> Json {
     let output = run_cli(cluster, &format!("{line} -o json"));
@@ -73,7 +73,7 @@ fn expect_exit(cluster: &TestCluster, line: &str, code: i32) -> Json {
     serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {output:?}"))
 }
 
-/// Runs `doctor`, with the backups if the test has a folder for them.
+/// Runs `doctor`, with the backups if the test has a directory for them.
 fn list_findings(cluster: &TestCluster, profile: &Profile) -> Vec<Json> {
     let backups = Some(cluster.home().join("backups")).filter(|directory| directory.exists());
     let rows = cluster.call_with_profile(profile, "doctor", json!({ "sample": "500ms", "backups": backups })).unwrap();
@@ -146,7 +146,7 @@ fn stopped_member_is_started_or_replaced() {
         expect_exit(&cluster, "status", 0);
         expect_exit(&cluster, "quorum", 4);
         prove_remedy(&cluster, "member_unhealthy", 0);
-        // After a visit, the other members are known.
+        // After an earlier run, the other members are known.
         cluster.call_with_profile(&only, "health", json!({})).unwrap();
         cluster.kill(&[&name]);
         let faults = Vec::from_iter(list_faults(&list_findings(&cluster, &only)));
@@ -184,10 +184,13 @@ fn last_member_waits_while_the_others_are_started() {
 }
 
 #[test]
-fn learners_and_peer_schemes_are_judged_alike() {
+fn learners_and_peer_schemes_are_diagnosed_alike() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster = start_plain(setup.version);
-        assert_has(&expect_exit(&cluster, "member remove infra1 --dry-run", 0)["summary"], "2 voters, none may fail");
+        assert_has(
+            &expect_exit(&cluster, "member remove infra1 --dry-run", 0)["summary"],
+            "2 voters and tolerate no failures",
+        );
         let https = cluster.member("infra1").peer_url().replace("http:", "https:");
         let refused = expect_exit(&cluster, &format!("member update infra1 --peer-urls {https} --dry-run"), 4);
         assert_has(&refused["refusals"][0]["message"], cluster.member("infra1").peer_url());
@@ -240,7 +243,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
         let closed = cluster.find_free_peer_url();
         assert_has(
             &json!(run_cli(&cluster, &format!("member update infra1 --peer-urls {closed}")).stderr),
-            "nobody answers",
+            "nothing is listening",
         );
         let can = expect_exit(&cluster, &format!("can add {}", cluster.find_free_peer_url()), 4);
         assert_eq!(get_column(&can["refusals"], "code"), ["peer_url_unreachable"]);
@@ -316,7 +319,11 @@ fn automatic_peer_certificates_are_not_checked() {
     let only = BTreeMap::from([("infra1".to_owned(), only)]);
     let cluster = start_cluster("3.6", SandboxOptions { members: 1, tls: false, only, ..SandboxOptions::default() });
     let rows = examine_quickly(&cluster);
-    assert!(list_faults(&rows).is_empty() && !json!(rows).to_string().contains("peer port"), "{rows:#?}");
+    let text = json!(rows).to_string();
+    assert!(
+        list_faults(&rows).is_empty() && !text.contains("peer port") && !text.contains("peer certificate"),
+        "{rows:#?}"
+    );
 }
 
 #[test]

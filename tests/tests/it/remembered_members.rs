@@ -1,4 +1,4 @@
-//! One silent endpoint says nothing about its cluster. Each command here is a process of its own, which knows only the state folder.
+//! One unreachable endpoint says nothing about its cluster. Each command here is a process of its own, which knows only the state directory.
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
@@ -15,7 +15,7 @@ fn run(cluster: &TestCluster, line: &str) -> ProgramOutput {
 }
 
 #[test]
-fn cluster_is_maintained_while_its_only_endpoint_is_silent() {
+fn cluster_is_maintained_while_its_only_endpoint_is_unreachable() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let cluster = TestCluster::start(setup.version, SandboxOptions { auth: true, ..setup.options }).unwrap();
         let name = cluster.list_followers().remove(0);
@@ -82,7 +82,7 @@ fn remembered_members_never_lead_to_another_cluster() {
     forward.set_target(port_of(other.profile()));
     assert_eq!((count(&open), run(&cluster, &pinned).status.code()), (1, Some(1)));
 
-    // After a restore, the note has the same addresses and another cluster ID.
+    // After a restore, the recorded member list has the same addresses and another cluster ID.
     let name = cluster.list_followers().remove(0);
     let directory = cluster.dirs.state.join("members");
     std::fs::remove_dir_all(&directory).unwrap();

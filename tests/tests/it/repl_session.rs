@@ -120,14 +120,14 @@ fn tab_completes_keys_users_roles_and_fields() {
 #[test]
 fn every_marks_changes_and_a_hanging_member_is_named() {
     let shell = ClusterShell::start(3);
-    assert!(shell.run(".every 1s defrag").contains("not repeated"));
+    assert!(shell.run(".every 1s defrag").contains("cannot repeat"));
     shell.terminal.type_in(".clear\r.every 200ms health --columns name,verdict\r");
     shell.terminal.wait_for_text("infra3");
     let follower = shell.cluster.list_followers().remove(0);
     shell.cluster.pause(&follower);
     shell.terminal.wait_for_text(&format!("waiting for {follower}"));
     let screen = shell.terminal.wait_for_text("unresponsive");
-    assert_eq!(screen.matches("until q").count(), 1, "the picture is drawn in place:\n{screen}");
+    assert_eq!(screen.matches("q to stop").count(), 1, "the picture is drawn in place:\n{screen}");
     let is_marked = |output: &str| {
         output.split("\x1b[7m").skip(1).any(|part| part.split("\x1b[27m").next().unwrap().contains("unresponsive"))
     };

@@ -12,7 +12,7 @@ const TAB: &str = "\t";
 const CTRL_D: &str = "\x04";
 
 #[test]
-fn plain_words_run_on_the_cluster_of_the_prompt() {
+fn cli_commands_run_on_the_cluster_of_the_prompt() {
     let shell = ClusterShell::start(3);
     let table = shell.run("health");
     assert!(table.starts_with("name ") && table.contains("infra3") && table.contains("healthy"), "{table}");
@@ -34,7 +34,7 @@ fn plain_words_run_on_the_cluster_of_the_prompt() {
 }
 
 #[test]
-fn plain_words_are_completed() {
+fn cli_commands_are_completed() {
     let shell = ClusterShell::start(3);
     shell.check_completion(&format!("member remo{TAB}"), &["member remove"]);
     shell.check_completion(&format!("member remove {TAB}"), &["infra1", "infra2", "infra3"]);

@@ -52,7 +52,7 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
         ("growth", &["<polyline", "from 1.0 kB to "]),
         ("certificates", &["infra2</bdi>, peer port", "this client", "authority"]),
         ("changes", &[": 4.", "put", "done"]),
-        ("backups", &["Sound backups: 1 of 1", &id]),
+        ("backups", &["Valid backups: 1 of 1", &id]),
     ] {
         texts
             .iter()
@@ -76,7 +76,7 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
     let (unread, page) = write_page(home, &["--backups", "backups"]);
     assert!(unread.as_array().unwrap().contains(&json!("space")), "{unread}");
     assert!(find_part(&page, "space").contains("could not be read") && page.contains("state bad"), "{page}");
-    assert!(find_part(&page, "backups").contains("Sound backups: 1 of 1"), "{page}");
+    assert!(find_part(&page, "backups").contains("Valid backups: 1 of 1"), "{page}");
 
     home.write_file("notes.html", "<p>mine</p>");
     for path in ["notes.html", "-"] {

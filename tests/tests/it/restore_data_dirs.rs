@@ -1,4 +1,4 @@
-//! Restored data dirs, compared with those of etcdutl and started with every version of etcd.
+//! Restored data directories, compared with those of etcdutl and started with every version of etcd.
 
 use std::path::Path;
 use std::process::Command;
@@ -52,7 +52,7 @@ fn restore_with_etcdutl(tools: &EtcdPrograms, source: &Path, spec: &RestoreSpec)
     run_command(&mut command, "").unwrap();
 }
 
-/// Restores one snapshot with both tools, and compares the data dirs.
+/// Restores one snapshot with both tools, and compares the data directories.
 fn check_same_data_dirs(cluster: &TestCluster, tools: &EtcdPrograms, source: &Path, wanted: &[(&str, RestoreSpec)]) {
     let version = tools.version.as_str();
     let hash = |file: &Path| etcdutl_status(cluster, file).unwrap()["hash"].clone();
@@ -124,7 +124,7 @@ struct RestoreCase {
     made_for: Option<Version>,
 }
 
-/// Restores a data dir for each member.
+/// Restores a data directory for each member.
 fn restore_members(source: &Path, configs: &[MemberConfig], case: &RestoreCase) -> Vec<RestoredMember> {
     let list: Vec<(&str, &str)> =
         configs.iter().map(|config| (config.name.as_str(), config.peer_url.as_str())).collect();
@@ -144,7 +144,7 @@ fn restore_members(source: &Path, configs: &[MemberConfig], case: &RestoreCase) 
     (0..configs.len()).map(of).collect()
 }
 
-/// Starts etcd with restored data dirs, and checks the data, a write and a restart.
+/// Starts etcd with restored data directories, and checks the data, a write and a restart.
 fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCase) {
     let Some(tools) = find_etcd(case.target) else { return };
     let what = format!("{}, {} members, rewrite {}, bump {}", case.target, case.members, case.rewrite, case.bump);
@@ -252,6 +252,6 @@ fn killed_restore_does_not_block_the_next_one() {
             kills += 1;
         }
     }
-    // Between the two renames the WAL dir exists, and the data dir does not.
+    // Between the two renames the WAL directory exists, and the data directory does not.
     assert!(kills >= 30 && names > 1, "{kills} kills, {names} between the renames");
 }

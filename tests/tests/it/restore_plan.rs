@@ -1,4 +1,4 @@
-//! `snapshot restore plan`: restores of whole clusters, as a plan, into data dirs, and on the hosts.
+//! `snapshot restore plan`: restores of whole clusters, as a plan, into data directories, and on the hosts.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -251,7 +251,7 @@ fn crashed_restore_is_resumed_by_its_token_with_or_without_a_journal() {
         assert_eq!(report["cluster_id"], run["cluster_id"]);
         list_texts(&report["members"], "outcome")
     };
-    // Another machine has none of these folders.
+    // Another machine has none of these directories.
     assert_eq!(crash_and_resume("intent install_data_dirs", &["changes", "beacons", "members"]), ["restored"; 3]);
     assert_eq!(list_run_states(&cluster), ["done"]);
     assert_eq!(crash_and_resume("acted install_data_dirs", &[]), ["already"; 3]);

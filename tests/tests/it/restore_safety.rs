@@ -65,7 +65,7 @@ fn revisions_increase_with_every_restore() {
         };
         assert!(contains("--bump-revision 5`") && contains(token), "{less}");
     }
-    // Revisions of data dirs that were restored without hosts count too.
+    // Revisions of data directories that were restored without hosts count too.
     let by_hand = restore_cluster(
         &cluster,
         json!({ "file": file, "data_dirs": cluster.home().join("made") , "allow": ["member_answers"] }),
@@ -230,7 +230,7 @@ fn snapshot_of_another_cluster_is_refused() {
     let error = expect_refusal(&cluster, args);
     let names_lost_member = error.to_string().ends_with(": infra1");
     assert_eq!((error.code(), names_lost_member), ("cluster_has_run", true), "{}", error_text(&error));
-    // An existing folder is used as it is, because it may be a mount point or a link to one.
+    // An existing directory is used as it is, because it may be a mount point or a link to one.
     let (disk, link) = (cluster.home().join("disk"), cluster.home().join("link"));
     std::fs::create_dir_all(disk.join("lost+found")).unwrap();
     std::os::unix::fs::symlink(&disk, &link).unwrap();
@@ -267,7 +267,7 @@ fn start_with_one_reachable() -> TestCluster {
     start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() })
 }
 
-/// The only endpoint is that of a stopped member, and the other members serve where this machine does not reach them.
+/// The only endpoint is that of a stopped member, and the other members serve where this host does not reach them.
 #[test]
 fn partial_restore_of_a_serving_cluster_is_refused() {
     let cluster = start_with_one_reachable();

@@ -17,7 +17,7 @@ fn start_cluster(members: usize) -> TestCluster {
     TestCluster::start("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() }).expect("etcd 3.6")
 }
 
-/// A folder without a cluster.
+/// A directory without a cluster.
 struct ScriptDir(tempfile::TempDir);
 
 #[fixture]

@@ -15,7 +15,7 @@ use crate::data::{put_many, run_id};
 use crate::kube::put_value;
 use crate::proxied_cluster::ProxiedCluster;
 
-/// Somebody who types plain commands, always with the same flags. Standard input has the password `pw`.
+/// A user of the command line, always with the same flags. Standard input has the password `pw`.
 pub(crate) struct CliUser<'c>(pub(crate) &'c TestCluster, pub(crate) &'c str);
 
 impl CliUser<'_> {
@@ -262,7 +262,7 @@ fn lost_root_password_costs_no_key() {
     user.run(&format!("undelete --prefix / --snapshot {old} --endpoints {}", configs[0].client_url));
     assert_eq!(restored.run_etcdctl(&["get", "/a"]).unwrap(), "/a\nkept\n");
     user.run(&format!("snapshot restore plan {old} --skip-hash-check --scrub-auth --hosts"));
-    let anyone = format!("--endpoints {} --user nobody:x", cluster.member("infra1").client_url());
+    let anyone = format!("--endpoints {} --user unknown:x", cluster.member("infra1").client_url());
     assert_eq!(CliUser(cluster, &anyone).run("get /a")["value"], "kept");
 }
 

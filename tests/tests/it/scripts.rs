@@ -15,7 +15,7 @@ mod backups;
 mod kubernetes;
 mod refusals;
 
-/// Runs a script of the folder `scripts` in Nushell or Rhai, according to its name.
+/// Runs a script of the directory `scripts` in Nushell or Rhai, according to its name.
 fn run_script(cluster: &TestCluster, name: &str, dry: bool, args: &[&str]) -> Output {
     let path = format!("{}/../scripts/{name}", env!("CARGO_MANIFEST_DIR"));
     let mut command: Command;

@@ -17,7 +17,7 @@ fn save_snapshot(cluster: &TestCluster, args: Json) -> Result<Json, Error> {
     cluster.call("snapshot save", args)
 }
 
-/// Returns the names in a folder, including hidden files.
+/// Returns the names in a directory, including hidden files.
 fn list_names(directory: &Path) -> Vec<String> {
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.collect();
@@ -62,7 +62,7 @@ fn saved_snapshot_is_valid_for_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] ver
     let leader = cluster.wait_for_leader();
     let named = save_snapshot(&cluster, json!({ "path": home.path().join("b.db"), "member": leader })).unwrap();
     assert_eq!(named["member"], leader);
-    // A relative path starts in the current folder of the caller.
+    // A relative path starts in the current directory of the caller.
     let relative = save_snapshot(&cluster, json!({ "path": "c.db" })).unwrap();
     assert_eq!(relative["path"], json!(cluster.dirs.absolute_path("c.db")));
 

@@ -61,8 +61,8 @@ fn space_recover_enables_writes_again(#[values("3.4", "3.5", "3.6", "3.7")] vers
 
     let revision = || call(&cluster, "quorum", json!({}))["revision"].clone();
     let before = revision();
-    let rehearsed = call(&cluster, "space recover", json!({ "dry_run": true }));
-    let compact = rehearsed["plan"].as_array().unwrap().iter().find(|step| step["step"] == "compact").unwrap();
+    let dry_run_report = call(&cluster, "space recover", json!({ "dry_run": true }));
+    let compact = dry_run_report["plan"].as_array().unwrap().iter().find(|step| step["step"] == "compact").unwrap();
     let reason = compact["reason"].as_str().unwrap();
     assert!(reason.contains("load/one/") && reason.contains("1.0 MB"), "{reason}");
     assert_eq!(revision(), before, "a dry run changes nothing");
@@ -293,8 +293,8 @@ fn space_recover_is_refused_when_small_keys_fill_the_quota() {
             break;
         }
     }
-    let rehearsed = call(&cluster, "space recover", json!({ "dry_run": true }));
-    assert_eq!(rehearsed["refusals"][0]["code"], "space_not_free", "{rehearsed}");
+    let dry_run_report = call(&cluster, "space recover", json!({ "dry_run": true }));
+    assert_eq!(dry_run_report["refusals"][0]["code"], "space_not_free", "{dry_run_report}");
     let error = expect_error(&cluster, "space recover", json!({}));
     assert_eq!((error.code(), error.to_string().contains("infra1")), ("space_not_free", false), "{error:?}");
     let revision = || call(&cluster, "quorum", json!({}))["revision"].clone();

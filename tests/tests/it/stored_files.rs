@@ -1,4 +1,4 @@
-//! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state folder and a folder of backups that commit b44ff70
+//! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state directory and a directory of backups that commit b44ff70
 //! wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit, with the files of `doctor` and `usage`.
 //! `tests/stored/d5d7a3e/` has two change logs with merged segments, a pause, a takeover and a gap: one from a directory, and an encrypted
 //! one from a bucket. Each line of their `expected.jsonl` is a time, with the keys that etcdctl read then.
@@ -198,7 +198,7 @@ fn encrypted_change_log_of_d5d7a3e_opens_with_its_unsent_events() {
     };
     check_expected_times("encrypted", |words| run(&[words, &["--db", location]].concat()));
     let backups = run(&["backup", "list", location, "--check", "-o", "json"]).parse_json();
-    assert_eq!(get_column(&backups, "error"), [const { Json::Null }; 6], "{backups}");
+    assert_eq!(get_column(&backups, "error"), [&Json::Null; 6], "{backups}");
 
     // The last revision is only in the state directory of the process that was killed.
     copy_dir(&find_d5d7a3e("encrypted/state"), &home.caller_dirs().state);
@@ -219,7 +219,7 @@ fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
         |words: &[&str]| ProgramOutput::run(home.command(find_program("etcdsh")).args(words).args(["-o", "json"]));
     let recording = find_d5d7a3e("plain/recording.json");
     let findings = run(&["doctor", "--replay", recording.to_str().unwrap(), "--fail-on", "never"]).parse_json();
-    assert!(get_column(&findings, "code").contains(&json!("changes_gap")), "{findings}");
+    assert!(get_column(&findings, "code").contains(&&json!("changes_gap")), "{findings}");
     let backups = run(&["backup", "list", "--replay", recording.to_str().unwrap()]).parse_json();
     assert_eq!(backups.as_array().unwrap().len(), 6, "{backups}");
 

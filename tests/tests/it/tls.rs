@@ -32,7 +32,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     let (ca, client) = (good.write_cacert(), good.issue_client("client", CertValidity::Current));
     let other = good.issue_client("other", CertValidity::Current);
     let pem = std::fs::read_to_string(&ca).unwrap();
-    let damaged = file("damaged.crt", &pem.replacen("\nM", "\nX", 1));
+    let corrupt = file("damaged.crt", &pem.replacen("\nM", "\nX", 1));
     let der = home.join("der.crt");
     let status = std::process::Command::new("openssl")
         .args(["x509", "-in", path_text(&ca), "-outform", "der", "-out", path_text(&der)])
@@ -58,10 +58,10 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     let with = |files: &CertFiles| vec![("cert", files.cert.clone()), ("key", files.key.clone())];
     let cases: Vec<(&str, Vec<(&str, PathBuf)>)> = vec![
         ("no such file", vec![("cacert", home.join("missing.crt"))]),
-        ("a folder", vec![("cacert", home.to_owned())]),
+        ("a directory", vec![("cacert", home.to_owned())]),
         ("an empty authority", vec![("cacert", file("empty.crt", ""))]),
         ("a garbage authority", vec![("cacert", file("garbage.crt", "\u{1b}[2Jnot a certificate\0\u{7}"))]),
-        ("a damaged authority", vec![("cacert", damaged)]),
+        ("a damaged authority", vec![("cacert", corrupt)]),
         ("an authority in DER", vec![("cacert", der)]),
         ("a key in place of the authority", vec![("cacert", client.key.clone())]),
         ("an authority that has expired", vec![("cacert", old)]),
@@ -81,7 +81,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     // The data that these errors have besides the path of their file.
     let details = [
         ("no such file", "No such file or directory"),
-        ("a folder", "Is a directory"),
+        ("a directory", "Is a directory"),
         ("an authority in DER", "openssl x509 -inform der"),
         ("an authority that has expired", EXPIRY),
         ("a certificate without its key", "--key"),
@@ -124,7 +124,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     insta::assert_snapshot!(table, @"
     no such file
       tls_bad_file, argument cacert
-    a folder
+    a directory
       tls_bad_file, argument cacert
     an empty authority
       tls_bad_file, argument cacert
@@ -166,7 +166,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
 }
 
 #[test]
-fn silent_tls_port_times_out() {
+fn unresponsive_tls_port_times_out() {
     let caller = TestCaller::new();
     let port = StubServer::start_unresponsive();
     let profile = test_profile(&caller, &format!("https://127.0.0.1:{}", port.port), &[]);
@@ -296,7 +296,7 @@ fn rejected_certificates_have_their_own_codes() {
 }
 
 #[test]
-fn self_signed_certificate_is_its_own_authority() {
+fn self_signed_certificate_is_its_own_ca() {
     let server = TlsServer::start();
     let directory = server.cluster.sandbox.directory().join("certs");
     let (cert, key) = (directory.join("infra1.crt"), directory.join("infra1.key"));

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::Result;
 use etcdsh_core::profile::Profile;

@@ -152,33 +152,49 @@ fn a_history_ends_with_the_revision_of_the_read() {
         ..watch_response(&[])
     });
     let part = |changes: &[(&str, i64)]| send_step(&WatchMessage { fragment: true, ..watch_response(changes) });
-    let silent = |steps: Vec<AnswerStep>| [vec![watch_created()], steps, vec![AnswerStep::Silence]].concat();
+    let unresponsive = |steps: Vec<AnswerStep>| [vec![watch_created()], steps, vec![AnswerStep::Silence]].concat();
     for (reads, watches, expected) in [
         // The key exists, so its last change is known.
         (
             &[6][..],
-            vec![silent(vec![watch_events(&[("a", 2), ("a", -4)]), watch_events(&[("a", 6), ("a", 9)])])],
+            vec![unresponsive(vec![watch_events(&[("a", 2), ("a", -4)]), watch_events(&[("a", 6), ("a", 9)])])],
             json!([2, -4, 6]),
         ),
         // The key is deleted. A later event or a progress notification ends the read.
-        (&[0], vec![silent(vec![watch_events(&[("a", 2), ("a", -4)]), early.clone(), reached()])], json!([2, -4])),
-        (&[0], vec![silent(vec![watch_events(&[("a", 2)]), watch_events(&[("a", -4), ("a", 9)])])], json!([2, -4])),
+        (
+            &[0],
+            vec![unresponsive(vec![watch_events(&[("a", 2), ("a", -4)]), early.clone(), reached()])],
+            json!([2, -4]),
+        ),
+        (
+            &[0],
+            vec![unresponsive(vec![watch_events(&[("a", 2)]), watch_events(&[("a", -4), ("a", 9)])])],
+            json!([2, -4]),
+        ),
         // The events of a revision may come in fragments.
-        (&[6], vec![silent(vec![part(&[("a", 2)]), part(&[("a", 3)]), watch_events(&[("a", 6)])])], json!([2, 3, 6])),
+        (
+            &[6],
+            vec![unresponsive(vec![part(&[("a", 2)]), part(&[("a", 3)]), watch_events(&[("a", 6)])])],
+            json!([2, 3, 6]),
+        ),
         // A compaction keeps the version at its revision.
-        (&[6, 3], vec![silent(vec![watch_compacted(4)]), silent(vec![watch_events(&[("a", 6)])])], json!([3, 6])),
+        (
+            &[6, 3],
+            vec![unresponsive(vec![watch_compacted(4)]), unresponsive(vec![watch_events(&[("a", 6)])])],
+            json!([3, 6]),
+        ),
         (
             &[6, 4],
-            vec![silent(vec![watch_compacted(4)]), silent(vec![watch_events(&[("a", 4), ("a", 6)])])],
+            vec![unresponsive(vec![watch_compacted(4)]), unresponsive(vec![watch_events(&[("a", 4), ("a", 6)])])],
             json!([4, 6]),
         ),
-        (&[3, 3], vec![silent(vec![watch_compacted(4)])], json!([3])),
+        (&[3, 3], vec![unresponsive(vec![watch_compacted(4)])], json!([3])),
         (
             &[0, 3],
-            vec![silent(vec![watch_compacted(4)]), silent(vec![watch_events(&[("a", -5)]), reached()])],
+            vec![unresponsive(vec![watch_compacted(4)]), unresponsive(vec![watch_events(&[("a", -5)]), reached()])],
             json!([3, -5]),
         ),
-        (&[0, 0], vec![silent(vec![watch_compacted(4)]), silent(vec![reached()])], json!([])),
+        (&[0, 0], vec![unresponsive(vec![watch_compacted(4)]), unresponsive(vec![reached()])], json!([])),
     ] {
         let server = history_server(reads, watches.clone());
         let rows =

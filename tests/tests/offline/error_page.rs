@@ -23,14 +23,14 @@ Search this page for the code: Nushell shows it as `etcd::CODE`, Rhai has it in 
 | --- | --- | --- | --- |
 ";
 
-/// Words in `tests/surface/` that are not codes: steps, variables of rules, types and fields.
+/// Words in `tests/surface/` that are not codes: steps, variables of rules, types, fields and the attributes of styles.
 const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade check_object check_space compact compare_hashes datetime db_free \
     db_in_use db_quota db_size defragment detail disarm_alarm enable_downgrade entry etcd is_leader is_learner lag maybe member_id \
     move_leader name never outcome profile promote_member prove_write quota_usage raft_applied_index raft_index raft_term record \
     remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
     update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
     grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
-    revoke_user_role set_user_password snapshot text user";
+    revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline";
 
 /// Messages of a code that have the same remedies.
 struct PageRow {

@@ -61,7 +61,7 @@ fn invalid_member_lists_are_rejected() {
     many members: protocol, sent maybe, like no members
     a million members: too_large, sent maybe
     a member twice: protocol, sent maybe
-    no message: protocol, sent maybe, like no members
+    no message: protocol, sent maybe
     no protobuf: protocol, sent maybe
     no answer: timeout, sent maybe
     HTTP status 404: not_etcd, sent answered

@@ -110,7 +110,7 @@ fn messages_page_is_current() {
     compare_page("tests/messages.txt", &messages());
 }
 
-/// Returns the texts of the cards, and the help of parameters and columns.
+/// Returns the texts of the specs, and the help of parameters and columns.
 fn help_texts() -> Vec<&'static str> {
     let mut texts = Vec::new();
     for entry in CATALOGUE {

@@ -388,7 +388,7 @@ impl BatchWriter {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the restore stopped after {}", format_key_count(*restored))]
+#[error("the restore stopped after restoring {}", format_key_count(*restored))]
 #[info(
     code = source.code(), endpoint = source.endpoint(), sent = source.send_state(), retryable = source.is_retryable()
 )]

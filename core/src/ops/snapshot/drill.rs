@@ -220,7 +220,7 @@ pub(crate) fn check_wait(wait: ElapsedTime) -> Result<(), BadArgument> {
         return Ok(());
     }
     let help = "pass the longest acceptable recovery time, or omit the argument";
-    Err(BadArgument::invalid("wait", "must be more than 0", help))
+    Err(BadArgument::invalid("wait", "must be greater than 0", help))
 }
 
 /// Returns the minor version, such as 3.6.

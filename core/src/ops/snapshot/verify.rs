@@ -89,7 +89,7 @@ record! {
 record! {
     /// The result of `snapshot verify`.
     pub struct VerifyReport {
-        /// The verdict: sound, usable, other or damaged.
+        /// The verdict: `sound`, `usable`, `other` or `damaged`.
         #[role(Verdict)]
         verdict: SnapshotVerdict,
         /// True if no errors were found, and the comparison with the cluster did not fail.
@@ -856,7 +856,7 @@ fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions,
                 VerifySeverity::Warning,
                 "ahead",
                 message,
-                "the other file or cluster lacks writes that this file has: find out why before you rely on it",
+                "this file has writes that the other file or cluster lacks; find the cause before you rely on the other one",
             )
         }
         _ => new_finding(

@@ -40,7 +40,7 @@ fn process_ids(cluster: &TestCluster) -> Json {
     rows.iter().map(|row| (row.name.clone(), json!(row.pid))).collect::<serde_json::Map<_, _>>().into()
 }
 
-/// Counts the archived data dirs of infra2.
+/// Counts the archived data directories of infra2.
 fn count_archived_dirs(cluster: &TestCluster) -> usize {
     let files = std::fs::read_dir(cluster.sandbox.directory()).unwrap().flatten();
     files.filter(|file| file.file_name().to_string_lossy().contains("infra2.data.aside")).count()

@@ -61,7 +61,7 @@ impl BlockingHost {
     }
 
     pub(crate) fn archive_data(&self) -> Result<Option<String>> {
-        self.run(async |ctx| self.host.archive_data(ctx, None).await)
+        self.run(async |ctx| Ok(self.host.archive_data(ctx, None).await?.map(|paths| paths.to_string())))
     }
 
     pub(crate) fn last_log(&self) -> Result<Vec<String>> {

@@ -1,4 +1,4 @@
-//! Members that the user's own commands stop and start: with the script of the manual, and with careless ones.
+//! Members that custom commands stop and start: with the script of the manual, and with careless ones.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ const MANUAL: &str = include_str!("../../../../docs/hosts.md");
 /// Like the real one, it passes no variables on.
 const SUDO: &str = "#!/bin/sh\nshift 2\nexec env -i \"PATH=$PATH\" LC_ALL=C \"$@\"\n";
 
-/// Writes the script of the manual with paths in this folder, and the variables for a command line of etcd.
+/// Writes the script of the manual with paths in this directory, and the variables for a command line of etcd.
 pub(super) fn write_member_script(directory: &Path, name: &str, words: &[String], data_dir: &Path) {
     let (_, script) = MANUAL.split_once("```sh\n#!").unwrap();
     let own = directory.display();
@@ -56,14 +56,15 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
     fleet.call("defrag", json!({ "members": ["infra1"], "restart": true })).unwrap();
     assert!(read_environment(&fleet, "infra1").contains("ETCD_BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES=1"));
 
-    // A machine that has lost its data dir boots.
+    // A machine that has lost its data directory boots.
     let old = fleet.member_ids();
     fleet.kill("infra2");
     std::fs::remove_dir_all(fleet.data_dir("infra2")).unwrap();
     fleet.start_by_hand("infra2");
     wait_until("health quotes the log", || {
         let health = fleet.call("health", json!({})).map_err(|error| format!("{error:?}"))?;
-        let is_quoted = get_row(&health, "infra2")["error"].as_str().is_some_and(|error| error.contains("in its log"));
+        let is_quoted =
+            get_row(&health, "infra2")["error"].as_str().is_some_and(|error| error.contains("in the member's log"));
         if is_quoted && fleet.process_id("infra2").is_none() { Ok(()) } else { Err(health.to_string()) }
     });
     fleet.call("member replace", json!({ "member": "infra2" })).unwrap();
@@ -89,10 +90,10 @@ fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     fleet.member_names().for_each(|name| write_program(&fleet.machine_dir(name).join("sudo"), SUDO));
     let (old, pids) = (fleet.member_ids(), fleet.process_ids());
     let path = fleet.script("infra2");
-    let sound = std::fs::read_to_string(&path).unwrap();
-    let launch = sound.lines().find(|line| line.ends_with('&')).unwrap();
+    let valid = std::fs::read_to_string(&path).unwrap();
+    let launch = valid.lines().find(|line| line.ends_with('&')).unwrap();
     let etcd = launch.split_whitespace().next().unwrap();
-    let write_script = |line: &str| write_program(&path, &sound.replace(launch, line));
+    let write_script = |line: &str| write_program(&path, &valid.replace(launch, line));
     // Without `state` and `log`, the process and the output of `start` tell.
     let write_profile = |edit: &dyn Fn(&str) -> String| {
         fleet.write_profile(|name| {
@@ -115,7 +116,7 @@ fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     write_profile(&str::to_owned);
     write_script(&format!("{etcd} --initial-cluster infra2=http://127.0.0.1:1 &"));
     check_error(replace().unwrap_err(), "host_start_configuration", "--initial-cluster=infra2");
-    write_program(&path, &sound.replace('\n', "\r\n"));
+    write_program(&path, &valid.replace('\n', "\r\n"));
     check_error(replace().unwrap_err(), "host_failed", "CRLF");
     assert_eq!((fleet.member_ids(), fleet.process_ids()), (old.clone(), pids));
 

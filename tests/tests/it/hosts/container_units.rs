@@ -16,7 +16,7 @@ fn containers_and_scripts_are_checked_without_a_start() {
     let home = unit.machine_dir().to_string_lossy().into_owned();
     let (bare, own) = (unit.blocking_host(""), unit.blocking_host(&format!("env_file = \"{home}/join.env\"")));
     let mut table = CaseTable::default();
-    // The container has another name and another data dir than the machine.
+    // The container has another name and another data directory than the machine.
     let run = |more: &str| {
         let command =
             format!("docker run --name etcd --env-file={home}/join.env -v {home}/data:/data{more} img:1 /etcd");

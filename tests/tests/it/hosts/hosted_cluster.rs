@@ -1,4 +1,4 @@
-//! A cluster whose members are systemd units, static pods or started by a script, on this machine or on one machine each, and its profile.
+//! A cluster whose members are systemd units, static pods or started by a script, on this host or on one machine each, and its profile.
 //! The data and certificates come from a sandbox.
 
 use std::collections::BTreeMap;
@@ -19,15 +19,15 @@ use super::systemd_unit::{write_programs, write_unit};
 /// The host driver of the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HostKind {
-    /// systemd units on this machine.
+    /// systemd units on this host.
     Unit,
-    /// Static pods on this machine.
+    /// Static pods on this host.
     Pod,
     /// systemd units, each on a machine with ssh.
     RemoteUnit,
     /// Static pods, each on a machine with ssh.
     RemotePod,
-    /// The script of the manual, on this machine.
+    /// The script of the manual, on this host.
     Script,
     /// The same, each on a machine with ssh.
     RemoteScript,
@@ -53,12 +53,12 @@ impl HostKind {
 
 /// The files and the peer URL of one member.
 struct HostedMember {
-    /// The folder with the files of its unit or script, or its manifest.
+    /// The directory with the files of its unit or script, or its manifest.
     unit_or_manifest: PathBuf,
-    /// The folder that simulates its machine.
+    /// The directory that simulates its machine.
     machine: PathBuf,
     data_dir: PathBuf,
-    /// The WAL dir, if it is not in the data dir.
+    /// The WAL directory, if it is not in the data directory.
     wal_dir: Option<PathBuf>,
     peer_url: String,
     /// The command line of its etcd.
@@ -79,7 +79,7 @@ impl HostedCluster {
         HostedCluster::start_for_version_with_wal(setup, shift, false)
     }
 
-    /// The same with a separate WAL dir for each member, if `apart` is set.
+    /// The same with a separate WAL directory for each member, if `apart` is set.
     pub(crate) fn start_for_version_with_wal(setup: &VersionSetup, shift: usize, apart: bool) -> Self {
         HostedCluster::start_with_wal(
             setup.version,
@@ -94,7 +94,7 @@ impl HostedCluster {
         HostedCluster::start_with_wal(version, options, kind, false)
     }
 
-    /// The same with a separate WAL dir for each member below one folder, if `apart` is set.
+    /// The same with a separate WAL directory for each member below one directory, if `apart` is set.
     pub(crate) fn start_with_wal(version: &str, options: SandboxOptions, kind: HostKind, apart: bool) -> Self {
         let cluster = TestCluster::start(version, options).unwrap();
         let rows = cluster.sandbox.member_rows().unwrap();
@@ -280,7 +280,7 @@ impl HostedCluster {
         self.dirs[name].unit_or_manifest.join("etcd-member")
     }
 
-    /// Returns the folder that simulates a member's machine.
+    /// Returns the directory that simulates a member's machine.
     pub(crate) fn machine_dir(&self, name: &str) -> &Path {
         &self.dirs[name].machine
     }
@@ -368,7 +368,7 @@ impl Drop for HostedCluster {
 }
 
 impl HostedMember {
-    /// Reads the flags and folders of a running sandbox member.
+    /// Reads the flags and directories of a running sandbox member.
     fn from_sandbox(cluster: &TestCluster, row: &MemberRow, kind: HostKind) -> Self {
         let command_line = std::fs::read_to_string(format!("/proc/{}/cmdline", row.pid.unwrap())).unwrap();
         let words = command_line.split_terminator('\0').map(str::to_owned).collect();
@@ -386,7 +386,7 @@ impl HostedMember {
     }
 }
 
-/// Returns the folder that simulates a member's machine, and the folder of its unit or its manifest.
+/// Returns the directory that simulates a member's machine, and the directory of its unit or its manifest.
 fn machine_paths(cluster: &TestCluster, name: &str, kind: HostKind) -> (PathBuf, PathBuf) {
     let bin = cluster.bin();
     let machine = bin.join("machines").join(format!("{name}.test"));
@@ -419,7 +419,7 @@ fn write_member_unit(place: &HostedMember, member: &str) {
     std::fs::write(place.unit_or_manifest.join("invocation"), number + "000").unwrap();
 }
 
-/// Starts a kubelet for the manifest of a member, unless its folder has one.
+/// Starts a kubelet for the manifest of a member, unless its directory has one.
 fn start_node(place: &HostedMember) -> Option<KubeletLoop> {
     let directory = place.unit_or_manifest.parent().unwrap();
     (!directory.exists()).then(|| {

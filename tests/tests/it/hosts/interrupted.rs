@@ -90,7 +90,7 @@ fn a_new_member_is_not_started_without_a_start_configuration() {
         },
     );
     assert_eq!((report.unwrap_err().code(), fleet.process_id("infra2")), ("host_failed", None));
-    assert!(std::fs::symlink_metadata(&parked).is_ok(), "the manifest is in the folder of the kubelet");
+    assert!(std::fs::symlink_metadata(&parked).is_ok(), "the manifest is in the directory of the kubelet");
     std::fs::rename(&away, &parked).unwrap();
     let run = fleet.call("change list", json!({})).unwrap()[0]["id"].clone();
     assert_eq!(fleet.call("change resume", json!({ "id": run })).unwrap()["ok"], true);
@@ -135,7 +135,7 @@ fn check_state_after_crash(fleet: &HostedCluster, name: &str, point: &str) {
     assert_eq!(found, expected, "members, learners, a process, old data after {point}");
 }
 
-/// Returns the names of the folders with old data.
+/// Returns the names of the directories with old data.
 fn old_data_dirs(fleet: &HostedCluster, name: &str) -> Vec<String> {
     let files = std::fs::read_dir(fleet.data_dir(name)).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());

@@ -1,4 +1,4 @@
-//! A stand-in for a kubelet. It runs the command of each manifest in its folder, stops it when the manifest is removed, and restarts
+//! A stand-in for a kubelet. It runs the command of each manifest in its directory, stops it when the manifest is removed, and restarts
 //! it when it has ended.
 //!
 //! One that is cut off has reached no API server since its start. It then stops no pod (`deletePod` in the kubelet's source), and starts
@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::BlockingHost;
 use super::systemd_unit::{SSH, etcd_command, write_program};
 
-/// The interval between checks of the folder. It is 20 s in a real kubelet.
+/// The interval between checks of the directory. It is 20 s in a real kubelet.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before the restart of an ended process.
 const BACK_OFF: Duration = Duration::from_secs(3);
@@ -70,12 +70,12 @@ impl<'c> KubeletHost<'c> {
         BlockingHost::new(&profile, &self.dirs, "infra4").unwrap()
     }
 
-    /// Returns the folder that simulates the machine.
+    /// Returns the directory that simulates the machine.
     pub(crate) fn machine_dir(&self) -> &Path {
         &self.home
     }
 
-    /// Mounts the data dir at another path in the container. The machine has an empty folder at that path.
+    /// Mounts the data directory at another path in the container. The machine has an empty directory at that path.
     pub(crate) fn mount_data_at(&self, inside: &str) {
         let (home, parked) = (self.home.display(), self.home.join("etcdsh-parked/etcd.yaml"));
         std::fs::create_dir_all(self.home.join(inside)).unwrap();
@@ -116,7 +116,7 @@ pub(crate) struct KubeletLoop {
 }
 
 impl KubeletLoop {
-    /// Runs the manifests in the folder `manifests` of a machine. The log and the process id of each pod are in files beside that folder,
+    /// Runs the manifests in the directory `manifests` of a machine. The log and the process id of each pod are in files beside that directory,
     /// with the name of its manifest.
     pub(crate) fn start(home: &Path) -> Self {
         let (ends, home) = (Arc::new(AtomicBool::new(false)), home.to_owned());
@@ -168,7 +168,7 @@ impl PodProcess {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a kubelet polls its folder")]
+#[expect(clippy::disallowed_methods, reason = "a kubelet polls its directory")]
 fn run_pods(home: &Path, ends: &AtomicBool) {
     let (mut pods, mut there) = (BTreeMap::<String, PodProcess>::new(), BTreeMap::new());
     while !ends.load(Ordering::Relaxed) {
@@ -187,7 +187,7 @@ fn run_pods(home: &Path, ends: &AtomicBool) {
     pods.into_values().for_each(|pod| stop_pod(pod.process));
 }
 
-/// Reads the manifests of a folder, without files whose names begin with a dot. If two files name the same pod, the last one counts.
+/// Reads the manifests of a directory, without files whose names begin with a dot. If two files name the same pod, the last one counts.
 fn read_manifests(directory: &Path) -> BTreeMap<String, String> {
     let files = std::fs::read_dir(directory).unwrap().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut files: Vec<String> = files.filter(|name| !name.starts_with('.')).collect();
@@ -207,7 +207,7 @@ fn start_pod(manifest: &str, log: &Path) -> Child {
     let value = |name: &str| manifest.lines().find_map(|line| line.trim_start_matches([' ', '-']).strip_prefix(name));
     let mut command = match (value("path: "), value("mountPath: ")) {
         (Some(from), Some(to)) => {
-            // A mount namespace simulates the folders of a container.
+            // A mount namespace simulates the directories of a container.
             let mount = "mkdir -p \"$0\" && mount --bind \"$0\" \"$1\" && shift && exec \"$@\"";
             let mut command = Command::new("unshare");
             command.args(["--mount", "--propagation", "private", "sh", "-c", mount, from, to, words[0]]);

@@ -102,7 +102,7 @@ fn commands_are_tried_before_anything_is_stopped() {
     super::standins::compare_with_real(&machines);
 }
 
-const OWN_COMMANDS: &str = r#"driver = "command"
+const CUSTOM_COMMANDS: &str = r#"driver = "command"
 start = "systemctl start etcd"
 stop = "systemctl stop etcd"
 state = "systemctl is-active etcd"
@@ -113,11 +113,11 @@ members.infra3 = { host = "ops@10.99.0.3", sudo = true, start = "/start-etcd", s
 "#;
 
 #[test]
-fn own_commands_found_no_cluster_after_a_power_cut() {
+fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
     let Some(machines) = RealMachines::boot("3.6") else { return };
     machines.remove_initial_cluster();
     let profile = std::fs::read_to_string(machines.home.path().join("config/etcdsh/config.toml")).unwrap();
-    let profile = [profile.split_once("driver =").unwrap().0, OWN_COMMANDS].concat();
+    let profile = [profile.split_once("driver =").unwrap().0, CUSTOM_COMMANDS].concat();
     machines.home.write_file("config/etcdsh/config.toml", &profile);
     carry_out(&machines, "member replace infra1 --allow member_healthy");
     carry_out(&machines, "member replace infra2 --allow member_healthy");
@@ -186,7 +186,10 @@ fn members_that_do_not_run_are_explained() {
         "#!/bin/sh\necho \"$@\" >>bin/calls\nexec /usr/bin/ssh \"$@\"\n",
     );
     wait_until("the others serve", || match machines.read_result("health") {
-        health if get_row(&health, "infra1")["verdict"] == "healthy" && !health.to_string().contains("not reached") => {
+        health
+            if get_row(&health, "infra1")["verdict"] == "healthy"
+                && !health.to_string().contains("unreachable from this host") =>
+        {
             Ok(())
         }
         health => Err(health.to_string()),
@@ -201,7 +204,7 @@ fn members_that_do_not_run_are_explained() {
 }
 
 #[test]
-fn advice_repairs_a_machine_that_founded_a_cluster() {
+fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
     let Some(machines) = RealMachines::boot("3.5") else { return };
     machines.remove_initial_cluster();
     machines.run_etcdsh("member remove infra3").parse_json();

@@ -102,14 +102,14 @@ fn check_writes_during<T>(machines: &RealMachines, replaced: &Json, work: impl F
 }
 
 /// Checks in a machine's journal that its etcd has never begun a cluster of one.
-fn check_nothing_founded(machines: &RealMachines, machine: usize) {
-    let founded = format!(
+fn check_nothing_bootstrapped(machines: &RealMachines, machine: usize) {
+    let bootstrapped = format!(
         r#"starting an etcd server.*"member-initialized":false.*"initial-cluster":"infra{machine}=[^,]*","initial-cluster-state":"new""#
     );
-    machines.run_shell(machine, &format!("! journalctl -o cat -u etcd | grep '{founded}'"));
+    machines.run_shell(machine, &format!("! journalctl -o cat -u etcd | grep '{bootstrapped}'"));
 }
 
-/// Resumes the last change. A power cut may have damaged the data of the new member; then the error names the command that removes it.
+/// Resumes the last change. A power cut may have corrupt the data of the new member; then the error names the command that removes it.
 fn resume_change(machines: &RealMachines) {
     let id = machines.read_result("change list")[0]["id"].take();
     let resume = || machines.run_etcdsh(&format!("change resume {}", id.as_str().unwrap()));
@@ -129,11 +129,11 @@ fn interrupt_and_resume(machines: &RealMachines, case: FaultCase<'_>, operation:
         if seen.last().unwrap()["report"].is_null() {
             resume_change(machines);
         }
-        check_nothing_founded(machines, case.1);
+        check_nothing_bootstrapped(machines, case.1);
     })
 }
 
-/// Boots machines whose etcd would found a cluster if it started without data.
+/// Boots machines whose etcd would bootstrap a cluster if it started without data.
 fn boot_machines(version: &str) -> Option<RealMachines> {
     RealMachines::boot(version).inspect(RealMachines::remove_initial_cluster)
 }
@@ -208,7 +208,7 @@ fn interrupted_restores_finish() {
         });
         let found = machines.run_etcdctl(case.1, &format!("get {kept} -w json")).parse_json();
         assert!(found["count"] == 1 && found["header"]["cluster_id"] != old, "{found}");
-        check_nothing_founded(&machines, case.1);
+        check_nothing_bootstrapped(&machines, case.1);
         MACHINES.into_iter().for_each(|machine| remove_old_data(&machines, machine));
     };
     // The power fails when the old data are renamed, and the new ones are not.

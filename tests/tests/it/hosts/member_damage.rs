@@ -8,7 +8,7 @@ use etcdsh_tests::{run_command, wait_until};
 use super::hosted_cluster::HostedCluster;
 
 /// The size of the overwritten part of a database. It has both meta pages for every page size.
-const DAMAGED_BYTES: usize = 128 * 1024;
+const CORRUPT_BYTES: usize = 128 * 1024;
 
 impl HostedCluster {
     /// Replaces the data of a member with an old copy, as when a virtual machine is reset to a snapshot. Waits until its process ends.
@@ -51,7 +51,7 @@ impl HostedCluster {
         self.kill(name);
         let database = self.data_dir(name).join("member/snap/db");
         let mut file = std::fs::OpenOptions::new().write(true).open(database).unwrap();
-        file.write_all(&vec![0xa5; DAMAGED_BYTES]).unwrap();
+        file.write_all(&vec![0xa5; CORRUPT_BYTES]).unwrap();
     }
 
     /// Starts the unit of a member. A kubelet restarts a pod itself.

@@ -1,4 +1,4 @@
-//! `rolling-restart` and `member replace` on clusters of systemd units and static pods, on this machine and over ssh.
+//! `rolling-restart` and `member replace` on clusters of systemd units and static pods, on this host and over ssh.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -116,7 +116,7 @@ fn check_replacement(fleet: &HostedCluster, setup: &VersionSetup, why: &str) {
     }
 }
 
-/// Replaces the leader with a member on another machine. The old data dir stays in place.
+/// Replaces the leader with a member on another machine. The old data directory stays in place.
 #[test]
 fn a_member_moves_to_another_machine() {
     run_on_versions(select_versions("3.5", &["3.5", "3.6"]), |setup| {

@@ -1,4 +1,4 @@
-//! `snapshot restore plan` on clusters without a quorum, with systemd units and static pods, on this machine and over ssh.
+//! `snapshot restore plan` on clusters without a quorum, with systemd units and static pods, on this host and over ssh.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use etcdsh_tests::failures::find_value;
 #[test]
 fn a_cluster_is_restored_on_its_machines() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        // Half of the clusters have separate WAL dirs.
+        // Half of the clusters have separate WAL directories.
         let apart = setup.index % 2 == 0;
         let fleet = HostedCluster::start_for_version_with_wal(&setup, 2, apart);
         write_test_data(&fleet.cluster);
@@ -91,7 +91,7 @@ fn a_profile_with_wrong_hosts_restores_nothing() {
     assert_eq!(dry["executed"], false, "{dry}");
 }
 
-/// etcd does not start with a new database and an old WAL. The WAL dir may be set in a variable, as in Debian's unit, or in a
+/// etcd does not start with a new database and an old WAL. The WAL directory may be set in a variable, as in Debian's unit, or in a
 /// configuration file.
 #[test]
 fn a_separate_wal_dir_is_found_in_variables_and_files() {
@@ -172,7 +172,7 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     for program in ["tar", "stat"] {
         std::fs::remove_file(programs.join(program)).unwrap();
     }
-    // If one member fails, the error names all old data dirs, and the restore is resumed with its token.
+    // If one member fails, the error names all old data directories, and the restore is resumed with its token.
     write_program(
         &programs.join("mv"),
         "#!/bin/sh\ncase \"$*\" in *.member.etcdsh-*) exit 1 ;; esac\nexec /usr/bin/mv \"$@\"\n",
@@ -210,7 +210,7 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
 
 /// `10min` means another second at each call, so a resumed restore takes its second from the journal.
 #[test]
-fn a_restore_of_a_past_second_is_resumed_with_that_second() {
+fn a_point_in_time_restore_is_resumed_with_the_same_target() {
     let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
     let user = crate::past::PastUser { cluster: &fleet.cluster, variables: Vec::new() };
     let follower = user.follow("backups", "");

@@ -87,7 +87,7 @@ fn member_without_its_data_is_not_started() {
     cluster.call("sandbox wipe", json!({ "member": "infra3" })).unwrap();
     let error = cluster.call("rolling-restart", json!({ "members": ["infra3"] })).unwrap_err();
     assert_eq!(error.code(), "data_missing", "{error:?}");
-    // No member is started while a restore holds the lock of this machine.
+    // No member is started while a restore holds the lock of this host.
     let lock = std::fs::File::create(cluster.caller.dirs.state.join("restore.lock")).unwrap();
     lock.lock().unwrap();
     assert_eq!(cluster.call("rolling-restart", json!({})).unwrap_err().code(), "restore_in_progress");

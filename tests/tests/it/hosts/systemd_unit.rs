@@ -9,10 +9,10 @@ use etcdsh_tests::TestCluster;
 
 use super::BlockingHost;
 
-/// The stand-ins. Their state is in the same folder.
+/// The stand-ins. Their state is in the same directory.
 const SYSTEMCTL: &str = include_str!("../../../standins/systemctl");
 const JOURNALCTL: &str = include_str!("../../../standins/journalctl");
-/// The stand-in for ssh. The programs of the other machine are in the same folder.
+/// The stand-in for ssh. The programs of the other machine are in the same directory.
 pub(crate) const SSH: &str = include_str!("../../../standins/ssh");
 
 /// A machine with one unit.
@@ -20,14 +20,14 @@ pub(crate) struct SystemdUnit<'c> {
     cluster: &'c TestCluster,
     endpoint: String,
     home: PathBuf,
-    /// The folders of the user, with the stand-ins.
+    /// The directories of the user, with the stand-ins.
     pub(crate) dirs: CallerDirs,
     /// The peer URL of its member.
     pub(crate) peer_url: String,
 }
 
 impl<'c> SystemdUnit<'c> {
-    /// Creates a unit with the usual flags for URLs and data dir, and these.
+    /// Creates a unit with the usual flags for URLs and data directory, and these.
     pub(crate) fn new(cluster: &'c TestCluster, flags: &[&str]) -> Self {
         let home = cluster.home().join("machine");
         write_programs(&home);
@@ -41,7 +41,7 @@ impl<'c> SystemdUnit<'c> {
         SystemdUnit { cluster, endpoint, home, dirs, peer_url }
     }
 
-    /// Returns the folder that simulates the machine.
+    /// Returns the directory that simulates the machine.
     pub(crate) fn machine_dir(&self) -> &Path {
         &self.home
     }
@@ -115,7 +115,7 @@ pub(crate) fn write_program(path: &Path, text: &str) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Returns a command line of etcd with URLs and data dir only.
+/// Returns a command line of etcd with URLs and data directory only.
 pub(crate) fn etcd_command(cluster: &TestCluster, home: &Path, peer_url: &str) -> Vec<String> {
     let client_url = cluster.find_free_peer_url();
     let mut words = vec![

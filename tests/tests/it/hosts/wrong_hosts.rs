@@ -40,7 +40,7 @@ fn expect_refusal(fleet: &HostedCluster, operation: &str, args: Json) -> Error {
     let serves = |name: &str| get_row(&fleet.call("health", json!({})).unwrap(), name)["verdict"] == "healthy";
     let state = || {
         let ids = fleet.member_ids();
-        // A kubelet restarts a member with damaged data repeatedly, so only healthy ones are compared.
+        // A kubelet restarts a member with corrupt data repeatedly, so only healthy ones are compared.
         let pids = ids.keys().filter(|name| serves(name)).map(|name| (name.clone(), fleet.process_id(name)));
         (pids.collect::<BTreeMap<_, _>>(), ids)
     };
@@ -102,7 +102,7 @@ fn no_member_is_restarted_with_swapped_hosts() {
             let error = expect_refusal(&fleet, "rolling-restart", args);
             assert_eq!(error.code(), "data_in_use", "{error:?}");
         }
-        // Only the units or manifests are swapped, and the data dirs are right.
+        // Only the units or manifests are swapped, and the data directories are right.
         let data_dir = |name: &str| fleet.data_dir(name).to_string_lossy().into_owned();
         fleet.write_profile(|name| {
             fleet.host_settings(swapped_member(name)).replace(&data_dir(swapped_member(name)), &data_dir(name))
@@ -180,7 +180,7 @@ fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
     fleet.wait_until_healthy();
 }
 
-/// A container on the same machine may run another etcd whose data dir has the same path inside the container.
+/// A container on the same machine may run another etcd whose data directory has the same path inside the container.
 #[test]
 fn an_etcd_in_another_container_is_not_the_member() {
     let cluster = start_plain_cluster("3.6").unwrap();
@@ -208,7 +208,7 @@ fn an_etcd_in_another_container_is_not_the_member() {
     assert_eq!(process_state, HostProcessState::Stopped);
 }
 
-/// Without its WAL, a data dir does not show its member. A WAL dir with those of other members must not be moved.
+/// Without its WAL, a data directory does not show its member. A WAL directory with those of other members must not be moved.
 #[test]
 fn a_separate_wal_dir_must_be_in_the_profile() {
     run_on_versions(select_versions("3.5", &["3.5", "3.6"]), |setup| {
@@ -241,7 +241,7 @@ fn a_separate_wal_dir_must_be_in_the_profile() {
         fleet.write_profile(|name| without(name) + all.as_str());
         let error = expect_refusal(&fleet, "member replace", replace.clone());
         assert_eq!(error.code(), "host_data_dir", "{error:?}");
-        // No WAL dir was moved.
+        // No WAL directory was moved.
         assert!(wals.join("infra1").is_dir() && wals.join("infra2").is_dir());
 
         // Moving a symbolic link would leave the data at its target.

@@ -117,7 +117,7 @@ fn mistakes_are_unknown_to_nagios() {
         ("doctor --profile absent --nonsense", "--nonsense"),
         ("doctor --endpoints 127.0.0.1:1 --sample 1ms", "sample"),
         ("doctor --replay absent.json", "absent.json"),
-        ("keys --profile absent", "does not judge"),
+        ("keys --profile absent", "is not a check command"),
     ] {
         check_nagios(&home, line, 3, &[part]);
     }

@@ -13,8 +13,8 @@ fn leadership_moves_to_healthy_voters_only() {
 fn check_leadership_transfer(version: &str) {
     let Some(cluster) = TestCluster::start_three(version) else { return };
     let (cluster, first) = (&cluster, cluster.wait_for_leader());
-    let rehearsed = call(cluster, "leader move", json!({ "dry_run": true }));
-    assert_eq!(json!([rehearsed["executed"], rehearsed["plan"][0]["step"]]), json!([false, "move_leader"]));
+    let dry_run_report = call(cluster, "leader move", json!({ "dry_run": true }));
+    assert_eq!(json!([dry_run_report["executed"], dry_run_report["plan"][0]["step"]]), json!([false, "move_leader"]));
     assert_eq!(cluster.wait_for_leader(), first);
 
     let moved = call(cluster, "leader move", json!({}));

@@ -45,7 +45,7 @@ fn serve_webhook(directory: &std::path::Path) -> (String, std::path::PathBuf, Jo
 }
 
 #[rstest]
-fn webhook_needs_its_grant_and_a_trusted_certificate(directory: ScriptDir) {
+fn webhook_needs_its_capability_and_a_trusted_certificate(directory: ScriptDir) {
     let (address, cacert, server) = serve_webhook(directory.0.path());
     directory.write("a.rhai", "print(webhook(read_file(\"url\"), \"hello\").status);");
     directory.write("url", &format!("\u{feff}https://{address}/secret\r\n"));
@@ -62,11 +62,11 @@ fn webhook_needs_its_grant_and_a_trusted_certificate(directory: ScriptDir) {
 #[rstest]
 fn help_of_a_script_runs_nothing(directory: ScriptDir) {
     let script = "#!/usr/bin/env -S etcdsh run\n//! Does it.\nprint(\"ran\");\nlet rules = #{\n    keep: 7, // Number of days.\n    dry_run: false,\n};\n\
-                  options([\"folder\", \"command...\"], rules);";
+                  options([\"directory\", \"command...\"], rules);";
     directory.write("a.rhai", script);
     directory.write("plain.rhai", "// No options.\nprint(\"ran\");");
     directory.write("own.rhai", "if args[0] == \"--help\" { print(\"ran\"); }");
-    let help = "Does it.\n\nUsage: a.rhai FOLDER [OPTIONS] [COMMAND...]\n\nOptions:\n  --dry-run\n  --keep KEEP  Number of days. [default: 7]\n";
+    let help = "Does it.\n\nUsage: a.rhai DIRECTORY [OPTIONS] [COMMAND...]\n\nOptions:\n  --dry-run\n  --keep KEEP  Number of days. [default: 7]\n";
     for (words, expected) in [
         ("a.rhai --help", help),
         ("a.rhai x --keep 1 -h", help),
@@ -80,7 +80,7 @@ fn help_of_a_script_runs_nothing(directory: ScriptDir) {
 }
 
 #[rstest]
-fn check_names_the_calls_that_need_a_grant(directory: ScriptDir) {
+fn check_names_the_calls_that_need_a_capability(directory: ScriptDir) {
     directory.write("lib.rhai", "fn unused() { etcd.auth_disable() }\nfn show(row) { run([\"ls\"]); row.nmae }");
     directory
         .write("a.rhai", "#!/usr/bin/env -S etcdsh run --allow maintain\netcd.defrag();\netcd.member_remove(\"a\");");

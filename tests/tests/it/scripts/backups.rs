@@ -11,13 +11,13 @@ use super::{output_text, run_script, write_program};
 use crate::backups::{run_backup, start_plain_member};
 use crate::parity::names_operation;
 
-/// Returns the snapshots in a folder.
+/// Returns the snapshots in a directory.
 fn list_snapshots(directory: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     files.filter(|path| path.extension().is_some_and(|end| end == "db")).collect()
 }
 
-/// Returns the existing folders that a text names.
+/// Returns the existing directories that a text names.
 fn named_dirs(text: &str) -> Vec<&str> {
     text.split_whitespace().filter(|word| word.starts_with('/') && Path::new(word).is_dir()).collect()
 }
@@ -83,7 +83,7 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let sandboxes = cluster.call("sandbox list", json!({})).unwrap();
     assert!(!sandboxes.to_string().contains("drill-"), "{sandboxes}");
 
-    // A damaged backup and a missing one fail. The backup of another cluster in the same folder is tested all the same.
+    // A corrupt backup and a missing one fail. The backup of another cluster in the same directory is tested all the same.
     let (id, name) = (quorum["cluster_id"].as_str().unwrap(), path.file_name().unwrap().to_str().unwrap());
     let other = path.with_file_name(name.replace(id, "abc"));
     std::fs::copy(&path, &other).unwrap();
@@ -127,7 +127,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
         assert!(code == Some(1) && refused.contains("cluster_serves"), "{refused}");
     }
     cluster.kill(&["infra1", "infra3"]);
-    // The data dirs are intact, so starting the members loses nothing.
+    // The data directories are intact, so starting the members loses nothing.
     let (code, refused) = run_and_read(true, &[directory]);
     assert!(code == Some(1) && names_operation(&refused, "rolling-restart"), "{refused}");
     let allow = ["--allow", "newer_data"];
@@ -148,7 +148,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     // etcd 3.4 has no comparable hash right after a restore.
     let hash = done.lines().find(|line| line.contains(" hash: ")).unwrap_or_else(|| panic!("{done}"));
     assert_eq!((code, hash.starts_with("ok ")), (Some(0), version != "3.4"), "{done}");
-    // The running member had newer data than the backup. The advice names their folder, and the option that accepts it.
+    // The running member had newer data than the backup. The advice names their directory, and the option that accepts it.
     let is_advice = |line: &&str| line.contains("infra2") && line.replace('-', "_").contains("skip_hash_check");
     let advice = done.lines().find(is_advice).unwrap_or_else(|| panic!("{done}"));
     assert!(!named_dirs(advice).is_empty(), "{advice}");
@@ -158,7 +158,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", ""));
     let (code, none) = run_and_read(false, &[directory, "--at", "2020-01-01T00:00:00Z"]);
     assert!(code == Some(1) && none.contains("2020"), "{none}");
-    // The new cluster has another ID, so the folder has backups of two clusters, and `--cluster` is needed.
+    // The new cluster has another ID, so the directory has backups of two clusters, and `--cluster` is needed.
     let old = cluster.call("backup list", json!({ "folder": directory })).unwrap()[0].clone();
     let new = cluster.call("backup run", json!({ "folder": directory })).unwrap()["saved"].clone();
     let (code, several) = run_and_read(true, &[directory]);
@@ -180,7 +180,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
 }
 
 #[rstest]
-fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
+fn restore_cluster_script_skips_corrupt_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
     let back_up = || run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
@@ -198,7 +198,7 @@ fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[va
         output_text(&output)
     };
     let dry = run_and_read(true, &[directory.to_str().unwrap(), "--allow", "cluster_serves", "--at", "2100-01-01"]);
-    // The older backup is chosen, and a warning names the damaged one.
+    // The older backup is chosen, and a warning names the corrupt one.
     let is_chosen = |path: &str| dry.lines().any(|line| line.starts_with(path));
     assert!(is_chosen(&older) && !is_chosen(&newest) && dry.contains(&newest), "{dry}");
     // The name of a snapshot does not matter.

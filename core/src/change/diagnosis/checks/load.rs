@@ -125,20 +125,20 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
         0.01.. => Warning,
         _ => return None,
     };
-    let (method, code) = (sample.label("grpc_method"), sample.label("grpc_code"));
+    let (method, status) = (sample.label("grpc_method"), sample.label("grpc_code"));
     let message = format!(
-        "{} of {} {method} requests failed with {code} within {:.0} s",
+        "{} of {} {method} requests failed with {status} within {:.0} s",
         to_integer(failed),
         to_integer(all),
         facts.window.as_secs_f64()
     );
-    let remedy = match code {
+    let remedy = match status {
         "ResourceExhausted" => "free space with `space recover`, or slow down the clients",
         "Unavailable" => "`quorum` shows whether enough voters are healthy",
         _ => "check the member's log for the cause",
     };
     let finding = ClusterFinding::new(severity, FindingCode::REQUESTS_FAILING, message, remedy);
-    Some(finding.with_evidence("method", method).with_evidence("grpc_code", code).with_evidence("share", share))
+    Some(finding.with_evidence("method", method).with_evidence("grpc_code", status).with_evidence("share", share))
 }
 
 /// File descriptors that etcd reserves for internal use.

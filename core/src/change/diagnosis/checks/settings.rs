@@ -259,7 +259,10 @@ fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     }
     let is_minor = oldest.0.first_of_minor() != newest.0.first_of_minor();
     let severity = if is_minor { Warning } else { Info };
-    let message = format!("{} runs {}, and {} runs {}", oldest.1, oldest.0, newest.1, newest.0);
+    let message = format!(
+        "members run different etcd versions: {} runs {}, and {} runs {}",
+        oldest.1, oldest.0, newest.1, newest.0
+    );
     let remedy = if is_minor {
         format!(
             "finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites",

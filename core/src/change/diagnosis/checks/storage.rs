@@ -150,7 +150,7 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Listed { location: directory, restorable: Some(times), .. } = &facts.backups else { return };
     if !times.is_current() {
         let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
-        let message = format!("continuous backup {cause}; {times}");
+        let message = format!("the continuous backup {cause}; {times}");
         let remedy =
             format!("run `backup follow {}`, or check its log if it is already running", quote_argument(directory));
         let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));

@@ -81,10 +81,10 @@ impl TestChain {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
     let chain = TestChain::new([(0, 1), (10, 5), (20, 9), (30, 12), (40, 20)]);
-    assert_eq!(chain.describe().await, "not restorable to any second: no base has changes after it");
+    assert_eq!(chain.describe().await, "no recovery window: no base snapshot is followed by a change log");
     let first = chain.add_base(2, 3);
     chain.add_base(25, 10);
-    assert_eq!(chain.describe().await, "restorable from 08:00:02 to 08:00:40 UTC, no gap");
+    assert_eq!(chain.describe().await, "recovery window from 08:00:02 to 08:00:40 UTC, no gaps");
     let head = ChainHead {
         form: CHAIN_FORMAT,
         id: ID,
@@ -94,10 +94,10 @@ async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
         stopped: false,
     };
     std::fs::write(chain.path("abc.head"), serde_json::to_string(&head).unwrap()).unwrap();
-    assert_eq!(chain.describe().await, "restorable from 08:00:02 to 08:01:39 UTC, no gap");
+    assert_eq!(chain.describe().await, "recovery window from 08:00:02 to 08:01:39 UTC, no gaps");
     chain.remove(&chain.names[2].note_file());
     let gap = "with a gap from 08:00:10 to 08:00:25 UTC";
-    assert_eq!(chain.describe().await, format!("restorable from 08:00:02 to 08:01:39 UTC, {gap}"));
+    assert_eq!(chain.describe().await, format!("recovery window from 08:00:02 to 08:01:39 UTC, {gap}"));
     let listing = chain.list().await;
     let route = |second| listing.find_route(PastLimit::Time(at(second)), None).map(|route| route.segments.len());
     assert_eq!(
@@ -108,9 +108,9 @@ async fn only_seconds_with_a_base_and_all_segments_are_claimed() {
     assert_eq!([2, 5, 6, 20, 21].map(route), [None, Some(3), None, Some(10), None]);
     std::fs::write(chain.path(&chain.names[4].data_file()), "").unwrap();
     std::fs::write(chain.home.path().join(first.backup), "d").unwrap();
-    assert_eq!(chain.describe().await, "restorable from 08:00:25 to 08:00:30 UTC, no gap");
+    assert_eq!(chain.describe().await, "recovery window from 08:00:25 to 08:00:30 UTC, no gaps");
     std::fs::write(chain.path(&ChainEnd { id: ID, time: at(27), revision: Revision(11) }.marker_file()), "").unwrap();
-    assert_eq!(chain.describe().await, "restorable from 08:00:25 to 08:00:27 UTC, no gap");
+    assert_eq!(chain.describe().await, "recovery window from 08:00:25 to 08:00:27 UTC, no gaps");
 }
 
 #[tokio::test]

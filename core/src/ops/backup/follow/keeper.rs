@@ -659,7 +659,7 @@ mod tests {
         assert_eq!((&expired(100)[0], expired(100).len()), (&bases[0].marker_file(), 1 + 2 * 4));
         for file in expired(100) {
             chain.remove(&file);
-            assert_eq!(chain.describe().await, "restorable from 08:00:35 to 08:01:40 UTC, no gap");
+            assert_eq!(chain.describe().await, "recovery window from 08:00:35 to 08:01:40 UTC, no gaps");
         }
     }
 
@@ -673,7 +673,7 @@ mod tests {
         expired.iter().for_each(|file| chain.remove(file));
         assert_eq!(
             (expired.len(), &*chain.describe().await),
-            (2 * 3, "restorable from 08:01:15 to 08:01:40 UTC, no gap")
+            (2 * 3, "recovery window from 08:01:15 to 08:01:40 UTC, no gaps")
         );
     }
 

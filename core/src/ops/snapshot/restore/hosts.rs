@@ -766,7 +766,7 @@ mod tests {
         cluster_serves: c1
           help: `--allow cluster_serves` `member replace`
         host_data_dir: /data/member
-          help:
+          help: /data/member
         no_host:
           because: infra1
           help: `--data-dirs` `--initial-cluster-token again` `--initial-cluster` `hosts`
