@@ -54,11 +54,11 @@ for row in backups.filter(|row| row.verified && row.error == ()) {
     }
 }
 if newest.is_empty() {
-    let other_files = etcd.backup_list(folder, #{ others: true });
+    let other_files = etcd.backup_list(location, #{ others: true });
     if !other_files.is_empty() && other_files.all(|row| row.cluster_id == () && row.error == ()) {
-        throw `no backup in ${folder} was made by etcd.backup_run(); pass a snapshot file instead:` + "\n" + other_files[0].path;
+        throw `no backup in ${location} was made by etcd.backup_run(); pass a snapshot file instead:` + "\n" + other_files[0].path;
     }
-    throw `there is no verified backup in ${folder}`;
+    throw `there is no verified backup in ${location}`;
 }
 let all_ok = true;
 for backup in newest.values() {
