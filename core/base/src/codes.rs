@@ -49,6 +49,7 @@ pub const NO_HOST: &str = "no_host";
 pub const NO_LEADER: &str = "no_leader";
 pub const NO_LOG: &str = "no_log";
 pub const NO_QUORUM: &str = "no_quorum";
+pub const OBJECT_ARCHIVED: &str = "object_archived";
 pub const OBJECT_LOCKED: &str = "object_locked";
 pub const OBJECT_NOT_FOUND: &str = "object_not_found";
 pub const OUTPUT_CLOSED: &str = "output_closed";

@@ -28,6 +28,7 @@ pub(super) struct BucketAccess {
     pub(super) proxies: Matcher,
     /// Server-side encryption settings, under their AWS names.
     pub(super) encryption: Vec<(&'static str, SecretText)>,
+    pub(super) has_customer_key: bool,
     pub(super) sends_checksum_header: bool,
     pub(super) timeout: Duration,
 }
@@ -177,6 +178,7 @@ pub(super) fn resolve_access(
         cacert: settings.cacert.clone().or(cacert),
         proxies: find_proxies(settings, dirs),
         encryption: list_encryption_settings(settings)?,
+        has_customer_key: settings.sse_customer_key_file.is_some(),
         sends_checksum_header: !settings.skip_checksum_header,
         timeout: settings.timeout.to_duration(),
     })

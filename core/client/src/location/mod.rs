@@ -1,32 +1,51 @@
 //! A backup location: a directory, or a prefix in a bucket. Both support the same few operations, and files are written
 //! atomically.
 //!
-//! `s3.rs` contains everything specific to S3 and its library, `aws_settings.rs` finds the endpoint and the
-//! credentials, and `transport.rs` carries the requests.
+//! `directory.rs` has the file system calls. The module `s3` contains everything specific to S3 and its library,
+//! `aws_settings.rs` finds the endpoint and the credentials, and `transport.rs` carries the requests.
 
 mod aws_settings;
+mod directory;
 mod s3;
 mod transport;
 
-use std::fs::{DirBuilder, File};
-use std::io::{ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 
 use crate::caller_dirs::{CallerDirs, split_bucket_url};
 use crate::codes;
 use crate::error::{Error, ErrorInfo, Result};
-use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, sync_dir};
+use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, random_suffix};
 use crate::profile::{Profile, find_object_storage_settings};
 use crate::units::UtcTimestamp;
-use s3::{Bucket, BucketUpload};
+use directory::{
+    create_directory, find_file, finish_exclusively, has_hard_links, list_directory, read_start, unless_missing,
+};
+use s3::{Bucket, BucketUpload, MAX_DELETED_KEYS};
+
+/// The beginning of the name of a temporary file that tests what a location supports.
+const PROBE_PREFIX: &str = ".etcdsh-probe-";
+
+/// A function that tests use to refuse or delay requests. It gets the kind of request (`list`, `find`, `read`, `write` or
+/// `delete`) and its path.
+#[doc(hidden)]
+pub type RequestHook = Arc<dyn Fn(&'static str, &Path) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// A directory, or a prefix in a bucket.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Location {
     address: PathBuf,
     bucket: Option<Arc<Bucket>>,
+    hook: Option<RequestHook>,
+}
+
+impl std::fmt::Debug for Location {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Location").field("address", &self.address).field("bucket", &self.bucket).finish()
+    }
 }
 
 /// A file in a location.
@@ -38,6 +57,8 @@ pub struct StoredFile {
     pub modified: UtcTimestamp,
     /// A string that changes with its content.
     pub version: String,
+    /// The object is in a cold storage class. Reading it fails with `object_archived` unless it has been restored.
+    pub is_archived: bool,
 }
 
 /// The files and directories directly in a location, sorted by name.
@@ -54,7 +75,7 @@ impl Location {
     /// The address or its settings are invalid, or there are no credentials.
     pub fn open(address: &Path, profile: Option<&Profile>, dirs: &CallerDirs) -> Result<Self> {
         let Some((scheme, bucket, prefix)) = split_bucket_url(address) else {
-            return Ok(Location { address: address.to_owned(), bucket: None });
+            return Ok(Location { address: address.to_owned(), bucket: None, hook: None });
         };
         let invalid = |problem| Err(LocationError::InvalidAddress { problem }.into());
         if scheme != "s3" {
@@ -71,7 +92,26 @@ impl Location {
         let settings = find_object_storage_settings(address, profile, dirs)?;
         let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, dirs)?)?;
         let address = format!("s3://{bucket}/{prefix}").trim_end_matches('/').into();
-        Ok(Location { address, bucket: Some(Arc::new(opened)) })
+        Ok(Location { address, bucket: Some(Arc::new(opened)), hook: None })
+    }
+
+    /// Makes this location, and those derived from it, await a hook before each request. An upload does so when it is
+    /// finished.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_request_hook(self, hook: RequestHook) -> Location {
+        Location { hook: Some(hook), ..self }
+    }
+
+    async fn run_hook(&self, kind: &'static str, path: &Path) -> Result<()> {
+        match &self.hook {
+            Some(hook) => hook(kind, path).await,
+            None => Ok(()),
+        }
+    }
+
+    fn with_address(&self, address: PathBuf) -> Location {
+        Location { address, bucket: self.bucket.clone(), hook: self.hook.clone() }
     }
 
     /// Returns the path of the directory, or the object storage URL.
@@ -87,24 +127,42 @@ impl Location {
     /// Returns a location within this one.
     #[must_use]
     pub fn join(&self, name: &str) -> Location {
-        Location { address: self.address.join(name), bucket: self.bucket.clone() }
+        self.with_address(self.address.join(name))
     }
 
     /// Returns the location above this one, unless it is a whole bucket.
     pub fn parent(&self) -> Option<Location> {
         let is_top = split_bucket_url(&self.address).is_some_and(|(_, _, key)| key.is_empty());
-        Some(Location { address: self.address.parent().filter(|_| !is_top)?.to_owned(), bucket: self.bucket.clone() })
+        Some(self.with_address(self.address.parent().filter(|_| !is_top)?.to_owned()))
     }
 
     /// Lists the location. One that does not exist is empty, but a missing bucket is an error.
+    /// Names that no path can address, such as keys with `//` or a control character, are skipped.
     pub async fn list(&self) -> Result<Listing> {
-        let mut listing = match &self.bucket {
-            Some(bucket) => bucket.list(&self.address).await?,
-            None => on_disk("read", self.address.clone(), list_directory).await?,
-        };
-        listing.files.sort_by(|a, b| a.name.cmp(&b.name));
-        listing.directories.sort();
-        Ok(listing)
+        self.list_range(None, usize::MAX).await
+    }
+
+    /// Returns the first `limit` files whose names sort after `after`, in name order; fewer only if there are no more. In a
+    /// bucket, a limit up to 1,000 takes one request, unless directories or skipped keys are in that range.
+    pub async fn list_after(&self, after: Option<&str>, limit: usize) -> Result<Vec<StoredFile>> {
+        Ok(self.list_range(after, limit).await?.files)
+    }
+
+    async fn list_range(&self, after: Option<&str>, limit: usize) -> Result<Listing> {
+        self.run_hook("list", &self.address).await?;
+        if let Some(bucket) = &self.bucket {
+            return bucket.list(&self.address, after, limit).await;
+        }
+        let after = after.map(str::to_owned);
+        on_disk("read", self.address.clone(), move |path| list_directory(path, after.as_deref(), limit)).await
+    }
+
+    /// Counts the object versions that delete markers hide, at any depth, with one request that covers 1,000 entries.
+    /// Returns 0 for a directory, and if the request is denied or not supported.
+    pub async fn count_deleted_versions(&self) -> Result<usize> {
+        let Some(bucket) = &self.bucket else { return Ok(0) };
+        self.run_hook("list", &self.address).await?;
+        bucket.count_deleted_versions(&self.address).await
     }
 
     /// Returns the time of the clock that timestamps the files: the storage server's, to the second, or the local one.
@@ -118,6 +176,7 @@ impl Location {
     /// Looks a file up.
     pub async fn find(&self, name: &str) -> Result<Option<StoredFile>> {
         let path = self.address.join(name);
+        self.run_hook("find", &path).await?;
         match &self.bucket {
             Some(bucket) => Ok(bucket.find(&path).await?.map(|found| found.file)),
             None => on_disk("read", path, find_file).await,
@@ -127,12 +186,15 @@ impl Location {
     /// Returns true if a retention period or a legal hold protects the file.
     pub async fn is_locked(&self, name: &str) -> Result<bool> {
         let Some(bucket) = &self.bucket else { return Ok(false) };
-        Ok(bucket.find(&self.address.join(name)).await?.is_some_and(|found| found.is_locked))
+        let path = self.address.join(name);
+        self.run_hook("find", &path).await?;
+        Ok(bucket.find(&path).await?.is_some_and(|found| found.is_locked))
     }
 
     /// Reads a small file. One with more than `max_size` bytes is an error.
     pub async fn read(&self, name: &str, max_size: u64) -> Result<Option<Vec<u8>>> {
         let path = self.address.join(name);
+        self.run_hook("read", &path).await?;
         let bytes = match &self.bucket {
             Some(bucket) => bucket.read(&path, max_size).await?,
             None => on_disk("read", path.clone(), move |path| read_start(path, max_size.saturating_add(1))).await?,
@@ -146,6 +208,7 @@ impl Location {
     /// Appends a file of any size to `output`, and reports the number of bytes so far.
     pub async fn download(&self, name: &str, output: &mut File, progress: &(dyn Fn(u64) + Sync)) -> Result<()> {
         let path = self.address.join(name);
+        self.run_hook("read", &path).await?;
         let copy =
             output.try_clone().map_err(|source| LocationError::Io { action: "copy", path: path.clone(), source })?;
         let Some(bucket) = &self.bucket else {
@@ -155,11 +218,23 @@ impl Location {
         bucket.download(&path, copy, progress).await
     }
 
+    /// Returns true if [`Location::create`] is exclusive even among concurrent writers. For a bucket, the first call writes
+    /// and deletes a probe object, since some servers ignore `If-None-Match`; `create` then looks the name up first. A
+    /// directory needs hard links.
+    pub async fn has_conditional_create(&self) -> Result<bool> {
+        match &self.bucket {
+            Some(bucket) => bucket.has_conditional_create(&self.address).await,
+            None => on_disk("write to", self.address.clone(), has_hard_links).await,
+        }
+    }
+
     /// Writes a small file if none of that name exists. Returns true if these bytes are there now. After an error they may be.
     pub async fn create(&self, name: &str, bytes: impl Into<Vec<u8>>) -> Result<bool> {
         let bytes = bytes.into();
+        let path = self.address.join(name);
+        self.run_hook("write", &path).await?;
         let is_written = match &self.bucket {
-            Some(bucket) => bucket.put(&self.address.join(name), bytes.clone(), false).await?,
+            Some(bucket) => bucket.create(&path, bytes.clone()).await?,
             None => match self.write_file(name, bytes.clone(), false).await {
                 Err(error) if error.code() == codes::FILE_EXISTS => false,
                 written => written.map(|()| true)?,
@@ -168,22 +243,28 @@ impl Location {
         // A repeated request finds the file that its first copy wrote.
         Ok(is_written
             || match self.read(name, bytes.len() as u64).await {
-                Err(error) if error.code() == codes::TOO_LARGE => false,
+                Err(error) if [codes::TOO_LARGE, codes::OBJECT_ARCHIVED].contains(&error.code()) => false,
                 found => found? == Some(bytes),
             })
     }
 
     /// Writes a small file in one step, over an existing one.
     pub async fn replace(&self, name: &str, bytes: impl Into<Vec<u8>>) -> Result<()> {
+        let path = self.address.join(name);
+        self.run_hook("write", &path).await?;
         match &self.bucket {
-            Some(bucket) => bucket.put(&self.address.join(name), bytes.into(), true).await.map(drop),
+            Some(bucket) => bucket.replace(&path, bytes.into()).await,
             None => self.write_file(name, bytes.into(), true).await,
         }
     }
 
     async fn write_file(&self, name: &str, bytes: Vec<u8>, replaces: bool) -> Result<()> {
         let mut file = self.start_file(name, replaces).await?;
-        run_blocking(move || file.write(&bytes).and_then(|()| file.finish())).await
+        run_blocking(move || {
+            file.write(&bytes)?;
+            if replaces { file.finish() } else { finish_exclusively(file) }
+        })
+        .await
     }
 
     async fn start_file(&self, name: &str, replaces: bool) -> Result<NewFile> {
@@ -194,29 +275,55 @@ impl Location {
 
     /// Starts a file of any size, which appears when it is finished. It replaces one of the same name.
     pub async fn start_upload(&self, name: &str) -> Result<Upload> {
-        Ok(Upload(match &self.bucket {
+        let target = match &self.bucket {
             Some(bucket) => UploadTarget::Bucket(BucketUpload::new(Arc::clone(bucket), self.address.join(name))),
             None => {
                 let file = Box::new(self.start_file(name, true).await?);
                 UploadTarget::Directory { _guard: file.part_file_guard(), file: Some(file), size: 0 }
             }
-        }))
+        };
+        Ok(Upload { target, destination: self.join(name) })
     }
 
     /// Deletes a file, unless it is locked. A missing file is no error.
     pub async fn delete(&self, name: &str) -> Result<()> {
-        let path = self.address.join(name);
-        match &self.bucket {
-            // A bucket with locks would accept the request, and hide the object behind a marker.
-            Some(_) if self.is_locked(name).await? => Err(LocationError::Locked { path }.into()),
-            Some(bucket) => bucket.delete(&path).await,
-            None => on_disk("remove", path, |path| unless_missing(std::fs::remove_file(path)).map(drop)).await,
+        self.delete_all(&[name.to_owned()]).await
+    }
+
+    /// Deletes files that were written in this order, with one request for 1,000 objects. Missing files are no error.
+    ///
+    /// # Errors
+    /// If the last file is locked, the error is `object_locked` and nothing is deleted. The others are not checked, since
+    /// their retention ends earlier. After any other error, some of the files may be deleted.
+    pub async fn delete_all(&self, names: &[String]) -> Result<()> {
+        let Some(last) = names.last() else { return Ok(()) };
+        // A bucket with locks would accept the request, and hide the object behind a marker.
+        if self.is_locked(last).await? {
+            return Err(LocationError::Locked { path: self.address.join(last) }.into());
         }
+        for batch in names.chunks(MAX_DELETED_KEYS) {
+            let mut paths: Vec<_> = batch.iter().map(|name| self.address.join(name)).collect();
+            if let (Some(bucket), [first, _, ..]) = (&self.bucket, paths.as_slice()) {
+                self.run_hook("delete", first).await?;
+                paths = bucket.delete_in_bulk(paths).await?;
+            }
+            for path in paths {
+                self.run_hook("delete", &path).await?;
+                match &self.bucket {
+                    Some(bucket) => bucket.delete(&path).await?,
+                    None => {
+                        on_disk("remove", path, |path| unless_missing(std::fs::remove_file(path)).map(drop)).await?
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Removes unfinished uploads that made no progress for an hour, and returns their names.
     pub async fn clear_stale_uploads(&self, is_ours: &(dyn Fn(&str) -> bool + Sync)) -> Result<Vec<String>> {
         if let Some(bucket) = &self.bucket {
+            self.run_hook("list", &self.address).await?;
             return bucket.clear_stale_uploads(&self.address, is_ours).await;
         }
         let mut cleared = Vec::new();
@@ -234,7 +341,10 @@ impl Location {
 }
 
 /// A file that is being written. If it is dropped unfinished, it never appears.
-pub struct Upload(UploadTarget);
+pub struct Upload {
+    target: UploadTarget,
+    destination: Location,
+}
 
 enum UploadTarget {
     Directory { file: Option<Box<NewFile>>, size: u64, _guard: PartFileGuard },
@@ -242,9 +352,17 @@ enum UploadTarget {
 }
 
 impl Upload {
+    /// Announces the approximate size, before the first write. Beyond 43 GiB, this keeps the parts small and of equal size,
+    /// which Cloudflare R2 requires.
+    pub fn set_expected_size(&mut self, size: u64) {
+        if let UploadTarget::Bucket(upload) = &mut self.target {
+            upload.set_expected_size(size);
+        }
+    }
+
     /// Adds bytes. It waits while the location is behind. After an error the upload cannot be finished.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        match &mut self.0 {
+        match &mut self.target {
             UploadTarget::Bucket(upload) => upload.write(bytes).await,
             UploadTarget::Directory { file, size, .. } => {
                 let (mut open, bytes) = (file.take().ok_or_else(report_broken_upload)?, bytes.to_vec());
@@ -257,7 +375,11 @@ impl Upload {
 
     /// Makes the file appear, and returns its size once the location has confirmed all of it.
     pub async fn finish(self) -> Result<u64> {
-        match self.0 {
+        if let Err(error) = self.destination.run_hook("write", &self.destination.address).await {
+            self.abort().await;
+            return Err(error);
+        }
+        match self.target {
             UploadTarget::Bucket(upload) => upload.finish().await,
             UploadTarget::Directory { file, size, _guard } => {
                 let mut file = file.ok_or_else(report_broken_upload)?;
@@ -268,7 +390,7 @@ impl Upload {
 
     /// Removes what was sent so far. If the server does not respond in time, a later run removes it.
     pub async fn abort(self) {
-        if let UploadTarget::Bucket(mut upload) = self.0 {
+        if let UploadTarget::Bucket(mut upload) = self.target {
             upload.abort().await;
         }
     }
@@ -291,58 +413,12 @@ async fn on_disk<T: Send + 'static>(
     run_blocking(move || work(&path).map_err(|source| LocationError::Io { action, path, source }.into())).await
 }
 
-fn unless_missing<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
-    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
-}
-
-/// Creates a directory and its parents, so that they survive a power failure.
-fn create_directory(directory: &Path) -> std::io::Result<()> {
-    let missing = directory.ancestors().take_while(|above| !above.is_dir()).count();
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    directory.ancestors().skip(1).take(missing).try_for_each(sync_dir)
-}
-
-fn list_directory(directory: &Path) -> std::io::Result<Listing> {
-    let mut listing = Listing::default();
-    let entries = match std::fs::read_dir(directory) {
-        // A backup directory may contain a file where a subdirectory is expected.
-        Err(error) if error.kind() == ErrorKind::NotADirectory => None,
-        entries => unless_missing(entries)?,
-    };
-    for entry in entries.into_iter().flatten() {
-        let path = entry?.path();
-        match find_file(&path)? {
-            Some(file) => listing.files.push(file),
-            None => listing.directories.extend(path.is_dir().then(|| file_name(&path))),
-        }
-    }
-    Ok(listing)
-}
-
 fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn find_file(path: &Path) -> std::io::Result<Option<StoredFile>> {
-    Ok(unless_missing(path.metadata())?.filter(|meta| meta.is_file()).map(|meta| {
-        let modified = UtcTimestamp(meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec()));
-        StoredFile {
-            name: file_name(path),
-            size: meta.len(),
-            modified,
-            version: format!("{} {}", meta.ino(), modified.0),
-        }
-    }))
-}
-
-fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec<u8>>> {
-    // Opening a named pipe would wait for a writer.
-    let Some(file) = find_file(path)?.map(|_| unless_missing(File::open(path))).transpose()?.flatten() else {
-        return Ok(None);
-    };
-    let mut bytes = Vec::new();
-    file.take(length).read_to_end(&mut bytes)?;
-    Ok(Some(bytes))
+fn choose_probe_name() -> String {
+    format!("{PROBE_PREFIX}{}", random_suffix())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

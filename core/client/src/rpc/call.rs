@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_client::Error as EtcdError;
-use etcd_client::proto::PbRangeResponse;
+use etcd_client::proto::{PbRangeResponse, PbResponseHeader};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use http::uri::PathAndQuery;
@@ -251,6 +251,17 @@ pub(super) const MAX_RESPONSE: usize = 2 << 30;
 pub(super) struct MemberListRequest {
     #[prost(bool, tag = "1")]
     pub(super) linearizable: bool,
+}
+
+/// `AuthStatusResponse`, which etcd-client does not export.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct AuthStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<PbResponseHeader>,
+    #[prost(bool, tag = "2")]
+    pub(super) enabled: bool,
+    #[prost(uint64, tag = "3")]
+    pub(super) auth_revision: u64,
 }
 
 /// `AuthRoleGetRequest`, which etcd-client does not export.

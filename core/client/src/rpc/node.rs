@@ -15,7 +15,9 @@ use tower::{BoxError, Service};
 
 use super::ClusterContext;
 use super::auth::EndpointToken;
-use super::call::{LeaseTimeToLiveRequest, MAX_RESPONSE, MAX_SMALL_RESPONSE, MemberListRequest, RoleGetRequest};
+use super::call::{
+    AuthStatusResponse, LeaseTimeToLiveRequest, MAX_RESPONSE, MAX_SMALL_RESPONSE, MemberListRequest, RoleGetRequest,
+};
 use super::cluster_choice::ClusterIdentity;
 use super::connection::{ChannelService, EndpointChannel};
 use super::error::{RpcError, RpcFailure};
@@ -296,8 +298,9 @@ impl Node {
         }
     }
 
-    /// Returns true if authentication is enabled. It authenticates without a name and reads the error. `AuthStatus` must not be
-    /// called: it is a raft proposal that members of 3.4 do not know, so they panic when they apply it, and do not start again.
+    /// Returns true if authentication is enabled. It authenticates without a name and reads the error. `AuthStatus` is not always
+    /// safe: it is a raft proposal that members of 3.4 do not know, so they panic when they apply it, and do not start again.
+    /// Do not call this periodically: etcd counts each call as a failed request, which triggers its standard alerts.
     ///
     /// # Errors
     /// The call failed or timed out, as it does without a quorum.
@@ -308,6 +311,21 @@ impl Node {
             Err(error) if error.code() == codes::UNAUTHENTICATED => Ok(true),
             answer => Ok(answer.map(|_| true)?),
         }
+    }
+
+    /// Returns whether authentication is enabled, and the revision of users and roles. Unlike [`Node::is_auth_enabled`], it
+    /// does not count as a failed request in etcd's metrics.
+    ///
+    /// Call it only if all members and the cluster version are 3.5 or newer: it sends `AuthStatus`, which crashes members
+    /// of 3.4 permanently.
+    ///
+    /// # Errors
+    /// The call failed or timed out, as it does without a quorum. With authentication enabled, etcd may require the root role.
+    pub async fn read_auth_status(&self, deadline: Instant) -> Result<(bool, u64)> {
+        let path = "/etcdserverpb.Auth/AuthStatus";
+        let answer: AuthStatusResponse = self.send_raw_read(path, (), MAX_SMALL_RESPONSE, deadline).await?;
+        self.check_header(answer.header)?;
+        Ok((answer.enabled, answer.auth_revision))
     }
 
     /// Returns the hash of the store at a revision.

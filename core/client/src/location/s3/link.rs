@@ -1,0 +1,148 @@
+//! Sends the requests of the library, retries them, and records the response details that the library does not expose.
+
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use chrono::{DateTime, Utc};
+use http::Method;
+use http_body_util::BodyExt;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+use object_store::{ClientOptions, Error as S3Error};
+
+use super::error::is_temporary;
+use crate::location::transport::{Transport, has_cause};
+use crate::random::random_number;
+use crate::wait::sleep;
+
+/// How long a request is retried after its first failure, if the server responds with a temporary error.
+const SERVER_RETRY_TIME: Duration = Duration::from_secs(20);
+/// The same if the connection fails. It is shorter, because a wrong endpoint is the likeliest cause.
+const NETWORK_RETRY_TIME: Duration = Duration::from_secs(10);
+/// The number of attempts that a request gets even if each takes longer than those times.
+pub(super) const MIN_ATTEMPTS: u32 = 3;
+/// The number of consecutive attempts without progress after which the server is considered unreachable.
+const MAX_TIMEOUTS: u32 = 3;
+const FIRST_PAUSE: Duration = Duration::from_millis(300);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+const CHECKSUM_HEADER: &str = "x-amz-checksum-sha256";
+
+#[derive(Clone)]
+pub(super) struct S3Link(Arc<LinkState>);
+
+struct LinkState {
+    transport: Transport<HttpRequestBody>,
+    last_response: Mutex<Option<ResponseDetails>>,
+    /// The number of requests in a row that ran into the timeout.
+    timeouts: AtomicU32,
+}
+
+struct ResponseDetails {
+    received: Instant,
+    date: Option<DateTime<Utc>>,
+    region: Option<String>,
+}
+
+impl std::fmt::Debug for S3Link {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("S3Link")
+    }
+}
+
+impl S3Link {
+    pub(super) fn new(transport: Transport<HttpRequestBody>) -> Self {
+        S3Link(Arc::new(LinkState { transport, last_response: Mutex::default(), timeouts: AtomicU32::new(0) }))
+    }
+
+    fn lock_last_response(&self) -> MutexGuard<'_, Option<ResponseDetails>> {
+        self.0.last_response.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the server's time, if it has responded within the last minute.
+    pub(super) fn read_clock(&self) -> Option<DateTime<Utc>> {
+        let (date, age) = self.lock_last_response().as_ref().map(|facts| (facts.date, facts.received.elapsed()))?;
+        date.filter(|_| age.as_secs() < 60).map(|date| date + age)
+    }
+
+    /// Returns the region of the bucket, if the last response named it.
+    pub(super) fn read_region(&self) -> Option<String> {
+        self.lock_last_response().as_ref()?.region.clone()
+    }
+
+    /// Makes one attempt. Returns the response, and whether it reports a temporary error.
+    async fn send_once(&self, request: HttpRequest) -> Result<(HttpResponse, bool), HttpError> {
+        let checksum = request.headers().get(CHECKSUM_HEADER).cloned();
+        let reads_object = request.method() == Method::GET && request.uri().query().is_none();
+        let response = self.0.transport.send(request).await.map_err(|error| {
+            let is_tls_failure = error.is_connect() && has_cause(&error, ErrorKind::InvalidData);
+            HttpError::new(if is_tls_failure { HttpErrorKind::Unknown } else { HttpErrorKind::Request }, error)
+        });
+        let (mut head, body) = response?.into_parts();
+        if checksum.zip(head.headers.get(CHECKSUM_HEADER)).is_some_and(|(sent, confirmed)| sent != confirmed) {
+            return Err(HttpError::new_boxed(
+                HttpErrorKind::Request,
+                "the server returned a different checksum than the one sent".into(),
+            ));
+        }
+        let header = |name: &str| head.headers.get(name)?.to_str().ok();
+        let date = header("date").and_then(|date| Some(DateTime::parse_from_rfc2822(date).ok()?.to_utc()));
+        let region = header("x-amz-bucket-region").map(str::to_owned);
+        *self.lock_last_response() = Some(ResponseDetails { received: Instant::now(), date, region });
+        head.extensions.insert(head.headers.clone());
+        let body = HttpResponseBody::new(body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)));
+        if reads_object && head.status.is_success() {
+            return Ok((HttpResponse::from_parts(head, body), false));
+        }
+        let body = body.bytes().await?;
+        let is_temporary = is_temporary(head.status.as_u16(), &String::from_utf8_lossy(&body));
+        Ok((HttpResponse::from_parts(head, body.into()), is_temporary))
+    }
+
+    /// Returns how long to retry after the outcome of an attempt, or `None` if it is final.
+    fn choose_retry_time(&self, outcome: &Result<(HttpResponse, bool), HttpError>) -> Option<Duration> {
+        match outcome {
+            Ok((_, is_temporary)) => {
+                self.0.timeouts.store(0, Ordering::Relaxed);
+                is_temporary.then_some(SERVER_RETRY_TIME)
+            }
+            Err(error) if error.kind() == HttpErrorKind::Unknown => None,
+            Err(error) if has_cause(error, ErrorKind::TimedOut) => {
+                let timeouts = self.0.timeouts.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+                (timeouts < MAX_TIMEOUTS).then_some(NETWORK_RETRY_TIME)
+            }
+            Err(_) => Some(NETWORK_RETRY_TIME),
+        }
+    }
+}
+
+impl HttpConnector for S3Link {
+    fn connect(&self, _: &ClientOptions) -> Result<HttpClient, S3Error> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for S3Link {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut first_failure = None;
+        let mut pause = FIRST_PAUSE;
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let outcome = self.send_once(request.clone()).await;
+            let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
+            let time_left = match self.choose_retry_time(&outcome) {
+                Some(limit) if failing_for < limit || attempts < MIN_ATTEMPTS => limit.saturating_sub(failing_for),
+                _ => return outcome.map(|(response, _)| response),
+            };
+            // Clients that failed together should not retry together.
+            let percent = 50 + u32::try_from(random_number() % 51).unwrap_or_default();
+            sleep((pause * percent / 100).min(time_left)).await;
+            pause = MAX_PAUSE.min(pause * 2);
+        }
+    }
+}
