@@ -37,10 +37,11 @@ def main [
     --wait: duration = 2min # Time limit for the members to become healthy.
     --dry-run # Show which backup would be tested, without starting anything.
 ]: nothing -> nothing {
-    let newest = if $at != null or $revision != null or (is-file $folder) {
-        [{path: $folder}]
+    let location = $folder
+    let newest = if $at != null or $revision != null or (is-file $location) {
+        [{path: $location}]
     } else {
-        list-states $folder | uniq-by cluster_id
+        list-states $location | uniq-by cluster_id
     }
     if ($newest | is-empty) {
         let other_files = etcd backup list $location --others

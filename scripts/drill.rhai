@@ -22,7 +22,7 @@ fn names_state(path) {
 }
 
 let params = options(["folder"], #{ at: (), revision: (), etcd: (), members: 1, wait: "2min", dry_run: false });
-let folder = params.remove("folder");
+let location = params.remove("folder");
 let dry_run = params.remove("dry_run");
 let revision = params.remove("revision");
 if revision != () {
@@ -30,16 +30,16 @@ if revision != () {
 }
 let newest = #{};
 let backups = [];
-if params.at != () || revision != () || names_state(folder) {
-    newest[""] = #{ path: folder };
+if params.at != () || revision != () || names_state(location) {
+    newest[""] = #{ path: location };
 } else {
     try {
-        backups = etcd.backup_list(folder);
+        backups = etcd.backup_list(location);
     } catch (error) {
         if error.code != "not_a_folder" {
             throw error;
         }
-        newest[""] = #{ path: folder };
+        newest[""] = #{ path: location };
     }
 }
 // The list is sorted newest first.
