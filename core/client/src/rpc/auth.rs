@@ -154,6 +154,14 @@ impl SharedToken {
         newest.given_up = newest.token.generation;
     }
 
+    /// Drops the tokens that servers have issued, but remembers if authentication is disabled. Asking again would count as a
+    /// failed request in etcd's metrics, and a server rejects a call once it needs a token.
+    pub(super) fn drop_issued_tokens(&self) {
+        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        let kept = u64::from(newest.token.header.is_none());
+        newest.given_up = newest.given_up.max(newest.token.generation.saturating_sub(kept));
+    }
+
     fn replace_token(&self, header: Option<HeaderValue>) {
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
         newest.token = AuthToken { generation: newest.token.generation + 1, header };
@@ -302,8 +310,13 @@ mod tests {
         let token = EndpointToken::new(&shared());
         let none = token.ensure_token(async { Ok(None) }).await.unwrap();
         assert_eq!(token.token_header(), None);
+        token.shared.drop_issued_tokens();
+        assert_eq!(token.ensure_token(unasked()).await.unwrap(), none);
         assert!(token.mark_rejected(none));
         token.ensure_token(answer("a")).await.unwrap();
         assert_eq!(token.token_header().unwrap(), "a");
+        token.shared.drop_issued_tokens();
+        token.ensure_token(answer("b")).await.unwrap();
+        assert_eq!(token.token_header().unwrap(), "b");
     }
 }

@@ -325,7 +325,7 @@ impl Cluster {
             // A token contains the raft index at which it was issued, and a member waits until it has applied that index (etcd's
             // server/auth/simple_token.go). A cluster restored since then would never respond.
             if failed.iter().any(|error| error.code() == codes::TIMEOUT) {
-                self.context.token.drop_tokens();
+                self.context.token.drop_issued_tokens();
             }
         })
     }

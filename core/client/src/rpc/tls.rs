@@ -1,7 +1,8 @@
 //! TLS of a connection: its configuration, the verification of the server, and the reasons why a handshake fails.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,47 +20,86 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-use super::certificates::{CertificateFacts, format_unix_time, read_ca_file, read_client_certificate, unix_now};
+use super::certificates::{
+    CertificateFacts, TlsFileError, format_unix_time, read_ca_file, read_client_certificate, unix_now,
+};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result};
 use crate::profile::TlsSettings;
 
-/// TLS setup of a profile.
+/// TLS setup of a profile. Its files are read again for each connection, because certificates are renewed in place.
 pub(super) struct TlsSetup {
     provider: Arc<CryptoProvider>,
-    trust: ServerTrust,
-    identity: Option<Arc<CertifiedKey>>,
+    settings: TlsSettings,
+    /// The last valid content of the CA file, unless other certificates are trusted.
+    trust: Mutex<ServerTrust>,
+    /// The last valid pair of certificate and key.
+    identity: Mutex<Option<Arc<CertifiedKey>>>,
     server_name: Option<ServerName<'static>>,
-    /// Created with the first TLS connection. Reading the system's certificates is slow, and most clusters have their own CA.
-    config: OnceLock<ClientConfig>,
+    /// Read for the first TLS connection. That is slow, and most clusters have their own CA.
+    system_roots: OnceLock<Arc<RootCertStore>>,
 }
 
+#[derive(Clone)]
 enum ServerTrust {
     File { roots: Arc<RootCertStore>, certificates: Vec<CertificateDer<'static>>, path: String },
     Pin(String),
     System,
 }
 
+impl ServerTrust {
+    fn read_file(path: &Path) -> Result<Self, TlsFileError> {
+        let (roots, certificates) = read_ca_file(path, unix_now())?;
+        Ok(ServerTrust::File { roots: Arc::new(roots), certificates, path: path.display().to_string() })
+    }
+}
+
 impl TlsSetup {
     /// Reads and checks the TLS files and settings.
     pub(super) fn new(tls: &TlsSettings) -> Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let now = unix_now();
         let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
         // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
-        let file = match &tls.cacert {
-            Some(path) => {
-                let (roots, certificates) = read_ca_file(path, now)?;
-                Some(ServerTrust::File { roots: Arc::new(roots), certificates, path: path.display().to_string() })
-            }
-            None => None,
-        };
+        let file = tls.cacert.as_deref().map(ServerTrust::read_file).transpose()?;
         let trust = pin.map(ServerTrust::Pin).or(file).unwrap_or(ServerTrust::System);
-        let identity = read_client_certificate(tls.cert.as_deref(), tls.key.as_deref(), &provider, now)?;
+        let identity = read_client_certificate(tls.cert.as_deref(), tls.key.as_deref(), &provider, unix_now())?;
         let parse_name =
             |name: &String| parse_server_name(name).ok_or_else(|| TlsSettingError::ServerName { name: name.clone() });
         let server_name = tls.server_name.as_ref().map(parse_name).transpose()?;
-        Ok(TlsSetup { provider, trust, identity, server_name, config: OnceLock::new() })
+        Ok(TlsSetup {
+            provider,
+            settings: tls.clone(),
+            trust: Mutex::new(trust),
+            identity: Mutex::new(identity),
+            server_name,
+            system_roots: OnceLock::new(),
+        })
+    }
+
+    /// Returns the CAs in the file now. While the file is missing or invalid, the previous ones stay in use.
+    fn reload_trust(&self) -> ServerTrust {
+        let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
+        if let (ServerTrust::File { .. }, Some(path)) = (&*trust, find_regular_file(self.settings.cacert.as_deref())) {
+            match ServerTrust::read_file(path) {
+                Ok(renewed) => *trust = renewed,
+                Err(error) => tracing::debug!(%error, "the previous CA certificates stay in use"),
+            }
+        }
+        trust.clone()
+    }
+
+    /// Returns the client certificate in the files now. A renewal writes two files, and until they match, the previous
+    /// pair stays in use.
+    fn reload_identity(&self) -> Option<Arc<CertifiedKey>> {
+        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let [cert, key] = [&self.settings.cert, &self.settings.key].map(|path| find_regular_file(path.as_deref()));
+        if cert.is_some() && key.is_some() {
+            match read_client_certificate(cert, key, &self.provider, unix_now()) {
+                Ok(renewed) => *identity = renewed,
+                Err(error) => tracing::debug!(%error, "the previous client certificate stays in use"),
+            }
+        }
+        identity.clone()
     }
 
     /// Returns the name expected in a server's certificate.
@@ -69,33 +109,30 @@ impl TlsSetup {
 
     /// Returns true if a client certificate is configured.
     pub(super) fn has_identity(&self) -> bool {
-        self.identity.is_some()
+        self.settings.cert.is_some()
     }
 
     /// Returns the configuration of one connection. `asked` is set when the server requests a client certificate.
     pub(super) fn connection_config(&self, asked: &Arc<AtomicBool>) -> Result<ClientConfig, rustls::Error> {
-        let mut config = match self.config.get() {
-            Some(config) => config.clone(),
-            None => {
-                let new_config = self.build_config()?;
-                self.config.get_or_init(|| new_config).clone()
-            }
-        };
-        let identity = self.identity.clone();
+        let mut config = self.build_config()?;
+        let identity = self.reload_identity();
         config.client_auth_cert_resolver = Arc::new(ClientCertificateResolver { identity, asked: Arc::clone(asked) });
         Ok(config)
     }
 
     fn build_config(&self) -> Result<ClientConfig, rustls::Error> {
-        let policy = match &self.trust {
-            ServerTrust::Pin(pin) => CertificatePolicy::Pin(pin.clone()),
+        let policy = match self.reload_trust() {
+            ServerTrust::Pin(pin) => CertificatePolicy::Pin(pin),
             ServerTrust::File { roots, certificates, path } => {
-                self.ca_policy(Arc::clone(roots), certificates.clone(), TrustSource::File(path.clone()))
+                self.ca_policy(roots, certificates, TrustSource::File(path))
             }
             ServerTrust::System => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                self.ca_policy(Arc::new(roots), Vec::new(), TrustSource::System)
+                let roots = self.system_roots.get_or_init(|| {
+                    let mut roots = RootCertStore::empty();
+                    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                    Arc::new(roots)
+                });
+                self.ca_policy(Arc::clone(roots), Vec::new(), TrustSource::System)
             }
         };
         policy.into_config()
@@ -113,6 +150,11 @@ impl TlsSetup {
             Err(_) => CertificatePolicy::RejectAll,
         }
     }
+}
+
+/// Returns the path if it can be read repeatedly. A pipe cannot, and opening it again may block.
+fn find_regular_file(path: Option<&Path>) -> Option<&Path> {
+    path.filter(|path| path.is_file())
 }
 
 pub(super) fn parse_server_name(name: &str) -> Option<ServerName<'static>> {
