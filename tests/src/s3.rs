@@ -197,6 +197,10 @@ pub enum S3Fault {
     Double,
     /// Answers with this status, such as 503 or 403. The server sees nothing.
     Refuse(u16),
+    /// Answers with this status and body. The server sees nothing.
+    Respond(u16, &'static str),
+    /// Replaces the first text with the second in the body of the answer.
+    EditAnswer(&'static str, &'static str),
     /// The server does it, and the client gets this status.
     RefuseAfter(u16),
     /// Flips a bit in the body of the request.
@@ -352,6 +356,9 @@ impl S3ProxyState {
             Some(S3Fault::Refuse(status) | S3Fault::RefuseAfter(status)) => {
                 client.write_all(build_refusal(status, head.starts_with("HEAD")).as_bytes())
             }
+            Some(S3Fault::Respond(status, body)) => {
+                client.write_all(build_response(status, body, head.starts_with("HEAD")).as_bytes())
+            }
             Some(S3Fault::HoldBefore | S3Fault::HoldAfter) => {
                 self.is_holding.store(true, Ordering::SeqCst);
                 read_all(reader).map(drop)
@@ -397,13 +404,18 @@ impl S3ProxyState {
             let time = time + chrono::TimeDelta::seconds(self.clock_shift.load(Ordering::SeqCst));
             head = head.replacen(&format!("Date: {date}"), &time.format("Date: %a, %d %b %Y %T GMT").to_string(), 1);
         }
-        if !matches!(fault, Some(S3Fault::CutAnswer | S3Fault::FlipAnswer)) {
+        if !matches!(fault, Some(S3Fault::CutAnswer | S3Fault::FlipAnswer | S3Fault::EditAnswer(..))) {
             client.write_all(head.as_bytes())?;
             return io::copy(&mut server, &mut client).map(drop);
         }
         let mut body = read_all(server)?;
         match fault {
             Some(S3Fault::FlipAnswer) => flip_middle(&mut body),
+            Some(S3Fault::EditAnswer(old, new)) => {
+                let length = format!("Content-Length: {}", body.len());
+                body = String::from_utf8_lossy(&body).replace(old, new).into_bytes();
+                head = head.replace(&length, &format!("Content-Length: {}", body.len()));
+            }
             _ if body.is_empty() => head.truncate(head.len() / 2),
             _ => body.truncate(body.len() / 2),
         }
@@ -419,8 +431,12 @@ fn flip_middle(bytes: &mut [u8]) {
 
 fn build_refusal(status: u16, is_head: bool) -> String {
     let code = if status == 403 { "AccessDenied" } else { "SlowDown" };
-    let body = if is_head { String::new() } else { format!("<Error><Code>{code}</Code><Message>No</Message></Error>") };
-    format!("HTTP/1.1 {status} No\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
+    build_response(status, &format!("<Error><Code>{code}</Code><Message>No</Message></Error>"), is_head)
+}
+
+fn build_response(status: u16, body: &str, is_head: bool) -> String {
+    let body = if is_head { "" } else { body };
+    format!("HTTP/1.1 {status} No\r\nETag: \"0\"\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
 }
 
 fn send_request(port: u16, head: &str, body: &[u8]) -> io::Result<TcpStream> {
