@@ -10,14 +10,15 @@ use serde_json::json;
 use super::{output_text, run_script, write_program};
 use crate::backups::{run_backup, start_plain_member};
 use crate::parity::names_operation;
+use crate::past::PastUser;
 
-/// Returns the snapshots in a folder.
+/// Returns the snapshots in a directory.
 fn list_snapshots(directory: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     files.filter(|path| path.extension().is_some_and(|end| end == "db")).collect()
 }
 
-/// Returns the existing folders that a text names.
+/// Returns the existing directories that a text names.
 fn named_dirs(text: &str) -> Vec<&str> {
     text.split_whitespace().filter(|word| word.starts_with('/') && Path::new(word).is_dir()).collect()
 }
@@ -83,7 +84,7 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let sandboxes = cluster.call("sandbox list", json!({})).unwrap();
     assert!(!sandboxes.to_string().contains("drill-"), "{sandboxes}");
 
-    // A damaged backup and a missing one fail. The backup of another cluster in the same folder is tested all the same.
+    // A corrupt backup and a missing one fail. The backup of another cluster in the same directory is tested all the same.
     let (id, name) = (quorum["cluster_id"].as_str().unwrap(), path.file_name().unwrap().to_str().unwrap());
     let other = path.with_file_name(name.replace(id, "abc"));
     std::fs::copy(&path, &other).unwrap();
@@ -127,7 +128,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
         assert!(code == Some(1) && refused.contains("cluster_serves"), "{refused}");
     }
     cluster.kill(&["infra1", "infra3"]);
-    // The data dirs are intact, so starting the members loses nothing.
+    // The data directories are intact, so starting the members loses nothing.
     let (code, refused) = run_and_read(true, &[directory]);
     assert!(code == Some(1) && names_operation(&refused, "rolling-restart"), "{refused}");
     let allow = ["--allow", "newer_data"];
@@ -148,7 +149,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     // etcd 3.4 has no comparable hash right after a restore.
     let hash = done.lines().find(|line| line.contains(" hash: ")).unwrap_or_else(|| panic!("{done}"));
     assert_eq!((code, hash.starts_with("ok ")), (Some(0), version != "3.4"), "{done}");
-    // The running member had newer data than the backup. The advice names their folder, and the option that accepts it.
+    // The running member had newer data than the backup. The advice names their directory, and the option that accepts it.
     let is_advice = |line: &&str| line.contains("infra2") && line.replace('-', "_").contains("skip_hash_check");
     let advice = done.lines().find(is_advice).unwrap_or_else(|| panic!("{done}"));
     assert!(!named_dirs(advice).is_empty(), "{advice}");
@@ -158,7 +159,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", ""));
     let (code, none) = run_and_read(false, &[directory, "--at", "2020-01-01T00:00:00Z"]);
     assert!(code == Some(1) && none.contains("2020"), "{none}");
-    // The new cluster has another ID, so the folder has backups of two clusters, and `--cluster` is needed.
+    // The new cluster has another ID, so the directory has backups of two clusters, and `--cluster` is needed.
     let old = cluster.call("backup list", json!({ "folder": directory })).unwrap()[0].clone();
     let new = cluster.call("backup run", json!({ "folder": directory })).unwrap()["saved"].clone();
     let (code, several) = run_and_read(true, &[directory]);
@@ -180,7 +181,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
 }
 
 #[rstest]
-fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
+fn restore_cluster_script_skips_corrupt_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
     let back_up = || run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
@@ -198,7 +199,7 @@ fn restore_cluster_script_skips_damaged_backups_and_accepts_an_old_data_dir(#[va
         output_text(&output)
     };
     let dry = run_and_read(true, &[directory.to_str().unwrap(), "--allow", "cluster_serves", "--at", "2100-01-01"]);
-    // The older backup is chosen, and a warning names the damaged one.
+    // The older backup is chosen, and a warning names the corrupt one.
     let is_chosen = |path: &str| dry.lines().any(|line| line.starts_with(path));
     assert!(is_chosen(&older) && !is_chosen(&newest) && dry.contains(&newest), "{dry}");
     // The name of a snapshot does not matter.
@@ -232,4 +233,66 @@ fn scripts_accept_a_snapshot_of_another_tool_by_name(#[values("nu", "rhai")] lan
     }
     let done = run_script(&cluster, &format!("drill.{language}"), false, &[snapshot]);
     assert!(done.status.success(), "{}", output_text(&done));
+}
+
+/// Returns a cluster whose backup location has an ordinary backup, a base snapshot and two later writes, with the
+/// revision and the time of the first of these writes.
+fn record_change_log() -> (TestCluster, i64, String) {
+    let cluster = start_plain_member("3.6");
+    run_backup(&cluster, &cluster.home().join("backups"), json!({}));
+    let user = PastUser { cluster: &cluster, variables: Vec::new() };
+    let follow = user.follow("backups", "");
+    let put = |value: &str| {
+        let object =
+            json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "app" }, "data": { "a": value } });
+        cluster.run_etcdctl(&["put", "/registry/configmaps/default/app", &object.to_string()]);
+    };
+    put("first");
+    let revision = user.read_revision();
+    let time = user.wait_for_revision("backups", revision);
+    put("second");
+    user.stop_follower("backups", follow);
+    (cluster, revision, time)
+}
+
+/// Runs a script on the backup location, and checks that it succeeds and prints a text.
+#[track_caller]
+fn check_script(cluster: &TestCluster, name: &str, args: &[&str], expected: &str) {
+    let directory = cluster.home().join("backups");
+    let mut words = [&[directory.to_str().unwrap()], args].concat();
+    if name.starts_with("restore-cluster") {
+        words.extend(["--dry-run", "--allow", "cluster_serves"]);
+    }
+    let output = run_script(cluster, name, false, &words);
+    assert!(output.status.success() && output_text(&output).contains(expected), "{args:?}: {}", output_text(&output));
+}
+
+#[rstest]
+fn scripts_read_the_change_log_up_to_a_time(#[values("nu", "rhai")] language: &str) {
+    let (cluster, revision, time) = record_change_log();
+    let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
+    let rows = cluster.call("backup list", json!({ "folder": cluster.home().join("backups") })).unwrap();
+    let (id, planned) = (rows[0]["cluster_id"].as_str().unwrap(), format!("revision {revision}, bumped"));
+    check_script(&cluster, &restore, &["--at", &time], &planned);
+    check_script(&cluster, &restore, &["--at", &time, "--cluster", id], &planned);
+    // Only the ordinary backup existed before the change log began.
+    let (before, path) = (rows[1]["time"].as_str().unwrap(), rows[1]["path"].as_str().unwrap());
+    check_script(&cluster, &restore, &["--at", before], path);
+    check_script(&cluster, &drill, &["--at", &time], &format!("ok revision: expected {revision},"));
+    check_script(&cluster, &object, &["configmap", "app", "--at", &time], "first");
+}
+
+#[rstest]
+fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai")] language: &str) {
+    let (cluster, revision, _) = record_change_log();
+    let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
+    let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let number = revision.to_string();
+    for (args, expected, value) in [(&["--revision", &number][..], revision, "first"), (&[], revision + 1, "second")] {
+        let planned = format!("revision {expected}, bumped");
+        check_script(&cluster, &restore, args, &planned);
+        check_script(&cluster, &restore, &[args, &["--cluster", &id]].concat(), &planned);
+        check_script(&cluster, &drill, args, &format!("ok revision: expected {expected},"));
+        check_script(&cluster, &object, &[&["configmap", "app"], args].concat(), value);
+    }
 }
