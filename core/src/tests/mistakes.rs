@@ -83,8 +83,8 @@ fn replace_refuses_wrong_names_and_peer_urls() {
     insta::assert_snapshot!(format_errors([ambiguous, grows]), @r#"
     member_ambiguous (member): several members are named "infra2": infra2 (3), infra2 (2)
       help: use the ID of the member
-    not_a_voter: member replace was refused: 4 is a learner, its replacement would be a voter, and 4 voters tolerate no more failures than 3
-      help: to replace it by a learner, use `member remove` and `member add`. To make it a voter, use `member promote`. To override, pass `--allow not_a_voter`
+    not_a_voter: member replace was refused: 4 is a learner, but its replacement would be a voter; that would result in 4 voters, which tolerate no more failures than 3
+      help: to replace the learner with another learner, use `member remove` and `member add`. To make the learner a voter, use `member promote`. To override, pass `--allow not_a_voter`
     "#);
     // If a member is missing, it may be the named one.
     let gone = with_second_member(None, host(2, HostProcessState::Stopped, data_of(2)));

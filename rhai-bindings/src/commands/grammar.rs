@@ -12,7 +12,8 @@ use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
 use super::help::{
-    CONNECTION_HEADING, OPTIONS_COMMAND, OUTPUT_HEADING, WIDTH, describe_first_word, format_heading, wrap_example,
+    CONNECTION_HEADING, EXAMPLES_HEADING, OPTIONS_COMMAND, OUTPUT_HEADING, WIDTH, describe_first_word, format_heading,
+    wrap_example,
 };
 use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::commands::cli::CliArgs;
@@ -196,7 +197,7 @@ fn describe_examples(entry: &CatalogueEntry) -> String {
         let about = wrap_text(&translate_text(example.about), Some(WIDTH - 4), 0).replace('\n', "\n  # ");
         examples.push(format!("  # {about}\n{}", wrap_example(&command)));
     }
-    format!("{}\n{}", format_heading("Examples"), examples.join("\n\n"))
+    format!("{}\n{}", format_heading(EXAMPLES_HEADING), examples.join("\n\n"))
 }
 
 fn describe_columns(entry: &CatalogueEntry) -> String {

@@ -10,6 +10,7 @@ use crate::render::display::wrap_text;
 pub(super) const OPTIONS_COMMAND: &str = "options";
 pub(super) const CONNECTION_HEADING: &str = "Connection options";
 pub(super) const OUTPUT_HEADING: &str = "Output options";
+pub(super) const EXAMPLES_HEADING: &str = "Examples";
 pub(super) const WIDTH: u16 = 80;
 
 /// The first words of all commands, each with a description that fits one line.
@@ -138,7 +139,12 @@ pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
 
 fn lay_out(command: Command, is_long: bool) -> Command {
     let description = command.get_long_about().filter(|_| is_long).or(command.get_about());
-    let before = description.map(|text| text.ansi().to_string()).unwrap_or_default();
+    let mut before = description.map(|text| text.ansi().to_string()).unwrap_or_default();
+    // The examples become part of the template, which is the only text that clap does not wrap.
+    let mut examples = String::new();
+    if let Some(start) = before.find(&format_heading(EXAMPLES_HEADING)) {
+        examples = before.split_off(start) + "\n\n";
+    }
     let mut after: Vec<String> = Vec::new();
     for heading in [CONNECTION_HEADING, OUTPUT_HEADING] {
         let flags = list_flags(command.get_arguments().filter(|arg| arg.get_help_heading() == Some(heading)));
@@ -150,8 +156,10 @@ fn lay_out(command: Command, is_long: bool) -> Command {
     after.extend(command.get_after_long_help().filter(|_| is_long).map(|columns| columns.ansi().to_string()));
     let is_shared = |arg: &Arg| matches!(arg.get_help_heading(), Some(CONNECTION_HEADING | OUTPUT_HEADING));
     command
-        .help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}")
-        .before_help(before)
+        .help_template(format!("{{before-help}}{examples}{{usage-heading}} {{usage}}\n\n{{all-args}}{{after-help}}"))
+        // Examples contain the placeholder {name}, which a template replaces with the display name.
+        .display_name("{name}")
+        .before_help(before.trim_end().to_owned())
         .after_help(if after.is_empty() { Resettable::Reset } else { Resettable::Value(after.join("\n\n").into()) })
         // With any long text, clap would give each option three lines.
         .long_about(Resettable::Reset)
@@ -202,10 +210,14 @@ pub(super) fn wrap_example(command: &str) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
+    use etcdsh_core::catalogue::CATALOGUE;
+    use etcdsh_core::text_commands::TextCommand;
+
     use super::*;
     use crate::commands::grammar::build_grammar;
     use crate::commands::params::GrammarOptions;
     use crate::commands::parse::parse_words;
+    use crate::render::cli_syntax::format_command;
 
     fn render_help(line: &str) -> String {
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
@@ -234,6 +246,17 @@ mod tests {
         assert!(order.map(|text| help.find(text).unwrap_or_else(|| panic!("{text}: {help}"))).is_sorted(), "{help}");
         assert!(!help.contains("--cacert <") && render_help("etcdsh options").contains("--cacert <FILE>"), "{help}");
         assert!(!render_help("etcdsh member replace -h").contains("Examples:"));
+    }
+
+    #[test]
+    fn examples_are_printed_as_valid_command_lines() {
+        for entry in CATALOGUE {
+            let help = render_help(&format!("etcdsh {} --help", entry.spec.name)).replace(" \\\n    ", " ");
+            for example in entry.spec.examples {
+                let command = format_command(&TextCommand::from_example(entry, example));
+                assert!(help.contains(&format!("\n  {command}\n")), "{command}: {help}");
+            }
+        }
     }
 
     #[test]
