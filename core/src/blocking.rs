@@ -89,7 +89,7 @@ pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
     // After Ctrl-C the operation reports how far it got.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
-    crate::ops::backup::moment::run_at_moment(entry, ctx, args).await
+    crate::backup::point_in_time::run_at_point_in_time(entry, ctx, args).await
 }
 
 /// The lifetime of the connections of a call.
@@ -253,6 +253,7 @@ impl OperationRunner {
                 resume_state: None,
                 unpacked: UnpackedFiles::default(),
                 identity: OnceLock::new(),
+                fetched_after: OnceLock::new(),
             };
             let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
             let done = if entry.spec.effect == OperationEffect::Reads {

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::SystemTime;
 
 use tokio_util::sync::CancellationToken;
 
@@ -143,6 +144,8 @@ pub struct CallContext<'a> {
     pub(crate) unpacked: UnpackedFiles,
     /// The file of private keys among the arguments.
     pub(crate) identity: OnceLock<PathBuf>,
+    /// Copies of objects from before this time are not used.
+    pub(crate) fetched_after: OnceLock<SystemTime>,
 }
 
 impl<'a> CallContext<'a> {
@@ -164,6 +167,7 @@ impl<'a> CallContext<'a> {
             resume_state: None,
             unpacked: UnpackedFiles::default(),
             identity: OnceLock::new(),
+            fetched_after: OnceLock::new(),
         }
     }
 }
@@ -317,6 +321,7 @@ impl CallContext<'_> {
             resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),
             identity: self.identity.clone(),
+            fetched_after: self.fetched_after.clone(),
         }
     }
 
@@ -354,6 +359,20 @@ impl CallContext<'_> {
     /// Sends an event to the caller.
     pub fn send_event(&self, event: &OperationEvent) {
         (self.events)(event);
+    }
+
+    pub(crate) fn warn(&self, message: String) {
+        self.send_event(&OperationEvent::Warning { message });
+    }
+
+    /// Sends a line that is neither a warning nor part of the result.
+    pub(crate) fn inform(&self, message: String) {
+        self.send_event(&OperationEvent::Summary { message });
+    }
+
+    /// Makes the rest of the call download objects again, because it checks them.
+    pub(crate) fn bypass_cache(&self) {
+        self.fetched_after.get_or_init(SystemTime::now);
     }
 
     /// Runs a closure of the caller with a record, and waits for its result.

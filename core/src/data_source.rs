@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use crate::args::{Args, BadArgument, Param, complete_args, from_value};
 use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
+use crate::format::changes::PastLimit;
 use crate::profile::{
     ConnectionSettings, KnownProfiles, Profile, ProfileName, SettingLayers, normalize_name, resolve_profile,
 };
 use crate::spec::{OperationSpec, OperationTarget};
-use crate::units::{UtcTimestamp, escape_word, format_rfc3339};
+use crate::units::{escape_word, format_rfc3339};
 use crate::value::{Record, Value};
 
 crate::args! {
@@ -100,16 +101,24 @@ pub struct DbFile {
 }
 
 /// Returns the name of a point in time: the location of a continuous backup or a base snapshot in it, `@`, and the
-/// time.
-pub(crate) fn name_point_in_time(address: &Path, time: UtcTimestamp) -> PathBuf {
-    format!("{}@{}", address.to_string_lossy().trim_end_matches('/'), format_rfc3339(time.0)).into()
+/// time, or `r` and the revision.
+pub(crate) fn name_point_in_time(path: &Path, limit: PastLimit) -> PathBuf {
+    let suffix = match limit {
+        PastLimit::Time(time) => format_rfc3339(time.0),
+        PastLimit::Revision(revision) => format!("r{revision}"),
+        PastLimit::End => return path.to_owned(),
+    };
+    format!("{}@{suffix}", path.to_string_lossy().trim_end_matches('/')).into()
 }
 
 /// Splits the name of a point in time. An existing file keeps its name.
-pub(crate) fn split_point_in_time(name: &Path) -> Option<(PathBuf, UtcTimestamp)> {
-    let (address, time) = name.to_str()?.rsplit_once('@').filter(|(_, time)| time.contains(':'))?;
-    let time = from_value(Value::from(time)).ok()?;
-    (!name.exists()).then(|| (address.into(), time))
+pub(crate) fn split_point_in_time(name: &Path) -> Option<(PathBuf, PastLimit)> {
+    let (path, suffix) = name.to_str()?.rsplit_once('@')?;
+    let limit = match suffix.strip_prefix('r') {
+        Some(revision) => PastLimit::Revision(revision.parse().ok()?),
+        None => PastLimit::Time(from_value(Value::from(suffix)).ok().filter(|_| suffix.contains(':'))?),
+    };
+    (!name.exists()).then(|| (path.into(), limit))
 }
 
 /// Makes the setting `at` a part of the setting `db`, so that all calls read the same point in time.
@@ -126,7 +135,7 @@ pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
             "pass the backup location that `backup follow` writes to",
         )
     };
-    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), time);
+    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), PastLimit::Time(time));
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
 }

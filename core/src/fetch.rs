@@ -61,6 +61,7 @@ pub(crate) async fn fetch_object(
     let path = directory.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
     // The lock keeps other calls from removing the copy. They may have done so just before.
     if let Ok(file) = File::open(&path)
+        && file.metadata().and_then(|meta| meta.modified()).is_ok_and(|time| Some(&time) >= ctx.fetched_after.get())
         && (file.lock_shared().is_err() || path.exists())
     {
         let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
@@ -176,7 +177,7 @@ async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the object {} does not exist", path.display())]
 #[info(code = "object_not_found")]
-#[help(if let Some(newest) = newest, "the URL is a prefix that contains backups; pass one of them, such as the newest: {}", newest.display())]
+#[help(if let Some(newest) = newest, "the URL is a backup location, and this command needs a single snapshot. `backup extract {} FILE` writes the newest state, which may be newer than the last snapshot, {}", path.display(), newest.display())]
 #[help("`backup list` shows the backups under a prefix")]
 struct ObjectNotFound {
     path: PathBuf,

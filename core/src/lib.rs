@@ -32,6 +32,7 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+mod backup;
 pub mod blocking;
 pub mod catalogue;
 pub mod change;

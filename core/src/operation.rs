@@ -31,36 +31,49 @@ pub trait Operation: 'static {
 }
 
 crate::args! {
-    /// Arguments of every operation that can read a backup.
+    /// Arguments of every operation that can read a backup. `BackupParams` depends on their order.
     pub struct BackupOptions() {
-        /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
-        identity: Option<std::path::PathBuf>,
-        // This one stays last: `IdentityOption` has the other.
         /// Read a continuous backup as of this point in time: a date and time, a time of day in UTC such as 14:05, or a
         /// duration before now.
         at: Option<crate::units::UtcTimestamp>,
+        /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
+        identity: Option<std::path::PathBuf>,
+        /// Read a continuous backup as of this revision.
+        revision: Option<i64>,
     }
 }
 
-/// The same without `at`, for an operation that has its own or does not support point-in-time reads.
-struct IdentityOption;
+/// The same without `at` or `revision`, for an operation that has its own or does not support point-in-time reads.
+struct BackupParams<const HAS_AT: bool, const HAS_REVISION: bool>;
 
-impl Args for IdentityOption {
-    const PARAMS: &'static [Param] = BackupOptions::PARAMS.split_at(1).0;
+impl<const HAS_AT: bool, const HAS_REVISION: bool> Args for BackupParams<HAS_AT, HAS_REVISION> {
+    const PARAMS: &'static [Param] =
+        BackupOptions::PARAMS.split_at(if HAS_REVISION { 3 } else { 2 }).0.split_at(if HAS_AT { 0 } else { 1 }).1;
 
     fn read(record: Record) -> Result<Self, BadArgument> {
-        BackupOptions::read(record).map(|_| IdentityOption)
+        BackupOptions::read(record).map(|_| BackupParams)
     }
 
     fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
-        BackupOptions::fits(name, value)
+        if has_param(Self::PARAMS, name) { BackupOptions::fits(name, value) } else { Ok(()) }
     }
 }
 
-const fn has_at_param(params: &[Param]) -> bool {
+const fn has_param(params: &[Param], name: &str) -> bool {
     match params {
         [] => false,
-        [first, rest @ ..] => matches!(first.name.as_bytes(), b"at") || has_at_param(rest),
+        [first, rest @ ..] => first.name.as_bytes().eq_ignore_ascii_case(name.as_bytes()) || has_param(rest, name),
+    }
+}
+
+const fn build_param_list<O: Operation>() -> ParamList {
+    let reads_past = !O::SPEC.read_at.is_empty();
+    match (reads_past && !has_param(O::Args::PARAMS, "at"), reads_past && !has_param(O::Args::PARAMS, "revision")) {
+        _ if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) => ParamList::for_args::<O::Args>(),
+        (false, false) => ParamList::for_both::<O::Args, BackupParams<false, false>>(),
+        (false, true) => ParamList::for_both::<O::Args, BackupParams<false, true>>(),
+        (true, false) => ParamList::for_both::<O::Args, BackupParams<true, false>>(),
+        (true, true) => ParamList::for_both::<O::Args, BackupParams<true, true>>(),
     }
 }
 
@@ -89,13 +102,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
     );
     CatalogueEntry {
         spec: O::SPEC,
-        param_list: match O::SPEC.reads_backup || matches!(O::SPEC.target, OperationTarget::ClusterOrFile) {
-            true if O::SPEC.read_at.is_empty() || has_at_param(O::Args::PARAMS) => {
-                ParamList::for_both::<O::Args, IdentityOption>()
-            }
-            true => ParamList::for_both::<O::Args, BackupOptions>(),
-            false => ParamList::for_args::<O::Args>(),
-        },
+        param_list: build_param_list::<O>(),
         shape: O::Report::SHAPE,
         condense: O::CONDENSE,
         find_capability: O::find_capability,
@@ -125,10 +132,10 @@ impl CatalogueEntry {
         self.param_list.params.last().is_some_and(|shared| shared.iter().any(|param| param.name == DRY_RUN))
     }
 
-    /// Returns true if `at` has a meaning of its own for the operation, besides a point in time in a backup.
-    pub(crate) fn has_own_at(&self) -> bool {
+    /// Returns true if `at` or `revision` has a meaning of its own for the operation, besides a state of a backup.
+    pub(crate) fn has_own_param(&self, name: &str) -> bool {
         let [own, ..] = self.param_list.params;
-        has_at_param(own)
+        has_param(own, name)
     }
 
     /// Returns true if the operation may ask the user for a secret.

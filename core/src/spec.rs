@@ -19,9 +19,11 @@ pub struct OperationSpec {
     pub target: OperationTarget,
     /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
     pub reads_backup: bool,
-    /// Arguments that can be a point in time of a continuous backup. `--at` applies to the first that is a backup
-    /// location.
+    /// Arguments that can be a backup location, which means its newest state. `--at` and `--revision` apply to the
+    /// first that is one.
     pub read_at: &'static [&'static str],
+    /// True if it checks a backup, so that it must not read a copy from an earlier call.
+    pub checks_backup: bool,
     /// It runs until Ctrl-C, which is then a normal exit.
     pub runs_until_stopped: bool,
     /// How it runs on multiple clusters in one call; `None` if it cannot.

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::directory::BackupDirError;
 use super::metadata::{
     BackupFile, BackupFileName, BackupMetadata, IncompleteUpload, MAX_METADATA_SIZE, MetadataError, SnapshotListing,
-    assess_backup, file_name, find_invalid_name, is_snapshot_name, metadata_path, parse_metadata,
+    assess_backup, file_name, find_invalid_name, is_snapshot_name, metadata_path, parse_metadata, report_archived,
 };
 use super::prelude::*;
 use crate::file::ABANDONED_AFTER;
@@ -55,10 +55,7 @@ pub(super) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
             }
         }
         match assess_backup(&path, metadata, Ok(file.size)) {
-            Ok(Some(_)) if file.is_archived => {
-                let problem = "the snapshot is in an archive storage class; restore the object before you read it";
-                contents.invalid.extend(find_invalid_name(&path, problem));
-            }
+            Ok(Some(backup)) if file.is_archived => contents.invalid.push(report_archived(&path, Some(backup.metadata.cluster_id))),
             Ok(backup) => contents.backups.extend(backup),
             Err(invalid) => contents.invalid.push(invalid),
         }
@@ -81,9 +78,7 @@ async fn read_metadata_of(
         None => Some(Err(MetadataError::Missing)),
         Some(size) if *size > MAX_METADATA_SIZE => invalid("the file is too large"),
         Some(_) => match files.read(&name, MAX_METADATA_SIZE).await {
-            Err(error) if error.code() == codes::OBJECT_ARCHIVED => {
-                invalid("the object is in an archive storage class; restore it first")
-            }
+            Err(error) if error.code() == codes::OBJECT_ARCHIVED => Some(Err(MetadataError::Archived)),
             bytes => bytes?.map(|bytes| parse_metadata(&bytes)),
         },
     })

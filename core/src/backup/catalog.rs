@@ -29,6 +29,12 @@ impl BackupFile {
         self.metadata.lineage.as_ref().map_or(HistoryId(self.metadata.cluster_id), |lineage| lineage.history_id)
     }
 
+    /// Returns true if both may be of the same cluster, also from before and after a loss of its data.
+    pub(crate) fn is_related_to(&self, other: &BackupFile) -> bool {
+        let has_origin = self.metadata.lineage.iter().zip(&other.metadata.lineage).all(|(own, other)| own.origin.is_same(&other.origin));
+        self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
+    }
+
     /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
     pub(crate) fn is_copy_of(&self, original: &BackupFile) -> bool {
         let identify = |BackupFile { metadata, .. }: &BackupFile| {

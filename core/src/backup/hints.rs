@@ -87,8 +87,8 @@ pub(crate) struct RestoreSource {
     pub(crate) time: UtcTimestamp,
     /// The name, time and revision of the state with the highest revision.
     pub(crate) newest: (PathBuf, UtcTimestamp, Revision),
-    /// A warning, if the source is a snapshot and its location has a later state of the same history.
-    pub(crate) omission: Option<String>,
+    /// What it does not have exactly, and what its location has beyond it.
+    pub(crate) losses: Vec<String>,
 }
 
 /// Looks up a snapshot by its metadata file, or a point in time by its change log. Returns none for files of other tools.
@@ -96,13 +96,13 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
     if let Some(point) = ctx.find_point_in_time(file) {
         let (revision, seen) = point.newest;
         let newest = (file.to_owned(), seen, revision);
-        return Some(RestoreSource { cluster_id: point.cluster_id, time: point.time, newest, omission: None });
+        return Some(RestoreSource { cluster_id: point.cluster_id, time: point.time, newest, losses: point.losses });
     }
     // A link with another name, such as `latest.db`, has no metadata file.
     let is_named = has_backup_name(file) || BackupLocation::of_file(file).is_bucket();
     let file = if is_named { file.to_owned() } else { file.canonicalize().ok()? };
     let location = BackupLocation::of_file(&file);
-    let catalog = match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog()).await {
+    let catalog = match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog_with_unsent(ctx)).await {
         Ok(catalog) => catalog,
         Err(error) => {
             if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
@@ -121,22 +121,20 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
     let omission = catalog.find_newest_of(own.history_id()).filter(|route| route.revision > revision).map(|route| {
         format!(
             "this snapshot has revision {revision}, but {location} has later changes, up to revision {} at {}. To restore them too, \
-             pass {} in place of the snapshot",
+             pass {} in place of the snapshot (`--at` or `--revision` on the location chooses an earlier state)",
             route.revision,
             format_seconds(route.time.0),
             quote_argument(&route.to_name().to_string_lossy())
         )
     });
-    Some(RestoreSource { cluster_id, time, newest, omission })
+    Some(RestoreSource { cluster_id, time, newest, losses: omission.into_iter().collect() })
 }
 
-/// Warns of what a restore from a snapshot or a point in time leaves out.
-pub(crate) async fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) {
-    let losses = match ctx.find_point_in_time(file) {
-        Some(point) => point.losses,
-        None => find_backup(ctx, file).await.and_then(|source| source.omission).into_iter().collect(),
-    };
-    losses.into_iter().for_each(|message| ctx.warn(message));
+/// Warns of what a restore from a snapshot or a point in time leaves out, and returns its source.
+pub(crate) async fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSource> {
+    let source = find_backup(ctx, file).await?;
+    source.losses.iter().for_each(|message| ctx.warn(message.clone()));
+    Some(source)
 }
 
 #[cfg(test)]

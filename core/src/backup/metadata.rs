@@ -74,6 +74,7 @@ pub(super) enum MetadataError {
     Invalid(String),
     /// A newer version of etcdsh saved it.
     Newer(u32),
+    Archived,
 }
 
 impl BackupMetadata {
@@ -161,6 +162,9 @@ pub(crate) struct InvalidBackup {
     /// The cluster ID in its name.
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) problem: String,
+    /// True if it is in an archive storage class, and may well be valid.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_archived: bool,
 }
 
 /// The snapshots of a location, the newest first.
@@ -201,7 +205,12 @@ fn strip_age(path: &Path) -> PathBuf {
 /// Reports a file that has the name of a backup, but is not one.
 pub(super) fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
     let name = BackupFileName::from_path(path)?;
-    Some(InvalidBackup { path: path.to_owned(), cluster_id: Some(name.cluster_id), problem: problem.to_owned() })
+    Some(InvalidBackup { path: path.to_owned(), cluster_id: Some(name.cluster_id), problem: problem.to_owned(), is_archived: false })
+}
+
+pub(super) fn report_archived(path: &Path, cluster_id: Option<ClusterId>) -> InvalidBackup {
+    let problem = "it is in an archive storage class; restore its objects before you read it".to_owned();
+    InvalidBackup { path: path.to_owned(), cluster_id, problem, is_archived: true }
 }
 
 /// Checks the name and size of a snapshot against its metadata. Returns none for a file of another tool.
@@ -214,7 +223,7 @@ pub(super) fn assess_backup(
     // A user may have encrypted a plain backup beside it.
     let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || !is_encrypted);
     let cluster_id = name.map(|name| name.cluster_id);
-    let invalid = |problem: String| InvalidBackup { path: path.to_owned(), cluster_id, problem };
+    let invalid = |problem: String| InvalidBackup { path: path.to_owned(), cluster_id, problem, is_archived: false };
     let metadata = match (metadata, cluster_id) {
         (Ok(metadata), None) if metadata.is_encrypted() != is_encrypted => return Ok(None),
         (Ok(metadata), Some(_)) if metadata.is_encrypted() != is_encrypted => {
@@ -226,6 +235,7 @@ pub(super) fn assess_backup(
         }
         // The file belongs to another tool.
         (Err(_), None) => return Ok(None),
+        (Err(MetadataError::Archived), Some(_)) => return Err(report_archived(path, cluster_id)),
         (Err(MetadataError::Missing), Some(_)) => return Err(invalid("the metadata file is missing".to_owned())),
         (Err(MetadataError::Invalid(reason)), Some(_)) => {
             return Err(invalid(format!("cannot read the metadata file: {reason}")));

@@ -8,6 +8,8 @@
 pub(crate) mod attempts;
 mod bucket;
 pub(crate) mod catalog;
+pub(crate) mod check;
+pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod follow;
 pub(crate) mod hints;

@@ -70,7 +70,7 @@ pub(crate) async fn run_at_point_in_time(entry: &CatalogueEntry, ctx: &CallConte
 }
 
 /// Puts the name of a state into an argument, or returns it as the file that takes the place of the source.
-fn put_name(args: &mut Record, argument: &str, name: PathBuf) -> Option<DbFile> {
+fn put_name(args: &mut Record, argument: &'static str, name: PathBuf) -> Option<DbFile> {
     if argument == "db" {
         return Some(DbFile { path: name, skip_hash_check: false });
     }
@@ -127,7 +127,7 @@ pub(crate) async fn open_points_in_time(entry: &CatalogueEntry, ctx: &CallContex
         "db" => Some((*name, ctx.file.as_ref()?.path.clone())),
         name => Some((name, ctx.caller_dirs().absolute_path(args.get(name)?.as_text()?))),
     };
-    let (mut paths, mut limit) = (entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>(), read_limit(args)?);
+    let (paths, mut limit) = (entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>(), read_limit(args)?);
     let chosen = paths.iter().position(|(_, path)| is_location(path)).unwrap_or(0);
     // Such an operation reads a revision from the history of a cluster or snapshot.
     let has_own_revision = entry.has_own_param(REVISION) && matches!(limit, Some(PastLimit::Revision(_)));
@@ -361,9 +361,10 @@ pub(crate) async fn write_route(
         check_free_space(&file, to, sizes.fold(route.base.size, u64::saturating_add))?;
     }
     let (until, path, base_time) = (route.limit, to.to_owned(), route.base.time);
+    let is_exact = route.is_snapshot() && route.time <= base_time;
     let write = move |base: &BoltFile| {
         let snapshot = PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction)?;
-        let losses = list_losses(&snapshot, &ClusterRecords::read_unchecked(base)?, base_time);
+        let losses = if is_exact { Vec::new() } else { list_losses(&snapshot, &ClusterRecords::read_unchecked(base)?, base_time) };
         Ok((snapshot, losses))
     };
     // `--skip-hash-check` must not turn a corrupt base snapshot into one with a valid SHA-256.

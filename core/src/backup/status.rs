@@ -63,7 +63,7 @@ pub(crate) async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLo
     let highest = own.iter().filter(|backup| backup.metadata.verified).max_by_key(|backup| backup.metadata.revision);
     let fullest = highest.and_then(|backup| catalog.find_newest_of(backup.history_id()));
     let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
-    let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.problem.contains("archive"));
+    let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
     damage.extend(invalid.map(|it| format!("{}: {}", it.path.display(), it.problem)));
     let status = BackupStatus {
         last_failure: find_last_failure(ctx.caller_dirs(), location.path()),

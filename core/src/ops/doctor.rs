@@ -10,8 +10,8 @@ use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_response;
 use crate::codes;
 use crate::endpoint::Endpoint;
-use crate::ops::backup::attempts::find_last_failure;
-use crate::ops::backup::list_valid_backups;
+use crate::backup::BackupLocation;
+use crate::backup::status::read_backup_facts;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
@@ -151,7 +151,7 @@ pub(super) async fn examine_cluster(
     };
     // The backups matter most while the cluster is unreachable.
     if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
-        gauges.extend(describe_backups(ctx, &read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
+        gauges.extend(describe_backups(&read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
     }
     let reading = ClusterReading { is_unreachable, ..build_reading(name, gauges) };
     Ok(ClusterExamination { findings, facts: None, reading })
@@ -219,10 +219,9 @@ pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
     ReadingGauge::from_time("backup_last_success_timestamp_seconds", "Time of the newest valid backup, or 0.", time)
 }
 
-fn describe_backups(ctx: &CallContext<'_>, backups: &BackupFacts) -> Vec<ReadingGauge> {
-    let BackupFacts::Listed { location: directory, valid, restorable } = backups else { return Vec::new() };
-    let (newest, failure) =
-        (valid.first().map(|backup| backup.time), find_last_failure(ctx.caller_dirs(), directory.as_ref()));
+fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
+    let BackupFacts::Listed { valid, restorable, status, .. } = backups else { return Vec::new() };
+    let (newest, failure) = (valid.first().map(|backup| backup.time), status.last_failure);
     // Another host may have saved a backup since the failure.
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
     if let Some(times) = restorable {
@@ -284,16 +283,9 @@ pub(super) async fn read_backups(
     directory: Option<&std::path::Path>,
     view: &ClusterView,
 ) -> BackupFacts {
-    let Some(directory) = directory else { return BackupFacts::NoLocation };
-    let (valid, times) = (
-        list_valid_backups(ctx, directory, view.cluster_id),
-        super::backup::read_recovery_window(ctx, directory, view.cluster_id),
-    );
-    match futures_util::future::try_join(valid, times).await {
-        Ok((valid, restorable)) => {
-            BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid, restorable }
-        }
-        Err(error) => BackupFacts::Unreadable(error.to_single_line()),
+    match directory {
+        Some(directory) => read_backup_facts(ctx, &BackupLocation::parse(directory), view).await,
+        None => BackupFacts::NoLocation,
     }
 }
 

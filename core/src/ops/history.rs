@@ -5,19 +5,20 @@ mod segments;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use self::segments::{HistoryOutput, StoredHistory, check_dir_spans};
-use super::backup::chain::ChainListing;
-use super::backup::moment::{MomentError, is_directory, list_profile_chains, warn_not_read};
-use super::backup::suggest_backup_before;
+use self::segments::{HistoryOutput, StoredHistory, list_location_routes};
 use super::keys::check_limit;
 use super::prelude::*;
 use crate::args::{Kind, Typed};
+use crate::backup::hints::suggest_backup_before;
+use crate::backup::point_in_time::{find_profile_log, is_location, read_catalog_of, warn_not_read};
+use crate::backup::selection::RestoreLimitError;
+use crate::format::changes::PastLimit;
 use crate::caller_dirs::CallerDirs;
 use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::codes;
-use crate::data_source::split_point_in_time;
+use crate::data_source::{DbFile, split_point_in_time};
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
@@ -54,6 +55,8 @@ args! {
         since: Option<UtcTimestamp>,
         /// Show events up to this time. Requires the change log of `backup follow`.
         at: Option<UtcTimestamp>,
+        /// Show events up to this revision. Requires the change log of `backup follow`.
+        revision: Option<i64>,
     }
 }
 
@@ -237,40 +240,48 @@ impl Operation for HistoryOperation {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<HistoryRow>> {
         let newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(check_limit(args.limit)?, args.object) };
         let keys = select_keys(args.key, args.prefix)?;
-        let mut filter = EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at };
+        let last_revision = args.revision.map(Revision);
+        let mut filter = EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at, last_revision };
         if let Some(file) = &ctx.file {
-            let (address, until) =
-                split_point_in_time(&file.path).map_or((file.path.clone(), None), |(it, at)| (it, Some(at)));
-            filter.until = filter.until.or(until);
-            if let Some(chains) = list_dir_chains(ctx, &address, &filter).await? {
-                let stored = StoredHistory::fetch(ctx, (&chains, None), &filter, newest.limit).await?;
-                return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
+            let (path, limit) = split_point_in_time(&file.path).unwrap_or((file.path.clone(), PastLimit::End));
+            match limit {
+                PastLimit::Time(time) => filter.until = filter.until.or(Some(time)),
+                PastLimit::Revision(revision) => filter.last_revision = filter.last_revision.or(Some(Revision(revision))),
+                PastLimit::End => {}
             }
-        } else if let Some((address, chains, cluster)) = list_profile_chains(ctx).await {
-            match StoredHistory::fetch(ctx, (&chains, Some(cluster)), &filter, newest.limit).await {
+            if is_location(&path) || limit != PastLimit::End {
+                return read_location(ctx, &path, filter, newest).await;
+            }
+        } else if let Some((catalog, history)) = find_profile_log(ctx).await {
+            let routes = catalog.find_log(history).map(|log| log.list_whole_routes()).unwrap_or_default();
+            match StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await {
                 Ok(stored) => return merge_histories(ctx, stored, filter, newest).await,
-                Err(error) if filter.until.is_some() => return Err(error),
-                Err(error) => warn_not_read(ctx, &address, &error.to_single_line()),
+                Err(error) if filter.find_limit().is_some() => return Err(error),
+                Err(error) => warn_not_read(ctx, &catalog.location, &error.to_single_line()),
             }
         }
-        if filter.until.is_some() {
+        if let Some(argument) = filter.find_limit() {
             let help = "pass the backup location of `backup follow` as `--db`, or set `backups` in the profile";
-            return Err(BadArgument::invalid("at", "requires a continuous backup", help).into());
+            return Err(BadArgument::invalid(argument, "requires a continuous backup", help).into());
         }
         read_history(ctx, filter, newest, None).await
     }
 }
 
-/// Lists the change logs in `--db`. Returns `None` for a snapshot or a data directory.
-async fn list_dir_chains(ctx: &CallContext<'_>, address: &Path, filter: &EventFilter) -> Result<Option<ChainListing>> {
-    if !is_directory(address) || address.is_dir() && file_source::find_database(address).is_ok() {
-        return Ok(None);
+/// Streams the history in a backup location: that of its change logs, or else of its newest snapshot.
+async fn read_location(ctx: &CallContext<'_>, path: &Path, filter: EventFilter, newest: RowBuffer) -> Result<RowStream<HistoryRow>> {
+    let (catalog, base) = read_catalog_of(ctx, path).await?;
+    let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
+    if !routes.is_empty() {
+        let stored = StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await?;
+        return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
     }
-    match ChainListing::read_with_unsent(ctx, address).await? {
-        chains if !chains.spans.is_empty() => check_dir_spans(ctx, &chains.spans, filter).map(|()| Some(chains)),
-        _ if filter.until.is_some() => Err(MomentError::NotFollowed { address: address.to_owned() }.into()),
-        _ => Ok(None),
+    if let Some(argument) = filter.find_limit() {
+        return Err(RestoreLimitError::NotFollowed { location: catalog.location, argument, problem: String::new() }.into());
     }
+    let Some(route) = catalog.find_newest(ctx.caller_dirs())? else { return read_history(ctx, filter, newest, None).await };
+    ctx.inform(format!("reading {}: revision {}", route.base_path.display(), route.revision));
+    read_history(&ctx.with_file(DbFile { path: route.base_path, skip_hash_check: false }), filter, newest, None).await
 }
 
 /// Streams the stored events together with those of the cluster.
@@ -285,7 +296,7 @@ async fn merge_histories(
     // This read also checks that the user may read the keys.
     let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
     let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
-    let live = if filter.until.is_none() {
+    let live = if filter.find_limit().is_none() {
         let compacted = node.compacted_revision(filter.keys.first_key(), cluster.call_deadline()).await?;
         if let Some((last, compacted)) =
             stored.last_revision().zip(compacted).filter(|(last, compacted)| compacted.0 - 1 > last.0)
@@ -484,12 +495,18 @@ struct EventFilter {
     deletions_only: bool,
     since: Option<UtcTimestamp>,
     until: Option<UtcTimestamp>,
+    last_revision: Option<Revision>,
 }
 
 impl EventFilter {
-    /// Returns false if a row is known to be outside the time range.
+    /// Returns the argument that ends the history before the present, if there is one.
+    fn find_limit(&self) -> Option<&'static str> {
+        self.until.map(|_| "at").or(self.last_revision.map(|_| "revision"))
+    }
+
+    /// Returns false if a row is known to be outside the range.
     fn has_time(&self, row: &HistoryRow) -> bool {
-        row.time.is_none_or(|time| {
+        self.last_revision.is_none_or(|last| row.revision <= last) && row.time.is_none_or(|time| {
             self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
         })
     }

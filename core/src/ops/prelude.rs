@@ -45,6 +45,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     target: OperationTarget::Cluster,
     reads_backup: false,
     read_at: &[],
+    checks_backup: false,
     runs_until_stopped: false,
     multi_cluster: None,
     examples: &[],

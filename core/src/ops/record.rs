@@ -12,7 +12,7 @@ use crate::change::replay::{RECORDING_FORMAT, Recording, name_host_check};
 use crate::change::{HostAccess, observe_hosts};
 use crate::file::NewFile;
 use crate::host::MemberDriver;
-use crate::ops::backup::recorded::record_backups;
+use crate::backup::recorded::record_backups;
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;

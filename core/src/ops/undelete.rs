@@ -5,9 +5,8 @@ use crate::change::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, Va
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
 use crate::change::revision_samples::resolve_time;
 use crate::codes;
-use crate::ops::backup::find_backup;
-use crate::ops::backup::moment::describe_moment;
-use crate::ops::backup::suggest_backup;
+use crate::backup::hints::{find_backup, suggest_backup};
+use crate::backup::point_in_time::describe_point_in_time;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 
@@ -115,7 +114,7 @@ impl ClusterChange for UndeleteOperation {
         }
         let origin = match &source {
             ValueSource::Revision(revision) => format!("revision {revision}"),
-            ValueSource::Snapshot(path) => describe_moment(path).unwrap_or_else(|| path.display().to_string()),
+            ValueSource::Snapshot(path) => describe_point_in_time(path).unwrap_or_else(|| path.display().to_string()),
         };
         let reason = format!("{}; from {origin}", observed.describe());
         let (since, count) = (observed.revision, observed.count);

@@ -45,6 +45,7 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 const STANDBY_REVIEW: Duration = Duration::from_secs(900);
 
 /// What a run has done.
+#[derive(Default)]
 pub(crate) struct FollowOutcome {
     /// None if the location could not be read at the end.
     pub(crate) window: Option<RecoveryWindow>,
@@ -88,15 +89,16 @@ pub(crate) async fn plan_follow(
     ctx: &CallContext<'_>,
     repository: &BackupRepository,
     options: &FollowOptions,
-) -> Result<(Option<RecoveryWindow>, Vec<PathBuf>)> {
+) -> Result<(FollowOutcome, Vec<PathBuf>)> {
     let (cluster, view) = (ctx.require_cluster()?, observe_members(ctx, ObserveDepth::Reads).await?.require_access()?);
     let settings = FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?;
     let catalog = repository.read_catalog_if_any().await?;
     settings.check_plaintext(&catalog, view.cluster_id)?;
     let Some((log, _)) = find_live_log(&LiveCluster::new(cluster, &view), catalog.logs.logs.iter()).await else {
-        return Ok((None, Vec::new()));
+        return Ok(Default::default());
     };
-    Ok((Some(log.summarize(repository.now())), expiry::list_expired(ctx, &catalog, log.manifest.history_id, &settings)))
+    let outcome = FollowOutcome { window: Some(log.summarize(repository.now())), ..FollowOutcome::default() };
+    Ok((outcome, expiry::list_expired(ctx, &catalog, log.manifest.history_id, &settings)))
 }
 
 /// Applies changes of the profile and of the files of keys. Encryption is never turned off this way.

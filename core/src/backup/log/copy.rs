@@ -59,6 +59,10 @@ impl<'c> LogCopy<'c> {
         LogCopy { source, known, chains, segments }
     }
 
+    pub(crate) fn has_plaintext(&self) -> bool {
+        self.segments.iter().any(|segment| !segment.is_encrypted)
+    }
+
     /// Copies the segments, and then writes the manifest. Returns the problems of the segments that were left out.
     ///
     /// # Errors

@@ -100,7 +100,7 @@ pub(crate) async fn plan_rules(
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
     let backups = &mut catalog.snapshots.backups;
-    let last = backups.iter().find(|backup| backup.metadata.verified && is_related(backup, &planned)).map(BackupFile::history_id);
+    let last = backups.iter().find(|backup| backup.metadata.verified && backup.is_related_to(&planned)).map(BackupFile::history_id);
     planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
     backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
     let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
@@ -111,12 +111,6 @@ pub(crate) async fn plan_rules(
     outcome.locked = outcome.removed.len() - unlocked.len();
     outcome.removed = unlocked;
     Ok(outcome.drop_removed())
-}
-
-/// Returns true if a backup may be of the same cluster as a new one, also from before a loss of its data.
-fn is_related(old: &BackupFile, new: &BackupFile) -> bool {
-    let has_origin = old.metadata.lineage.iter().zip(&new.metadata.lineage).all(|(old, new)| old.origin.is_same(&new.origin));
-    old.metadata.cluster_id == new.metadata.cluster_id && (has_origin || old.history_id() == new.history_id())
 }
 
 /// Returns false if two backups are known to have different histories.
@@ -133,7 +127,7 @@ fn select_for_deletion(
     rules: RetentionRules,
     now: UtcTimestamp,
 ) -> RetentionOutcome {
-    let kept: Vec<_> = catalog.snapshots.backups.iter().filter(|backup| is_related(backup, newest)).cloned().collect();
+    let kept: Vec<_> = catalog.snapshots.backups.iter().filter(|backup| backup.is_related_to(newest)).cloned().collect();
     let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(newest.metadata.cluster_id)).cloned().collect();
     let first_past = kept.partition_point(|backup| backup.metadata.timestamp() > now);
     if first_past > 0 {
@@ -213,7 +207,7 @@ pub(super) async fn delete_backups(
 pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b BackupFile>) -> Option<String> {
     let mut valid = backups.filter(|backup| backup.metadata.verified);
     let newest = valid.next()?;
-    let earlier = valid.filter(|backup| is_related(backup, newest) && backup.metadata.precedes(&newest.metadata));
+    let earlier = valid.filter(|backup| backup.is_related_to(newest) && backup.metadata.precedes(&newest.metadata));
     let highest = earlier.max_by_key(|backup| backup.metadata.revision).filter(|it| it.metadata.revision > newest.metadata.revision)?;
     Some(format!(
         "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a member \

@@ -85,7 +85,27 @@ pub(crate) enum BackupFacts {
         /// None if `backup follow` has not written there.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restorable: Option<RecoveryWindow>,
+        #[serde(default)]
+        status: BackupStatus,
     },
+}
+
+/// What is wrong with the backups, besides their age.
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupStatus {
+    /// The time of the last `backup run` on this host, if it failed.
+    pub(crate) last_failure: Option<UtcTimestamp>,
+    /// The locations of `backups_also` that lack a current copy, each with the reason.
+    pub(crate) missing_copies: Vec<(String, String)>,
+    /// What is not encrypted, although the profile has `encrypt_to`.
+    pub(crate) unencrypted: Vec<String>,
+    /// True if the backups are encrypted, and the profile has no `encrypt_to`.
+    pub(crate) needs_recipients: bool,
+    /// Files that are missing or unreadable.
+    pub(crate) damage: Vec<String>,
+    /// The last state of the history with the highest revision, including its change log.
+    pub(crate) fullest: Option<ValidBackup>,
 }
 
 /// A backup that was verified when it was saved.
@@ -94,6 +114,9 @@ pub(crate) struct ValidBackup {
     pub(crate) path: String,
     pub(crate) time: UtcTimestamp,
     pub(crate) revision: Revision,
+    /// The time at which the snapshot was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) started: Option<UtcTimestamp>,
 }
 
 /// The points in time to which the change log of `backup follow` can restore a cluster.
@@ -114,6 +137,9 @@ impl BackupFacts {
 }
 
 impl RecoveryWindow {
+    /// The length of a gap that a leader election or a restart can cause.
+    pub(crate) const SHORT_GAP: i64 = 10_000_000_000;
+
     /// Returns the newest span. One that ends in the future is from a wrong clock, and must not hide that
     /// `backup follow` has stopped.
     pub(crate) fn find_current_span(&self) -> Option<(UtcTimestamp, UtcTimestamp)> {
@@ -139,6 +165,15 @@ impl RecoveryWindow {
         let day = if first.date_naive() == last.date_naive() { String::new() } else { last.format("%F ").to_string() };
         format!("from {} {} to {day}{} UTC", first.format("%F"), first.format(time), last.format(time))
     }
+
+    /// Describes a gap by the whole seconds around it, so that `--at` accepts both. A short one has milliseconds.
+    pub(crate) fn describe_gap((before, after): (UtcTimestamp, UtcTimestamp)) -> String {
+        let (convert, is_short) = (chrono::DateTime::from_timestamp_nanos, after.0 - before.0 < Self::SHORT_GAP);
+        let (round_up, time) = if is_short { (0, "%T%.3f") } else { (999_999_999, "%T") };
+        let (first, last) = (convert(before.0), convert(after.0.saturating_add(round_up)));
+        let day = if first.date_naive() == last.date_naive() { String::new() } else { last.format("%F ").to_string() };
+        format!("from {} {} to {day}{} UTC", first.format("%F"), first.format(time), last.format(time))
+    }
 }
 
 impl std::fmt::Display for RecoveryWindow {
@@ -149,8 +184,8 @@ impl std::fmt::Display for RecoveryWindow {
         write!(f, "recovery window {}, ", Self::describe_span((first.0, last.1)))?;
         match self.list_gaps().as_slice() {
             [] => f.write_str("no gaps"),
-            [gap] => write!(f, "with a gap {}", Self::describe_span(*gap)),
-            gaps @ [.., gap] => write!(f, "with {} gaps, the last {}", gaps.len(), Self::describe_span(*gap)),
+            [gap] => write!(f, "with a gap {}", Self::describe_gap(*gap)),
+            gaps @ [.., gap] => write!(f, "with {} gaps, the last {}", gaps.len(), Self::describe_gap(*gap)),
         }
     }
 }

@@ -10,7 +10,7 @@ use rstest::rstest;
 
 use super::FindingCode;
 use super::checks::run_checks;
-use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort, ValidBackup};
+use super::facts::{BackupFacts, BackupStatus, ClusterFacts, MemberFacts, PeerPort, ValidBackup};
 use super::metrics::MemberMetrics;
 use super::samples::{DoctorSample, SampledMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
@@ -125,13 +125,19 @@ fn healthy() -> ClusterFacts {
 }
 
 /// Lists backups by age and revision.
+fn find_status(facts: &mut ClusterFacts) -> &mut BackupStatus {
+    let BackupFacts::Listed { status, .. } = &mut facts.backups else { panic!("no backups") };
+    status
+}
+
 fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
     let build = |(age, revision): &(i64, i64)| ValidBackup {
+ started: None,
         path: format!("/b/{revision}.db"),
         time: UtcTimestamp(now().0 - age),
         revision: Revision(*revision),
     };
-    BackupFacts::Listed { location: "/b".to_owned(), valid: all.iter().map(build).collect(), restorable: None }
+    BackupFacts::Listed { location: "/b".to_owned(), valid: all.iter().map(build).collect(), restorable: None, status: BackupStatus::default() }
 }
 
 /// Adds spans of the recovery window by the ages of their ends.
@@ -345,6 +351,13 @@ type Fault = fn(&mut ClusterFacts);
 #[case::backup_old(Error, FindingCode::BACKUP_OLD, |f: &mut ClusterFacts| {
     f.backups = list_backups(&[(3 * DAY, 5)]);
 })]
+#[case::last_backup_failed(Warning, FindingCode::LAST_BACKUP_FAILED, |f: &mut ClusterFacts| find_status(f).last_failure = Some(now()))]
+#[case::backup_corrupt(Warning, FindingCode::BACKUP_CORRUPT, |f: &mut ClusterFacts| find_status(f).damage.push("x".to_owned()))]
+#[case::backup_copy_missing(Warning, FindingCode::BACKUP_COPY_MISSING, |f: &mut ClusterFacts| {
+    find_status(f).missing_copies.push(("/c".to_owned(), "x".to_owned()));
+})]
+#[case::backup_unencrypted(Warning, FindingCode::BACKUP_UNENCRYPTED, |f: &mut ClusterFacts| find_status(f).unencrypted.push("x".to_owned()))]
+#[case::short_gap(Info, FindingCode::CHANGES_GAP, |f: &mut ClusterFacts| set_spans(f, &[(DAY / 2, DAY / 4), (DAY / 4 - 1, 0)]))]
 #[case::follower_stopped(Warning, FindingCode::FOLLOWER_STOPPED, |f: &mut ClusterFacts| set_spans(f, &[(DAY, DAY / 24)]))]
 #[case::follower_in_future(Warning, FindingCode::FOLLOWER_STOPPED, |f: &mut ClusterFacts| set_spans(f, &[(DAY, -DAY)]))]
 #[case::new_gap(Warning, FindingCode::CHANGES_GAP, |f: &mut ClusterFacts| set_spans(f, &[(2 * DAY, DAY), (DAY / 2, 0)]))]

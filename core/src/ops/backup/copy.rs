@@ -1,26 +1,26 @@
-//! `backup copy`: copies the backups that another folder or store lacks.
+//! `backup copy`: copies the backups that another location lacks.
 
-use super::bucket::clear_uploads;
-use super::directory::{BackupFile, has_backup_name, metadata_path, read_backups, read_backups_if_any};
-use super::list::{BackupRow, SAVED_CORRUPT, build_row, is_backup_gone};
-use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
-use crate::caller_dirs::is_bucket_url;
-use crate::codes;
+use super::list::{BackupRow, SAVED_CORRUPT, build_row};
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::copy::BackupCopier;
+use crate::backup::log::copy::LogCopy;
+use crate::backup::target::choose_recipients;
+use crate::backup::{BackupLocation, BackupRepository};
 use crate::context::NotRecorded;
-use crate::fetch::fetch_file;
-use crate::format::encryption::Recipients;
 use crate::ops::prelude::*;
 
 args! {
     /// Parameters of `backup copy`.
     pub struct Args(
-        /// The folder or s3://BUCKET/PREFIX that has the backups.
+        /// Directory or s3://BUCKET/PREFIX that has the backups.
         from: PathBuf,
-        /// The folder or s3://BUCKET/PREFIX that gets the copies.
+        /// Directory or s3://BUCKET/PREFIX that receives the copies.
         to: PathBuf,
     ) {
-        /// Encrypt plain backups to these public keys of age, or files of them; by default `encrypt_to` of the profile.
+        /// Encrypt unencrypted backups to these age public keys, or files of them; by default `encrypt_to` of the profile.
         encrypt_to: Vec<String>,
+        /// Store unencrypted data even if the newest backups in the target are encrypted.
+        allow_plaintext: bool,
         /// Show which backups would be copied, without copying any.
         dry_run: bool,
     }
@@ -38,6 +38,9 @@ record! {
         /// The number of backups that were there already.
         #[role(Detail)]
         present: i64,
+        /// The number of segments of change logs that were copied, or would be.
+        #[role(Detail)]
+        segments: i64,
         /// The duration.
         #[role(Detail)]
         took: ElapsedTime,
@@ -49,121 +52,89 @@ pub(crate) struct BackupCopy;
 impl Operation for BackupCopy {
     const SPEC: OperationSpec = OperationSpec {
         name: "backup copy",
-        summary: "Copy the backups that another folder or store lacks.",
-        details: "It copies the valid backups of all clusters, the newest first, and deletes none. Each copy is checked against the \
-                  SHA-256 in its note before it counts. An encrypted backup is copied as it is, so no key is needed. A backup that has \
-                  changed is left out; the others are copied, and the command fails. To continue an interrupted copy, run it again.",
+        summary: "Copy the backups that another location lacks.",
+        details: "It copies the valid snapshots of all clusters, the newest first, and then their change logs. It deletes \
+                  nothing. Each copy is checked against its SHA-256 before it counts. Encrypted data are copied as they \
+                  are, so no key is needed.\n\n\
+                  A file that has changed is left out; the others are copied, and the command fails. To continue an \
+                  interrupted copy, or to add the latest events, run it again.",
         search: &["s3", "sync", "upload", "download", "mirror", "offsite", "encrypt"],
         target: OperationTarget::Settings(&[]),
         examples: &[
-            example!("Copy the backups of a folder to a store", from = "/backup/etcd", to = "s3://bucket/prod"),
-            example!("Show what a folder lacks", from = "s3://bucket/prod", to = "/backup/etcd", dry_run = true),
+            example!("Copy the backups of a directory to a bucket", from = "/backup/etcd", to = "s3://bucket/prod"),
+            example!("Show what a directory lacks", from = "s3://bucket/prod", to = "/backup/etcd", dry_run = true),
         ],
         ..changes(Capability::Snapshot)
     };
     type Args = Args;
     type Report = BackupCopyReport;
 
-    async fn run(ctx: &CallContext<'_>, Args { from, to, encrypt_to, dry_run }: Args) -> Result<BackupCopyReport> {
-        let start = Instant::now();
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<BackupCopyReport> {
+        let (start, Args { from, to, encrypt_to, allow_plaintext, dry_run }) = (Instant::now(), args);
         if ctx.replay().is_some() {
-            return Err(NotRecorded("a recording has no files of backups to copy".to_owned()).into());
+            return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
         }
         if from == to {
-            return Err(BadArgument::invalid("to", "is the same as from", "name another folder or address").into());
+            return Err(BadArgument::invalid("to", "is the same as from", "pass another directory or URL").into());
         }
         let recipients = choose_recipients(ctx, &encrypt_to)?;
         let rename = |name| move |error: Error| error.with_renamed_argument("folder", name);
-        let all = ctx.run_cancellable(list_sources(ctx, &from)).await.map_err(rename("from"))?;
-        let known = ctx.run_cancellable(read_backups_if_any(ctx, &to)).await.map_err(rename("to"))?.backups;
-        let (present, missing): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|backup| known.iter().any(|copy| is_copy_of(copy, backup)));
-        let copied =
-            if dry_run { missing } else { copy_all(ctx, &missing, &to, &recipients).await.map_err(rename("to"))? };
-        let verb = if dry_run { "would copy" } else { "saved" };
+        let open = |path, name| BackupRepository::open(ctx, &BackupLocation::parse(path)).map_err(rename(name));
+        let (from, to) = (open(from, "from")?, open(to, "to")?);
+        let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
+        let valid = count_valid(ctx, &source)?;
+        let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
+        let (missing, copier) = (source.list_missing_in(&known), BackupCopier { from: &from, to: &to, recipients: &recipients });
+        // A copy of a location that was encrypted later on may have its old backups as they are.
+        let mut plain = missing.iter().filter(|it| !it.metadata.is_encrypted() && source.check_plaintext(it.metadata.cluster_id).is_ok());
+        if recipients.is_empty() && !allow_plaintext {
+            plain.try_for_each(|backup| known.check_plaintext(backup.metadata.cluster_id))?;
+        }
+        let (mut copied, mut segments) = (Ok(missing.clone()), 0);
+        if !dry_run {
+            copied = copier.copy_snapshots(ctx, &missing).await;
+        }
+        for log in &source.logs.logs {
+            let count = match dry_run {
+                true => Ok(LogCopy::plan(log, &source, &known).segments.len()),
+                false => ctx.run_cancellable(copier.copy_log(ctx, log.manifest.history_id, allow_plaintext)).await,
+            };
+            copied = copied.and_then(|copied| count.map(|count| segments += count).map(|()| copied));
+        }
+        let copied = copied.map_err(rename("to"))?;
+        if !dry_run {
+            to.clear_uploads(ctx).await;
+        }
+        let (verb, done) = if dry_run { ("would copy", "to copy") } else { ("saved", "copied") };
         let mut lines: Vec<_> = copied.iter().map(|backup| format!("{verb} {}", backup.path.display())).collect();
-        let done = if dry_run { "to copy" } else { "copied" };
-        lines.push(format!("backups {done}: {}; already there: {}", copied.len(), present.len()));
+        lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid - missing.len()));
+        lines.extend((!source.logs.logs.is_empty()).then(|| format!("segments of the change log {done}: {segments}")));
         Ok(BackupCopyReport {
             summary: lines.join("\n"),
             copied: copied.iter().map(build_row).collect(),
-            present: present.len().try_into().unwrap_or(i64::MAX),
+            present: (valid - missing.len()).try_into().unwrap_or(i64::MAX),
+            segments: segments.try_into().unwrap_or(i64::MAX),
             took: start.elapsed().into(),
         })
     }
 }
 
-/// Lists the valid backups, and warns about the others.
-async fn list_sources(ctx: &CallContext<'_>, from: &Path) -> Result<Vec<BackupFile>> {
-    let contents = read_backups(ctx, from).await?;
-    let (valid, corrupt): (Vec<_>, Vec<_>) = contents.backups.into_iter().partition(|backup| backup.metadata.verified);
-    if !super::chain::list_protected_bases(&ctx.open_location(from)?).await?.is_empty() {
-        let message = "the changes from `backup follow` are not copied, only their bases".to_owned();
-        ctx.send_event(&OperationEvent::Warning { message });
-    }
-    let invalid = contents.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
+/// Counts the valid backups, and warns about the others.
+fn count_valid(ctx: &CallContext<'_>, source: &BackupCatalog) -> Result<usize> {
+    let (valid, corrupt): (Vec<_>, Vec<_>) = source.snapshots.backups.iter().partition(|backup| backup.metadata.verified);
+    let invalid = source.snapshots.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
     for (path, problem) in invalid.chain(corrupt.iter().map(|backup| (&backup.path, SAVED_CORRUPT))) {
-        ctx.send_event(&OperationEvent::Warning { message: format!("{} is not copied: {problem}", path.display()) });
+        ctx.warn(format!("{} is not copied: {problem}", path.display()));
     }
-    if valid.is_empty() { Err(BackupCopyError::NoBackups { from: from.to_owned() }.into()) } else { Ok(valid) }
-}
-
-/// Returns whether two backups have the same snapshot. A renamed backup never expires, so its copy needs its name too.
-fn is_copy_of(copy: &BackupFile, backup: &BackupFile) -> bool {
-    let identify = |BackupFile { metadata, .. }: &BackupFile| {
-        (metadata.cluster_id, metadata.time, metadata.plain_sha256.as_ref().unwrap_or(&metadata.sha256).clone())
-    };
-    let has_name = || metadata_path(&copy.path).file_name() == metadata_path(&backup.path).file_name();
-    identify(copy) == identify(backup) && (has_backup_name(&backup.path) || has_name())
-}
-
-async fn copy_all(
-    ctx: &CallContext<'_>,
-    missing: &[BackupFile],
-    to: &Path,
-    recipients: &Recipients,
-) -> Result<Vec<BackupFile>> {
-    let (mut copied, mut failures) = (Vec::new(), Vec::new());
-    for backup in missing {
-        let target = BackupTarget::open(ctx, to, backup.metadata.cluster_id, recipients)?;
-        match copy_backup(ctx, backup, &target).await {
-            Ok(copy) => copied.push(copy),
-            Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
-            // It has expired meanwhile.
-            Err(_) if is_backup_gone(ctx, &backup.path).await => {}
-            Err(error) if matches!(error.code(), codes::BACKUP_CHANGED | codes::FILE_EXISTS) => {
-                let message = format!("{} is not copied: {}", backup.path.display(), error.to_single_line());
-                ctx.send_event(&OperationEvent::Warning { message });
-                failures.push((backup.path.clone(), error));
-            }
-            Err(error) => {
-                failures.insert(0, (backup.path.clone(), error));
-                break;
-            }
-        }
-    }
-    if let Some((path, source)) = failures.into_iter().next() {
-        return Err(BackupCopyError::NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into());
-    }
-    if is_bucket_url(to) {
-        clear_uploads(ctx, &ctx.open_location(to)?).await;
-    }
-    Ok(copied)
-}
-
-async fn copy_backup(ctx: &CallContext<'_>, backup: &BackupFile, target: &BackupTarget) -> Result<BackupFile> {
-    let fetched = fetch_file(ctx, &backup.path).await?;
-    target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await
+    let missing = source.logs.logs.iter().flat_map(|log| log.list_missing());
+    source.logs.problems.iter().cloned().chain(missing).for_each(|problem| ctx.warn(problem));
+    if valid.is_empty() { Err(NothingToCopy { from: source.location.clone() }.into()) } else { Ok(valid.len()) }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-enum BackupCopyError {
-    #[error("{} has no valid backup to copy", from.display())]
-    #[info(code = "no_backup", argument = "from")]
-    #[help("pass the folder or address that `backup run` writes to")]
-    NoBackups { from: PathBuf },
-    #[error("cannot copy {}; {copied} of {missing} missing backups were copied", path.display())]
-    #[info(code = source.code())]
-    #[help("{help}a new `backup copy` skips those that were copied", help = source.help_before("; "))]
-    NotCopied { path: PathBuf, copied: usize, missing: usize, source: Error },
+#[error("{from} has no valid backup to copy")]
+#[info(code = "no_backup", argument = "from")]
+#[help("pass the backup location that `backup run` writes to")]
+struct NothingToCopy {
+    from: BackupLocation,
 }

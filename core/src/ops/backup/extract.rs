@@ -2,8 +2,9 @@
 
 use std::io::Read;
 
-use super::directory::choose_dir;
-use super::moment::{find_route, repeat_if_moved, write_route};
+use crate::backup::BackupLocation;
+use crate::backup::point_in_time::{read_catalog_of, repeat_if_moved, write_route};
+use crate::backup::selection::StateQuery;
 use crate::data_source::split_point_in_time;
 use crate::file::{FileWriteError, NewFile};
 use crate::format::archive::DatabaseFile;
@@ -15,14 +16,15 @@ use crate::units::format_with_local_time;
 args! {
     /// Parameters of `backup extract`.
     pub struct Args(
-        /// The folder or s3:// address of `backup follow`. Leave it out to use `backups` of the profile.
-        directory: Option<PathBuf>,
-        /// The file to write. In a plain command, - is standard output.
+        /// Backup location: a directory or s3://BUCKET/PREFIX. Omit it to use `backups` of the profile.
+        folder: Option<PathBuf>,
+        /// File to write. On the command line, - is standard output.
         file: Option<PathBuf>,
     ) {
-        /// The time: a date and time, a time of day in UTC such as 14:05, or a duration before now; by default the newest.
+        /// Point in time: a date and time, a time of day in UTC such as 14:05, or a duration before now; by default the
+        /// newest state.
         at: Option<UtcTimestamp>,
-        /// The revision, in place of a time.
+        /// Revision, in place of a time.
         revision: Option<i64>,
         /// Drop the history, and keep only the keys of that time.
         compact: bool,
@@ -32,22 +34,22 @@ args! {
 }
 
 record! {
-    /// A snapshot of a past second.
+    /// A snapshot of a point in time.
     pub struct ExtractedSnapshot {
         /// The file.
         path: String,
         /// The time of its data, in UTC and in local time.
         moment: String,
-        /// That time. For `--revision`, it is when the follower received the revision.
+        /// That time. For `--revision`, it is when `backup follow` received the revision.
         #[role(Detail)]
         time: UtcTimestamp,
         /// The revision of its data.
         revision: Revision,
         /// The ID of the cluster, in hex.
         cluster_id: ClusterId,
-        /// The backup that the changes were applied to.
+        /// The base snapshot that the events were applied to.
         base: String,
-        /// The number of applied changes.
+        /// The number of applied events.
         changes: i64,
         /// The size of the file.
         size: ByteSize,
@@ -67,20 +69,22 @@ pub(crate) struct BackupExtract;
 impl Operation for BackupExtract {
     const SPEC: OperationSpec = OperationSpec {
         name: "backup extract",
-        summary: "Write a snapshot of any past second of a followed cluster.",
-        details: "It applies the changes that `backup follow` has stored to the last base before that time. No etcd is started, and the \
-                  cluster is not contacted. The file is an ordinary snapshot with its SHA-256, so etcdutl and other tools accept it. \
-                  It is not encrypted, and only its owner can read it. Users, roles, members and alarms are those of the base. A time \
-                  that is not restorable is refused; `backup list` shows the times that are.",
+        summary: "Write a snapshot of any point in time from a continuous backup.",
+        details: "It applies the events that `backup follow` has recorded to the last base snapshot before that time. \
+                  Without `--at` or `--revision`, it writes the newest state of the location, which may be a snapshot \
+                  from `backup run`. No etcd is started, and the cluster is not contacted.\n\n\
+                  The file is an ordinary snapshot with its SHA-256, so etcdutl and other tools accept it. It is not \
+                  encrypted, and only its owner can read it. Users, roles, members and alarms are those of the base \
+                  snapshot. A time outside the recovery window is refused; `backup list` shows that window.",
         search: &["point in time", "pitr", "restore", "snapshot", "past", "segments"],
         capability: Capability::Snapshot,
         target: OperationTarget::Settings(&["file"]),
         reads_backup: true,
         examples: &[
-            example!("Write the state of 14:05 UTC", directory = "/backup/etcd", file = "past.db", at = "14:05"),
+            example!("Write the state of 14:05 UTC", folder = "/backup/etcd", file = "past.db", at = "14:05"),
             example!(
                 "Write the state of a revision, without history",
-                directory = "/backup/etcd",
+                folder = "/backup/etcd",
                 file = "past.db",
                 revision = 1200,
                 compact = true
@@ -102,8 +106,8 @@ impl Operation for BackupExtract {
         let _part_file = file.part_file_guard();
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
         let write = async || {
-            let ((_, route), directory) =
-                (find_route(ctx, &location, limit).await?, ctx.caller_dirs().state.join("unpacked"));
+            let ((catalog, base), directory) = (read_catalog_of(ctx, &location).await?, ctx.caller_dirs().state.join("unpacked"));
+            let route = catalog.select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later: false })?;
             let whole =
                 ctx.output.map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted())).transpose()?;
             let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
@@ -116,17 +120,14 @@ impl Operation for BackupExtract {
             None => file.finish(),
         };
         tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
-        let time = match route.limit {
-            PastLimit::Time(time) => time,
-            PastLimit::Revision(_) | PastLimit::End => snapshot.time.unwrap_or(route.base.time),
-        };
+        let time = snapshot.time.filter(|_| matches!(limit, PastLimit::Revision(_))).unwrap_or(route.time);
         Ok(ExtractedSnapshot {
             path: if ctx.output.is_some() { "-".to_owned() } else { path.to_string_lossy().into_owned() },
             moment: format_with_local_time(time.0),
             time,
             revision: Revision(snapshot.revision),
             cluster_id: route.cluster_id,
-            base: route.base_address.to_string_lossy().into_owned(),
+            base: route.base_path.to_string_lossy().into_owned(),
             changes: snapshot.changes.try_into().unwrap_or(i64::MAX),
             size: ByteSize::new(snapshot.size),
             data_sha256: snapshot.sha256,
@@ -137,25 +138,24 @@ impl Operation for BackupExtract {
 }
 
 impl Args {
-    /// Returns the address, the file and the limit. A single path is the file.
+    /// Returns the location, the file and the limit. A single path is the file.
     fn resolve(&self, ctx: &CallContext<'_>) -> Result<(PathBuf, PathBuf, PastLimit)> {
         let missing =
-            BadArgument::invalid("file", "is missing", "give the file to write, after the folder of the backups");
-        let (location, file) = match (self.directory.clone(), self.file.clone()) {
+            BadArgument::invalid("file", "is missing", "give the file to write, after the backup location");
+        let (location, file) = match (self.folder.clone(), self.file.clone()) {
             (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_bucket_url(&file) => (None, file),
             (_, None) => return Err(missing.into()),
             (location, Some(file)) => (location, file),
         };
         if crate::caller_dirs::is_bucket_url(&file) {
-            return Err(BadArgument::invalid("file", "is in an object store", "give a file on this machine").into());
+            return Err(BadArgument::invalid("file", "is in object storage", "give a file on this host").into());
         }
-        let location = choose_dir(ctx, location)?;
-        let (location, named) =
-            split_point_in_time(&location).map_or((location, None), |(location, time)| (location, Some(time)));
+        let location = BackupLocation::choose(ctx, location)?.path().to_owned();
+        let (location, named) = split_point_in_time(&location).unwrap_or((location, PastLimit::End));
         let limit = match (self.at, named, self.revision) {
-            (Some(time), None, None) | (None, Some(time), None) => PastLimit::Time(time),
-            (None, None, Some(_)) => PastLimit::Revision(check_revision(self.revision)?),
-            (None, None, None) => PastLimit::End,
+            (None, named, None) => named,
+            (Some(time), PastLimit::End, None) => PastLimit::Time(time),
+            (None, PastLimit::End, Some(_)) => PastLimit::Revision(check_revision(self.revision)?),
             _ => {
                 let problem = "cannot be combined with revision, or with another time";
                 return Err(BadArgument::invalid("at", problem, "pass only one of them").into());

@@ -1,14 +1,19 @@
-//! `backup run`: saves a verified snapshot to a folder or a store, and deletes expired ones.
-
-use std::collections::BTreeSet;
+//! `backup run`: saves a verified snapshot to a backup location, and deletes expired ones.
 
 use chrono::Utc;
 
-use super::attempts::record_attempt;
-use super::directory::{BackupFile, BackupDirError, BackupMetadata, choose_dir, has_backup_name};
 use super::list::{BackupRow, build_invalid_row, build_row};
-use super::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
-use super::target::{BackupTarget, CheckedSnapshot, choose_recipients};
+use crate::backup::attempts::record_attempt;
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::copy::BackupCopier;
+use crate::backup::directory::{BackupDirError, BackupJob};
+use crate::backup::follow::settings::read_rule;
+use crate::backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
+use crate::backup::log::copy::expire_copy;
+use crate::backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
+use crate::backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
+use crate::backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
+use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::actions::save_snapshot::choose_member;
 use crate::change::replay::Replay;
 use crate::change::revision_samples::record_revision;
@@ -19,12 +24,13 @@ use crate::ops::prelude::*;
 args! {
     /// Parameters of `backup run`.
     pub struct Args(
-        /// The folder, which is created if it does not exist, or s3://BUCKET/PREFIX; by default `backups` of the profile.
-        directory: Option<PathBuf>,
+        /// Backup location: a directory, which is created if necessary, or s3://BUCKET/PREFIX; by default `backups` of
+        /// the profile.
+        folder: Option<PathBuf>,
     ) {
-        /// The member to read from; by default the healthy follower with the newest revision.
+        /// Member to read from; by default the healthy follower with the newest revision.
         member: Option<MemberRef>,
-        /// Keep this number of latest backups. Without a number to keep, nothing is deleted.
+        /// Keep this number of latest backups. Without any rule, nothing is deleted.
         keep_last: Option<i64>,
         /// Keep the last backup of each hour, for this number of hours.
         keep_hourly: Option<i64>,
@@ -36,10 +42,13 @@ args! {
         keep_monthly: Option<i64>,
         /// Show which backups would be deleted, without saving or deleting any.
         dry_run: bool,
-        /// Keep copies in these folders or stores, by the same rules; by default `backups_also` of the profile.
+        /// Keep copies of the backup and of the change log in these locations, by the same rules; by default
+        /// `backups_also` of the profile.
         also: Vec<PathBuf>,
-        /// Encrypt to these public keys of age, or files of them; by default `encrypt_to` of the profile.
+        /// Encrypt to these age public keys, or files of them; by default `encrypt_to` of the profile.
         encrypt_to: Vec<String>,
+        /// Store an unencrypted backup even if the newest backups in the location are encrypted.
+        allow_plaintext: bool,
     }
 }
 
@@ -65,7 +74,7 @@ record! {
         /// The new backup; null for a dry run.
         #[role(Detail)]
         saved: Option<BackupRow>,
-        /// The deleted backups, or those that would be deleted, also in the places of `--also`.
+        /// The deleted backups, or those that would be deleted, also in the locations of `--also`.
         #[role(Detail)]
         removed: Vec<BackupRow>,
         /// The remaining backups of the cluster, newest first.
@@ -74,7 +83,7 @@ record! {
         /// The duration.
         #[role(Detail)]
         took: ElapsedTime,
-        /// The copies of the new backup, one for each place of `--also`.
+        /// The copies of the new backup, one for each location of `--also`.
         #[role(Detail)]
         copies: Vec<BackupRow>,
     }
@@ -85,30 +94,32 @@ pub(crate) struct BackupRun;
 impl Operation for BackupRun {
     const SPEC: OperationSpec = OperationSpec {
         name: "backup run",
-        summary: "Save a verified snapshot to a folder or S3 and delete expired ones.",
-        details: "The file name has the cluster ID and the time. A JSON file with the same name describes the backup. Older backups are \
-                  deleted only if the new one is valid. Only backups of this cluster with their original name and JSON file are \
-                  deleted. The newest valid one and the one with the highest revision are always kept. A backup with another history, or one that is damaged by now, is kept \
-                  with a warning; a dry run does not check this. It may be from this cluster before it lost data, or from another cluster \
-                  with the same id: clusters that were started with etcd's defaults share one, and need a folder each. Hours, days, weeks \
-                  (from Monday) and months are in UTC, and only those with a backup count. If the cluster lost data in such a period, the \
-                  backup with the highest revision is kept too. The newest damaged backup is kept while it is among the latest. Only one \
-                  `backup run` at a time uses a folder for the same cluster. It also removes what a killed run has left. In a store, a \
-                  backup counts when its JSON file is there; none is deleted under object lock, or while the clocks differ by over five \
-                  minutes. If one place of several fails, the others get the backup, and the command fails.",
+        summary: "Save a verified snapshot to a directory or a bucket, and delete expired ones.",
+        details: "The file name has the cluster ID and the time, and a JSON metadata file with the same name describes \
+                  the backup. Only one `backup run` at a time uses a directory for the same cluster. It also removes \
+                  what a killed run has left. If one of several locations fails, the others get the backup, and the \
+                  command fails.\n\n\
+                  Older backups are deleted only if the new one is valid and continues their history. The newest valid \
+                  backup, the one with the highest revision, renamed backups, and base snapshots that a change log \
+                  needs are always kept. A backup from before a loss of data, or one that cannot be read, is kept with \
+                  a warning. In a bucket, nothing is deleted under an object lock, or while the clocks differ by more \
+                  than five minutes.\n\n\
+                  Hours, days, weeks (from Monday) and months are in UTC, and only those with a backup count. If the \
+                  cluster lost data in such a period, its backup with the highest revision is kept too. The newest \
+                  corrupt backup is kept while it is among the latest.",
         search: &["snapshot", "retention", "prune", "rotate", "schedule", "cron", "s3", "bucket", "encrypt", "age"],
         multi_cluster: on_multiple_clusters(ClusterPace::Limited, &["folder", "also"]),
         examples: &[
             example!(
                 "Save a backup, and keep one for each of the last 7 days",
-                directory = "/backup/etcd",
+                folder = "/backup/etcd",
                 keep_last = 3,
                 keep_daily = 7
             ),
-            example!("Show which backups would be deleted", directory = "/backup/etcd", keep_last = 3, dry_run = true),
+            example!("Show which backups would be deleted", folder = "/backup/etcd", keep_last = 3, dry_run = true),
             example!(
-                "Save an encrypted backup to a store, and a copy to a folder",
-                directory = "s3://bucket/prod",
+                "Save an encrypted backup to a bucket, and a copy to a directory",
+                folder = "s3://bucket/prod",
                 also = &["/backup/etcd"],
                 encrypt_to = &["/etc/etcdsh/recipients.txt"]
             ),
@@ -127,23 +138,23 @@ impl Operation for BackupRun {
             args.keep_weekly,
             args.keep_monthly,
         ])?;
-        let directory = choose_dir(ctx, args.directory.clone())?;
+        let location = BackupLocation::choose(ctx, args.folder.clone())?;
         if let Some(replay) = ctx.replay() {
             let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
-            return replay_run(replay, &directory, rules, args.dry_run);
+            return replay_run(replay, location.path(), rules, args.dry_run);
         }
-        let (dirs, recipients) = (list_places(ctx, directory, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
-        let attempted = dirs.first().filter(|_| !args.dry_run);
+        let (locations, recipients) = (list_locations(ctx, location, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let attempted = locations.first().filter(|_| !args.dry_run);
         let record =
-            |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it, error));
+            |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it.path(), error));
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
         let view = view.and_then(ClusterView::require_access).inspect_err(|error| record(Some(error)))?;
         record_revision(ctx.caller_dirs(), &view);
-        let job = BackupJob { view: &view, member: args.member.as_ref(), rules, recipients };
+        let job = SnapshotJob { view: &view, member: args.member.as_ref(), rules, recipients, allow_plaintext: args.allow_plaintext };
         let (saved, outcomes) = match args.dry_run {
-            true => (Vec::new(), job.plan(ctx, &dirs).await?),
-            false => job.save(ctx, &dirs).await.inspect_err(|error| record(Some(error)))?,
+            true => (Vec::new(), job.plan(ctx, &locations).await?),
+            false => job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?,
         };
         record(None);
         let kept = outcomes
@@ -165,23 +176,24 @@ impl Operation for BackupRun {
     }
 }
 
-/// Returns the folder and the places of its copies, each once.
-fn list_places(ctx: &CallContext<'_>, directory: PathBuf, also: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut dirs = vec![directory];
-    for place in if also.is_empty() { &ctx.require_settings()?.backups_also } else { also } {
-        if !dirs.contains(place) {
-            dirs.push(place.clone());
+/// Returns the location and those of its copies, each once.
+fn list_locations(ctx: &CallContext<'_>, first: BackupLocation, also: &[PathBuf]) -> Result<Vec<BackupLocation>> {
+    let mut locations = vec![first];
+    for location in if also.is_empty() { &ctx.require_settings()?.backups_also } else { also }.iter().map(BackupLocation::parse) {
+        if !locations.contains(&location) {
+            locations.push(location);
         }
     }
-    Ok(dirs)
+    Ok(locations)
 }
 
-/// The settings that all places of a run share.
-struct BackupJob<'j> {
+/// The settings that all locations of a run share.
+struct SnapshotJob<'j> {
     view: &'j ClusterView,
     member: Option<&'j MemberRef>,
     rules: RetentionRules,
     recipients: Recipients,
+    allow_plaintext: bool,
 }
 
 /// The snapshot of a run, and the backups that have it so far.
@@ -189,91 +201,116 @@ struct BackupJob<'j> {
 struct SavedBackups {
     snapshot: Option<CheckedSnapshot>,
     backups: Vec<BackupFile>,
+    /// The first location, if it has a change log of the snapshot's history.
+    log_source: Option<BackupRepository>,
 }
 
-impl BackupJob<'_> {
-    async fn plan(&self, ctx: &CallContext<'_>, dirs: &[PathBuf]) -> Result<Vec<RetentionOutcome>> {
+impl SnapshotJob<'_> {
+    /// Reads a location, and checks that the backup may be added to it.
+    async fn inspect_location(&self, ctx: &CallContext<'_>, repository: &BackupRepository) -> Result<BackupCatalog> {
+        let catalog = match ctx.run_cancellable(repository.read_catalog_if_any()).await {
+            // Credentials that may only write still save a backup. The retention rules report the missing permission.
+            Err(error) if error.code() == codes::STORE_DENIED => BackupCatalog::empty(&repository.location),
+            catalog => catalog?,
+        };
+        if self.recipients.is_empty() && !self.allow_plaintext {
+            catalog.check_plaintext(self.view.cluster_id)?;
+        }
+        Ok(catalog)
+    }
+
+    async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
         let (planned, mut outcomes) = (plan_backup(self.view, self.member)?, Vec::new());
-        for place in dirs {
-            let protected = ctx.run_cancellable(self.list_protected(ctx, place)).await?;
-            outcomes.push(ctx.run_cancellable(plan_rules(ctx, place, &planned, self.rules, &protected)).await?);
+        for location in locations {
+            let repository = BackupRepository::open(ctx, location)?;
+            let catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
+            if self.recipients.is_empty() && !self.allow_plaintext {
+                catalog.check_plaintext(self.view.cluster_id)?;
+            }
+            outcomes.push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), self.rules)).await?);
         }
         Ok(outcomes)
     }
 
-    /// Saves the backup in each place. A place that fails does not keep it from the others.
-    async fn save(&self, ctx: &CallContext<'_>, dirs: &[PathBuf]) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
-        if dirs.len() > 1 {
-            // Otherwise each place would report that no member can send a snapshot.
+    /// Saves the backup in each location. One that fails does not keep it from the others.
+    async fn save(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
+        if locations.len() > 1 {
+            // Otherwise each location would report that no member can send a snapshot.
             choose_member(self.view, self.member, None)?;
         }
         let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
-        for (number, place) in dirs.iter().enumerate() {
-            match self.save_in(ctx, place, &mut saved).await {
+        for (number, location) in locations.iter().enumerate() {
+            match Box::pin(self.save_in(ctx, location, &mut saved)).await {
                 Ok(outcome) => outcomes.push(outcome),
-                Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
-                    return Err(error);
-                }
-                Err(error) if failure.is_some() => {
-                    let message = format!("the backup in {} failed too: {}", place.display(), error.to_single_line());
-                    ctx.send_event(&OperationEvent::Warning { message });
-                }
-                Err(error) if number > 0 => failure = Some((place, error.with_renamed_argument("folder", "also"))),
-                Err(error) => failure = Some((place, error)),
+                Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => return Err(error),
+                Err(error) if failure.is_some() => ctx.warn(format!("the backup in {location} failed too: {}", error.to_single_line())),
+                Err(error) if number > 0 => failure = Some((location, error.with_renamed_argument("folder", "also"))),
+                Err(error) => failure = Some((location, error)),
             }
         }
         match failure {
             None => Ok((saved.backups, outcomes)),
             Some((_, error)) if saved.backups.is_empty() => Err(error),
-            Some((place, source)) => {
-                let has_backup = saved.backups.iter().any(|backup| backup.path.parent() == Some(place));
+            Some((location, source)) => {
+                let has_backup = saved.backups.iter().any(|backup| backup.path.parent() == Some(location.path()));
                 let paths: Vec<_> = saved.backups.iter().map(|backup| backup.path.to_string_lossy()).collect();
-                Err(BackupIncomplete { saved: paths.join(" and "), place: place.clone(), has_backup, source }.into())
+                Err(BackupIncomplete { saved: paths.join(" and "), location: location.clone(), has_backup, source }.into())
             }
         }
     }
 
-    async fn save_in(&self, ctx: &CallContext<'_>, place: &Path, saved: &mut SavedBackups) -> Result<RetentionOutcome> {
-        let target = BackupTarget::open(ctx, place, self.view.cluster_id, &self.recipients)?;
+    async fn save_in(&self, ctx: &CallContext<'_>, location: &BackupLocation, saved: &mut SavedBackups) -> Result<RetentionOutcome> {
+        let repository = BackupRepository::open(ctx, location)?;
+        let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
+        let catalog = self.inspect_location(ctx, &repository).await?;
         let (backup, snapshot) = match &mut saved.snapshot {
             Some(snapshot) => (target.add_snapshot(ctx, snapshot).await?, &*snapshot),
             none => {
-                let (backup, snapshot) = target.save_from_cluster(ctx, self.view, self.member).await?;
+                let live = LiveCluster::new(ctx.require_cluster()?, self.view);
+                let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
+                let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
+                saved.log_source = catalog.find_log(backup.history_id()).map(|_| repository.clone());
                 (backup, &*none.insert(snapshot))
             }
         };
         saved.backups.push(backup.clone());
-        let outcome = async {
-            let protected = ctx.run_cancellable(self.list_protected(ctx, place)).await?;
-            apply_rules(ctx, &target, (&backup, snapshot), self.rules, &protected).await
-        };
-        let outcome = outcome.await;
-        if backup.metadata.verified {
-            outcome
-        } else {
-            Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into())
+        let outcome = apply_rules(ctx, &target, (&backup, snapshot), self.rules).await;
+        if !backup.metadata.verified {
+            return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
+        }
+        drop(target);
+        match saved.log_source.as_ref().filter(|source| source.location != *location) {
+            Some(source) => self.copy_log(ctx, (source, &repository), backup.history_id()).await.and(outcome),
+            None => outcome,
         }
     }
 
-    /// Lists the names of the backups that must not expire.
-    async fn list_protected(&self, ctx: &CallContext<'_>, place: &Path) -> Result<BTreeSet<String>> {
-        super::chain::list_protected_bases(&ctx.open_location(place)?).await
+    /// Brings the copy of a change log up to date. If there are retention rules, its old part expires.
+    async fn copy_log(&self, ctx: &CallContext<'_>, (from, to): (&BackupRepository, &BackupRepository), history: HistoryId) -> Result<()> {
+        let copied = BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history, self.allow_plaintext).await;
+        if self.rules.is_set() {
+            let (logs, keep) = (to.list_logs().await?.logs, read_rule(&ctx.require_settings()?.maintain, "keep_changes")?);
+            for log in logs.iter().filter(|log| log.manifest.history_id == history) {
+                ctx.run_cancellable(expire_copy(ctx, to, log, keep)).await?;
+            }
+        }
+        copied.map(drop)
     }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error(
     "saved {saved}, but {} {}",
-    if *has_backup { "could not list and delete the older backups in" } else { "there is no copy in" },
-    place.display()
+    if *has_backup { "could not update the older backups in" } else { "there is no copy in" },
+    location
 )]
 #[info(code = source.code(), argument = source.argument_name())]
 #[help(if *has_backup, "{help}the new backup is valid, and the next run deletes the expired ones", help = source.help_before("; "))]
 #[help("{help}`backup copy` then adds the missing copy", help = source.help_before("; "))]
 struct BackupIncomplete {
     saved: String,
-    place: PathBuf,
-    /// True if the place has the new backup.
+    location: BackupLocation,
+    /// True if the location has the new backup.
     has_backup: bool,
     source: Error,
 }
@@ -286,7 +323,7 @@ fn replay_run(replay: &Replay, directory: &Path, rules: RetentionRules, dry_run:
     contents.backups.insert(contents.backups.partition_point(|backup| backup.metadata.time > now), newest.clone());
     let is_own = |backup: &&BackupFile| backup.metadata.cluster_id == newest.metadata.cluster_id;
     let own: Vec<_> = contents.backups.iter().filter(is_own).filter(|it| has_backup_name(&it.path)).cloned().collect();
-    let removed: Vec<_> = rules.select_expired(&own, now).into_iter().filter(|backup| **backup != newest).collect();
+    let removed: Vec<_> = rules.select_expired(&own, to_timestamp(now)).into_iter().filter(|backup| **backup != newest).collect();
     contents.backups.retain(|backup| !removed.contains(&backup));
     if !dry_run {
         replay.replace_backups(directory, &contents, now);
@@ -329,8 +366,10 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
         None => view.newest_revision(),
     };
     let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
+    let (history_id, origin) = (HistoryId(view.cluster_id), ClusterOrigin::of_view(view));
+    let lineage = BackupLineage { history_id, since: nothing.timestamp(), restored_from: Vec::new(), origin };
     Ok(BackupFile {
         path: PathBuf::new(),
-        metadata: BackupMetadata { revision: revision.unwrap_or(nothing.revision), ..nothing },
+        metadata: BackupMetadata { revision: revision.unwrap_or(nothing.revision), lineage: Some(lineage), ..nothing },
     })
 }

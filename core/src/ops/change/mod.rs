@@ -16,7 +16,7 @@ use crate::change::report::to_i64;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
 use crate::operation::{CatalogueEntry, OperationList};
-use crate::ops::backup::moment::open_moments;
+use crate::backup::point_in_time::open_points_in_time;
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};
 use crate::units::ClosureId;
@@ -239,7 +239,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
             entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
         let mut record = restore_arguments(entry, &run, args.closure, &options)?;
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
-        resumed.run_cancellable(Box::pin(open_moments(entry, &resumed, &mut record))).await?;
+        resumed.run_cancellable(Box::pin(open_points_in_time(entry, &resumed, &mut record))).await?;
         if is_restore(&run) {
             let report = Box::pin(resume_restore(&resumed, entry.spec.name, record)).await?;
             return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));

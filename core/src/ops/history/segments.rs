@@ -11,11 +11,13 @@ use super::{EventFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, R
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::SegmentFile;
-use crate::format::mvcc::{MvccRevision, RowKey};
+use crate::format::mvcc::{MvccRevision, RowKey, for_each_row};
 use crate::format::read_ahead::ReadControl;
 use crate::format::store::open_store;
 use crate::format::view::read_key_history;
-use crate::ops::backup::chain::{ChainListing, FetchedSegments, RestorableSpan, fetch_stored_segments};
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::log::{ChangeLog, RecoveryRoute};
+use crate::backup::log::segment::FetchedSegments;
 use crate::ops::prelude::*;
 use crate::stream::PageSender;
 use crate::units::format_seconds;
@@ -23,10 +25,27 @@ use crate::units::format_seconds;
 /// If the last stored event is at most this old, `backup follow` may still be running.
 const MAX_BACKUP_LAG_NS: i64 = 60_000_000_000;
 
-/// The files of a span without a gap.
+/// Revisions that follow each other, with the times of the first and the last.
+#[derive(Clone, Copy)]
+struct RevisionSpan {
+    cluster_id: ClusterId,
+    from: UtcTimestamp,
+    to: UtcTimestamp,
+    first_revision: Revision,
+    last_revision: Revision,
+}
+
+impl RevisionSpan {
+    fn new(route: &RecoveryRoute) -> Self {
+        let (from, first_revision) = (route.base.time, route.base.revision);
+        RevisionSpan { cluster_id: route.cluster_id, from, to: route.time, first_revision, last_revision: route.revision }
+    }
+}
+
+/// The files of a span.
 struct HistorySpan {
-    span: RestorableSpan,
-    /// Its oldest base snapshot, for the versions of a single key before the segments.
+    span: RevisionSpan,
+    /// Its oldest base snapshot, for the versions of a single key before the segments, and for the leases of deleted keys.
     base: Option<DatabaseFile>,
     segments: FetchedSegments,
     /// True if the current cluster continues this span. A span from before a restore may reuse the same revisions.
@@ -46,48 +65,46 @@ impl StoredHistory {
     /// Fetches the segments of the filter's time. With a limit, it goes back only until they have enough events.
     pub(super) async fn fetch(
         ctx: &CallContext<'_>,
-        (chains, cluster): (&ChainListing, Option<ClusterId>),
+        routes: &[RecoveryRoute],
         filter: &EventFilter,
         limit: Option<usize>,
     ) -> Result<Self> {
         let (since, until) =
             (filter.since.unwrap_or(UtcTimestamp(i64::MIN)), filter.until.unwrap_or(UtcTimestamp(i64::MAX)));
-        let all: Vec<_> = chains.spans.iter().filter(|span| cluster.is_none_or(|id| id == span.cluster_id)).collect();
+        let all: Vec<_> = routes.iter().map(RevisionSpan::new).collect();
         let mut history = StoredHistory { filter: filter.clone(), spans: Vec::new(), start: None };
-        let (mut missing, mut is_current, mut next) = (limit, true, None::<&RestorableSpan>);
-        for span in all.iter().rev() {
+        let (mut missing, mut is_current, mut next) = (limit, true, None::<&RevisionSpan>);
+        let last_revision = filter.last_revision.unwrap_or(Revision(i64::MAX));
+        for (span, route) in all.iter().zip(routes).rev() {
             is_current &= next.replace(span).is_none_or(|next| next.first_revision >= span.last_revision);
-            let route = chains.find_whole_route(span).filter(|_| span.from <= until && span.to >= since);
-            let Some(route) = route.filter(|_| missing != Some(0)) else { continue };
-            let mut needed = route.segments;
-            let reached = needed.last().map_or(span.first_revision, |last| last.name.last_revision);
-            if reached < span.last_revision {
-                let message = format!(
-                    "a segment of the change log is missing, so the events after revision {reached} cannot be read"
-                );
-                ctx.send_event(&OperationEvent::Warning { message });
+            if span.from > until || span.to < since || span.first_revision > last_revision || missing == Some(0) {
+                continue;
             }
-            needed.retain(|segment| segment.name.to >= since && segment.name.from <= until);
+            let mut needed = route.segments.clone();
+            needed.retain(|it| it.range.to >= since && it.range.from <= until && it.range.after_revision < last_revision);
             if span.from <= since && is_current {
-                let after = needed.first().map_or(span.last_revision, |segment| segment.name.after_revision);
+                let after = needed.first().map_or(span.last_revision, |segment| segment.range.after_revision);
                 history.start = Some(Revision(after.max(span.first_revision).0.saturating_add(1)));
             }
             let mut first = if missing.is_some() { needed.len() } else { 0 };
             while let (Some(wanted @ 1..), Some(segment)) =
                 (missing, first.checked_sub(1).and_then(|at| needed.get(at..first)))
             {
-                let found = history.count_rows(**span, fetch_stored_segments(ctx, segment).await?).await?;
+                let found = history.count_rows(*span, FetchedSegments::fetch(ctx, segment).await?).await?;
                 (missing, first) = (Some(wanted.saturating_sub(found)), first - 1);
             }
-            let segments = fetch_stored_segments(ctx, needed.get(first..).unwrap_or_default()).await?;
-            let needs_base = matches!(filter.keys, KeySelection::Key(_)) && span.from > since && missing != Some(0);
+            let segments = FetchedSegments::fetch(ctx, needed.get(first..).unwrap_or_default()).await?;
+            // Without a cluster, only the base snapshot tells whether a deleted key had a lease.
+            let explains_deletions = filter.deletions_only && ctx.file.is_some() && !segments.files.is_empty();
+            let is_wanted = matches!(filter.keys, KeySelection::Key(_)) || explains_deletions;
+            let needs_base = is_wanted && span.from > since && missing != Some(0);
             let base = match needs_base {
-                true => Some(file_source::locate_database(ctx, "db", &route.base_address).await?),
+                true => Some(file_source::locate_database(ctx, "db", &route.base_path).await?),
                 false => None,
             };
             // A missing decryption key is reported before the first row.
             segments.files.first().map(SegmentFile::open).transpose()?;
-            history.spans.insert(0, HistorySpan { span: **span, base, segments, is_current });
+            history.spans.insert(0, HistorySpan { span: *span, base, segments, is_current });
         }
         if missing != Some(0) {
             list_gaps(&all, since, until)
@@ -97,7 +114,7 @@ impl StoredHistory {
         Ok(history)
     }
 
-    async fn count_rows(&self, span: RestorableSpan, segments: FetchedSegments) -> Result<usize> {
+    async fn count_rows(&self, span: RevisionSpan, segments: FetchedSegments) -> Result<usize> {
         let (span, filter) = (HistorySpan { span, base: None, segments, is_current: true }, self.filter.clone());
         let stopping = file_source::StopOnDrop::default();
         let control = stopping.read_control();
@@ -175,7 +192,16 @@ impl HistorySpan {
         add: &mut dyn FnMut(HistoryRow),
     ) -> Result<()> {
         let Some(base) = self.base.clone() else { return Ok(()) };
-        Ok(read_key_history(&open_store(base, Arc::clone(control))?, keys.first_key(), |change, pair| {
+        let image = open_store(base, Arc::clone(control))?;
+        if !matches!(keys, KeySelection::Key(_)) {
+            return Ok(for_each_row(&image, None, |_, change, pair| {
+                if !change.is_tombstone && keys.contains(pair.key) {
+                    add(HistoryRow::from_file(change, &pair));
+                }
+                true
+            })?);
+        }
+        Ok(read_key_history(&image, keys.first_key(), |change, pair| {
             add(HistoryRow::from_file(change, &pair));
             true
         })?)
@@ -202,29 +228,39 @@ impl HistorySpan {
     }
 }
 
-/// Checks that a backup location holds a single history, and warns where it ends, because later events cannot be read
-/// without the cluster.
+/// Lists the routes through the change logs of a location, or of the one with a base snapshot. It warns where they end, because later
+/// events cannot be read without the cluster.
 ///
 /// # Errors
-/// The location has overlapping change logs of several clusters.
-pub(super) fn check_dir_spans(ctx: &CallContext<'_>, spans: &[RestorableSpan], filter: &EventFilter) -> Result<()> {
-    let overlaps = |span: &RestorableSpan| {
-        spans.iter().any(|other| other.cluster_id != span.cluster_id && (other.from..other.to).contains(&span.from))
-    };
-    if spans.iter().any(overlaps) {
-        let help = "omit `--db`, and use the profile of one cluster with `backups` set to this location";
-        return Err(BadArgument::invalid("db", "contains the change logs of several clusters", help).into());
+/// The location has several histories that no restore connects.
+pub(super) fn list_location_routes(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    base: Option<&str>,
+    filter: &EventFilter,
+) -> Result<Vec<RecoveryRoute>> {
+    let is_wanted = |log: &&ChangeLog| base.is_none_or(|name| log.has_base_named(name));
+    let mut routes: Vec<_> = catalog.logs.logs.iter().filter(is_wanted).map(ChangeLog::list_whole_routes).collect();
+    routes.sort_by_key(|routes| routes.first().map(|first| first.base.time));
+    let routes = routes.concat();
+    let is_mixed = routes.iter().zip(routes.iter().skip(1)).any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
+    if is_mixed {
+        catalog.find_newest(ctx.caller_dirs())?;
     }
+    let Some(last) = routes.last() else { return Ok(routes) };
     let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
-    if let Some(end) = spans.iter().map(|span| span.to).max().filter(|end| *end < wanted) {
-        let message = format!("the change log ends at {}; later events are missing", format_seconds(end.0));
-        ctx.send_event(&OperationEvent::Warning { message });
+    let newest = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);
+    if filter.last_revision.map_or(last.time < wanted || newest.is_some() && filter.until.is_none(), |wanted| last.revision < wanted) {
+        let snapshot = newest.map(|it| format!(". The snapshot {} has revision {}", it.base_path.display(), it.revision));
+        let (time, revision, snapshot) = (format_seconds(last.time.0), last.revision, snapshot.unwrap_or_default());
+        ctx.warn(format!("the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"));
     }
-    Ok(())
+    catalog.logs.logs.iter().filter(is_wanted).flat_map(ChangeLog::list_missing).for_each(|problem| ctx.warn(problem));
+    Ok(routes)
 }
 
 /// Describes the gaps in the change log between two times.
-fn list_gaps(spans: &[&RestorableSpan], since: UtcTimestamp, until: UtcTimestamp) -> Vec<String> {
+fn list_gaps(spans: &[RevisionSpan], since: UtcTimestamp, until: UtcTimestamp) -> Vec<String> {
     let show = |time: UtcTimestamp| format_seconds(time.0);
     let start = spans.first().filter(|first| first.from > since).map(|first| {
         format!(

@@ -12,7 +12,7 @@ use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
 use crate::change::diagnosis::finding::ClusterFinding;
 use crate::codes;
 use crate::event::StepOutcome::{self, Done, Failed, Skipped};
-use crate::ops::backup::attempts::record_attempt;
+use crate::backup::attempts::record_attempt;
 use crate::ops::backup::list::BackupList;
 use crate::ops::backup::run::{BackupRun, BackupVerdict};
 use crate::ops::defrag::DefragOperation;
@@ -178,6 +178,9 @@ impl<'r> MaintenanceRun<'r> {
     async fn call_operation<O: Operation>(&self, cluster: Option<&Arc<Cluster>>, given: Record) -> Result<O::Report> {
         let ctx =
             CallContext { cluster: cluster.cloned(), events: &|event| self.keep_event(event), ..self.ctx.for_part() };
+        if O::SPEC.checks_backup {
+            ctx.bypass_cache();
+        }
         let params = [O::Args::PARAMS, O::Args::SHARED_PARAMS];
         let args = O::Args::read(complete_args(&params, given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
         let work = Box::pin(O::run(&ctx, args));
@@ -237,6 +240,7 @@ impl<'r> MaintenanceRun<'r> {
         }
         self.state.last_backup = saved.time;
         let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
+ started: None,
             path: saved.path.clone(),
             time,
             revision,
@@ -259,7 +263,8 @@ impl<'r> MaintenanceRun<'r> {
         };
         // The findings about an unreachable cluster cannot be ignored.
         let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
-        let is_resolved = |code| is_backup_planned && is_about_backups(code);
+        // The run reports the failure of its own backup.
+        let is_resolved = |code| code == FindingCode::LAST_BACKUP_FAILED || is_backup_planned && is_about_backups(code);
         findings.retain(|found| {
             found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_resolved(found.code)
         });
@@ -443,7 +448,8 @@ fn find_newest_backup(exam: &Result<ClusterExamination>) -> Option<&ValidBackup>
 
 /// Returns whether a new backup resolves a finding.
 fn is_about_backups(code: FindingCode) -> bool {
-    [FindingCode::BACKUP_OLD, FindingCode::BACKUP_FOLDER_MISSING].contains(&code)
+    use FindingCode as Code;
+    [Code::BACKUP_OLD, Code::BACKUP_FOLDER_MISSING, Code::BACKUP_COPY_MISSING].contains(&code)
 }
 
 /// Returns the voter with the newest data, if no voter is healthy. `backup run` accepts such a member only by name.

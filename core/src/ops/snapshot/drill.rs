@@ -89,6 +89,7 @@ impl Operation for SnapshotDrill {
         search: &["test", "rehearse", "backup", "recover", "rto", "exercise"],
         target: OperationTarget::Nothing,
         read_at: &["file"],
+        checks_backup: true,
         reads_backup: true,
         examples: &[
             example!("Test the restore of a snapshot", file = "backup.db"),

@@ -137,6 +137,7 @@ impl Operation for SnapshotVerify {
         search: &["etcdutl", "backup", "check", "corruption", "sha256", "integrity", "bbolt"],
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["file", "against"],
+        checks_backup: true,
         reads_backup: true,
         examples: &[
             example!("Verify a snapshot", file = "backup.db"),

@@ -1,6 +1,7 @@
 //! The checks: pure functions from the facts to findings. A subject is one file, with its codes, texts and remedies. This file runs them
 //! all, and reports what could not be checked.
 
+mod backups;
 mod load;
 mod members;
 mod network;
@@ -22,13 +23,14 @@ finding_codes! {
 
 /// The codes of all subjects.
 pub(super) const SUBJECTS: &[&[FindingCode]] =
-    &[members::CODES, network::CODES, storage::CODES, load::CODES, settings::CODES, CODES];
+    &[members::CODES, network::CODES, storage::CODES, backups::CODES, load::CODES, settings::CODES, CODES];
 
 /// Runs all checks.
 pub(crate) fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     network::check_subject(facts, &mut found);
     storage::check_subject(facts, &mut found);
+    backups::check_subject(facts, &mut found);
     load::check_subject(facts, &mut found);
     settings::check_subject(facts, &mut found);
     check_configured(facts, &mut found);

@@ -1,7 +1,7 @@
-//! Storage checks: data differences between members, backups, alarms, the quota, the history and the disks.
+//! Storage checks: data differences between members, alarms, the quota, the history and the disks.
 
 use crate::change::actions::check_space::is_nearly_full;
-use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts, MemberFacts, ValidBackup, to_integer};
+use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::change::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::change::diagnosis::metrics::LatencyHistogram;
 use crate::change::diagnosis::samples::{COMMIT, DoctorSample, FSYNC};
@@ -12,11 +12,10 @@ use crate::id::MemberId;
 use crate::releases::ReleaseSeverity;
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
 use crate::rpc::{Alarm, AlarmKind};
-use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, format_minutes, quote_argument};
+use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
 use crate::value::Value;
 
 finding_codes! {
-    20 REVISION_LOST = "revision_lost",
     40 DATA_DIFFERS = "data_differs",
     50 ALARM_RAISED = "alarm_raised",
     60 ORPHAN_ALARM = "orphan_alarm",
@@ -27,10 +26,6 @@ finding_codes! {
     260 OLD_DATA = "old_data",
     270 DISK_SLOW = "disk_slow",
     390 MEMORY_SHORT = "memory_short",
-    420 BACKUP_OLD = "backup_old",
-    424 FOLLOWER_STOPPED = "follower_stopped",
-    426 CHANGES_GAP = "changes_gap",
-    430 BACKUP_FOLDER_MISSING = "backup_folder_missing",
     520 HISTORY_NOT_COMPACTED = "history_not_compacted",
     530 DB_FRAGMENTED = "db_fragmented",
     640 CORRUPTION_CHECKS_OFF = "corruption_checks_off",
@@ -40,8 +35,6 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     check_data(facts, found);
     check_space(facts, found);
     check_disks(facts, found);
-    check_backups(facts, found);
-    check_changes(facts, found);
 }
 
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -114,98 +107,6 @@ fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 const HOUR: i64 = 3_600_000_000_000;
-
-fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    found.extend(check_lost_revisions(facts));
-    if let BackupFacts::Unreadable(why) = &facts.backups {
-        let message = format!("cannot read the backup location: {why}");
-        let remedy =
-            "check that the disk is mounted and the backup location is readable, or correct `backups` in the profile";
-        found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
-    }
-    let BackupFacts::Listed { location: directory, valid, .. } = &facts.backups else { return };
-    let remedy = format!("run `backup run {}`, and schedule it to run regularly", quote_argument(directory));
-    let Some(ValidBackup { time, revision, .. }) = valid.first() else {
-        let message = format!("{directory} has no valid backup of this cluster");
-        found.push(ClusterFinding::new(Error, FindingCode::BACKUP_OLD, message, remedy));
-        return;
-    };
-    let age = facts.now.0 - time.0;
-    let severity = if age > 48 * HOUR {
-        Error
-    } else if age > 24 * HOUR {
-        Warning
-    } else {
-        return;
-    };
-    let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - revision.0).max(0));
-    let message =
-        format!("the newest valid backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
-    let finding = ClusterFinding::new(severity, FindingCode::BACKUP_OLD, message, remedy);
-    found.push(finding.with_evidence("age", Value::Elapsed(age)).with_evidence("missing_revisions", missing));
-}
-
-/// Checks the change log of `backup follow`.
-fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let BackupFacts::Listed { location: directory, restorable: Some(times), .. } = &facts.backups else { return };
-    if !times.is_current() {
-        let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
-        let message = format!("the continuous backup {cause}; {times}");
-        let remedy =
-            format!("run `backup follow {}`, or check its log if it is already running", quote_argument(directory));
-        let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
-        found.push(
-            ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
-        );
-    }
-    if let Some((_, end)) = times.list_gaps().last() {
-        let severity = if times.listed.0 - end.0 > 24 * HOUR { Info } else { Warning };
-        let remedy = "check the log of the continuous backup for the cause; keep it running, and retain more history when compacting the cluster";
-        let message = format!("some points in time cannot be restored; {times}");
-        found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, message, remedy));
-    }
-}
-
-/// Checks that the revision has never gone back. A member that starts without its data directory begins at 1, with the
-/// same cluster ID.
-fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    // Without a quorum, the members that respond may just be behind.
-    let view = facts.later.iter().chain([&facts.view]).find(|view| view.accepts_writes())?;
-    let current = view.newest_revision()?;
-    if let BackupFacts::Listed { valid, .. } = &facts.backups
-        && let Some((newest, highest)) = valid.first().zip(valid.iter().max_by_key(|backup| backup.revision))
-        && highest.revision > current.min(newest.revision)
-    {
-        let (path, had, later) = (quote_argument(&highest.path), highest.revision, current.min(newest.revision));
-        let message = format!(
-            "the cluster has lost data: {path} has revision {had}, but the cluster was later at revision {later}"
-        );
-        let remedy = if facts.has_hosts {
-            format!(
-                "check that the members use their original data directories; if those are lost, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
-            )
-        } else {
-            format!(
-                "check that the members use their original data directories; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
-            )
-        };
-        let finding = ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
-        return Some(
-            finding
-                .with_evidence("backup", highest.path.as_str())
-                .with_evidence("revision", later.0)
-                .with_evidence("revision_before", had.0),
-        );
-    }
-    // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
-    let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
-    let time = format_minutes(time.0);
-    let message =
-        format!("a cluster with this ID was at revision {had} on {time}, but the current revision is only {current}");
-    let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after the next change that etcdsh makes";
-    let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
-    Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
-}
 
 fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(facts.newest_view().alarms.iter().map(|alarm| describe_alarm(facts, *alarm)));

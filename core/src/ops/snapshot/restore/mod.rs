@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use crate::change::actions::restore_cluster::check_urls_free;
 use crate::change::revision_samples::record_restore;
 use crate::context::PointInTime;
-use crate::ops::backup::moment::warn_of_losses;
+use crate::backup::hints::warn_of_losses;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::format_with_local_time;
@@ -156,13 +156,13 @@ impl Operation for SnapshotRestore {
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;
         let point = ctx.find_point_in_time(&args.file);
-        warn_of_losses(ctx, &args.file);
+        let source = warn_of_losses(ctx, &args.file).await;
         point.iter().filter_map(|point| warn_of_low_revision(point, &spec)).for_each(|it| ctx.send_event(&it));
         let wanted_spec = spec.clone();
         let restored =
             file_source::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
                 .await?;
-        let origins = point.iter().map(|point| point.cluster_id.to_string()).chain([restored.sha256.clone()]);
+        let origins = source.iter().map(|source| source.cluster_id.to_string()).chain([restored.sha256.clone()]);
         if let Err(error) = record_restore(ctx.caller_dirs(), origins, restored.cluster, Revision(restored.revision)) {
             ctx.send_event(&revision::warn_not_recorded(&error));
         }

@@ -18,7 +18,7 @@ use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
-use crate::ops::backup::moment::warn_of_losses;
+use crate::backup::hints::{find_backup, warn_of_losses};
 use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use crate::value::to_value;
@@ -266,6 +266,8 @@ pub(super) struct PlannedRestore {
     /// The reason why the old cluster's state is unknown, if it might still serve clients.
     pub(super) unreachable_error: Option<Error>,
     pub(super) recommended: RevisionBump,
+    /// What the restore leaves out, unless that was sent as warnings.
+    pub(super) losses: Vec<String>,
     /// The number by which the revision is raised.
     pub(super) bump: u64,
     pub(super) new: ClusterRestore,
@@ -277,7 +279,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         let start = Instant::now();
         let mut planned = PlannedRestore::new(ctx, args).await?;
         if planned.is_executed() {
-            warn_of_losses(ctx, &planned.args.file);
+            planned.losses.drain(..).for_each(|loss| ctx.warn(loss));
         }
         if let Some(directory) = planned.args.data_dirs.clone() {
             planned.create_in_dir(ctx, &directory).await?;
@@ -290,7 +292,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         Err(error) if args.dry_run && is_refusal(&error) => error,
         done => return done,
     };
-    warn_of_losses(ctx, &args.file);
+    warn_of_losses(ctx, &args.file).await;
     let plan = Box::pin(run(Args { hosts: false, data_dirs: None, ..args })).await;
     // The advice is for a manual restore.
     let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
@@ -340,7 +342,8 @@ impl PlannedRestore {
         let sha256 = stats.ok_or_else(|| RestoreRefusal::SnapshotCorrupt { path: args.file.clone() })?.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
-        let backup = crate::ops::backup::find_backup(ctx, &args.file).await;
+        let backup = find_backup(ctx, &args.file).await;
+        let losses = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
         let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
         let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot), &origins, old.as_ref());
         let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
@@ -364,7 +367,7 @@ impl PlannedRestore {
             replaces: old.iter().map(|view| view.cluster_id).collect(),
             progress: RestoreProgress::default(),
         };
-        Ok(PlannedRestore { args, checked, old, unreachable_error, recommended, bump, new })
+        Ok(PlannedRestore { args, checked, old, unreachable_error, recommended, losses, bump, new })
     }
 
     pub(super) fn allows(&self, check: RestoreRefusalCode) -> bool {

@@ -30,9 +30,8 @@ impl PlannedRestore {
         let point = ctx.find_point_in_time(&self.args.file);
         if let Some(point) = &point {
             database.clone_from(&point.pinned);
-            // An executed restore has already sent these as warnings.
-            advice.splice(..0, point.losses.iter().filter(|_| !self.is_executed()).cloned());
         }
+        advice.splice(..0, self.losses.iter().cloned());
         let checks = self.new.progress.checks.take();
         let options = self.list_etcdsh_options(ctx);
         Ok(RestorePlan {

@@ -19,7 +19,8 @@ use crate::file::to_hex;
 use crate::file_source;
 use crate::host::{DataOwner, read_wal_owner};
 use crate::id::Revision;
-use crate::ops::backup::BackupLineage;
+use crate::backup::hints::RestoreSource;
+use crate::data_source::split_point_in_time;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
 
@@ -101,7 +102,7 @@ fn recommend_bump(
 
 /// Returns the names under which a snapshot's origin is recorded: its cluster ID, if the backup's metadata file or the
 /// WAL has it, and the SHA-256 of its data.
-pub(super) fn list_origin_names(file: &Path, backup: Option<&BackupLineage>, sha256: &str) -> Vec<String> {
+pub(super) fn list_origin_names(file: &Path, backup: Option<&RestoreSource>, sha256: &str) -> Vec<String> {
     let from_metadata = backup.map(|backup| backup.cluster_id);
     let from_wal = || match read_wal_owner(&file_source::find_wal(&file_source::find_database(file).ok()?)?) {
         DataOwner::Member { cluster, .. } => Some(cluster),
@@ -122,7 +123,7 @@ pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
 /// Recommends a bump from all locally known revisions of a snapshot's cluster.
 pub(super) fn recommend_for_snapshot(
     ctx: &CallContext<'_>,
-    backup: Option<BackupLineage>,
+    backup: Option<RestoreSource>,
     snapshot: Revision,
     origins: &[String],
     old: Option<&ClusterView>,
@@ -139,7 +140,7 @@ pub(super) fn recommend_for_snapshot(
     if let Some(backup) = backup {
         let (path, time, revision) = backup.newest;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let by = if ctx.find_point_in_time(&path).is_some() {
+        let by = if split_point_in_time(&path).is_some() {
             "recorded by the continuous backup".to_owned()
         } else {
             format!("from the backup {name}")

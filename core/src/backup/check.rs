@@ -1,0 +1,54 @@
+//! Checks a stored snapshot against its metadata file.
+
+use super::metadata::BackupFile;
+use super::prelude::*;
+use crate::fetch::{fetch_file, hash_file};
+use crate::file_source;
+use crate::format::check::check_file;
+
+/// Reads a backup, and returns its problem, if any. Returns none if it was deleted meanwhile.
+///
+/// # Errors
+/// The backup cannot be fetched. That is no corruption, and must not make an older one pass for the newest.
+pub(crate) async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<Option<String>>> {
+    let repository = BackupRepository::open(ctx, &BackupLocation::of_file(&backup.path))?;
+    match read_backup(ctx, backup).await {
+        Ok(None) => Ok(Some(None)),
+        _ if ctx.check_cancelled().is_ok() && repository.is_gone(&backup.path).await => Ok(None),
+        Err(error) if error.code() == codes::OBJECT_ARCHIVED => Ok(Some(Some(error.to_single_line()))),
+        found => found.map(Some),
+    }
+}
+
+async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &BackupFile) -> Result<Option<String>> {
+    let fetched = fetch_file(ctx, path).await?;
+    if metadata.is_encrypted() {
+        match hash_file(fetched.data_path()).await {
+            Ok(sum) if sum == metadata.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
+            Ok(sum) if sum == metadata.sha256 => {}
+            Ok(_) => return Ok(Some("it is corrupt: its SHA-256 does not match its metadata file".to_owned())),
+            Err(error) => return Ok(Some(format!("it cannot be read: {error}"))),
+        }
+    }
+    let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
+        Err(error)
+            if ctx.cancel_token().is_cancelled() || error.is_retryable() || error.code() == codes::STORE_DENIED =>
+        {
+            return Err(error);
+        }
+        Err(error) if error.code() == codes::IDENTITY_WRONG => {
+            ctx.warn(format!("{} is unchanged, but needs another key", path.display()));
+            return Ok(None);
+        }
+        Err(error) => return Ok(Some(error.to_single_line())),
+        Ok(checked) => checked,
+    };
+    let matches_metadata =
+        |stats: &crate::format::snapshot_stats::SnapshotStats| (stats.hash, stats.keys) == (metadata.hash, metadata.total_keys);
+    let wrong = match &checked.stats {
+        _ if !checked.is_valid() => Some("it is corrupt; run `snapshot verify` for details"),
+        Some(stats) if matches_metadata(stats) => None,
+        _ => Some("it is valid, but does not match its metadata file"),
+    };
+    Ok(wrong.map(str::to_owned))
+}

@@ -1,0 +1,98 @@
+//! Copies snapshots and change logs from one location to another.
+
+use super::catalog::BackupCatalog;
+use super::directory::BackupJob;
+use super::identity::HistoryId;
+use super::log::copy::LogCopy;
+use super::metadata::{BackupFile, file_name};
+use super::point_in_time::repeat_if_moved;
+use super::prelude::*;
+use super::target::{BackupTarget, CheckedSnapshot};
+use crate::fetch::fetch_file;
+use crate::format::encryption::Recipients;
+
+pub(crate) struct BackupCopier<'c> {
+    pub(crate) from: &'c BackupRepository,
+    pub(crate) to: &'c BackupRepository,
+    /// The keys for data that are not encrypted yet.
+    pub(crate) recipients: &'c Recipients,
+}
+
+impl BackupCatalog {
+    /// Lists the valid snapshots that another location lacks, the newest first.
+    pub(crate) fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
+        let is_missing = |it: &&BackupFile| it.metadata.verified && !other.snapshots.backups.iter().any(|copy| copy.is_copy_of(it));
+        self.snapshots.backups.iter().filter(is_missing).cloned().collect()
+    }
+}
+
+impl BackupCopier<'_> {
+    /// Copies snapshots. One that has changed is left out, and the first such failure is returned at the end.
+    ///
+    /// # Errors
+    /// A snapshot was not copied.
+    pub(crate) async fn copy_snapshots(&self, ctx: &CallContext<'_>, missing: &[BackupFile]) -> Result<Vec<BackupFile>> {
+        let (mut copied, mut failures) = (Vec::new(), Vec::new());
+        for backup in missing {
+            let target = BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;
+            let copy = async {
+                let fetched = fetch_file(ctx, &backup.path).await?;
+                target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await
+            };
+            match copy.await {
+                Ok(copy) => copied.push(copy),
+                Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
+                // It has expired meanwhile.
+                Err(_) if self.from.is_gone(&backup.path).await => {}
+                Err(error) if matches!(error.code(), codes::BACKUP_CHANGED | codes::FILE_EXISTS | codes::OBJECT_ARCHIVED) => {
+                    ctx.warn(format!("{} is not copied: {}", backup.path.display(), error.to_single_line()));
+                    failures.push((backup.path.clone(), error));
+                }
+                Err(error) => {
+                    failures.insert(0, (backup.path.clone(), error));
+                    break;
+                }
+            }
+        }
+        match failures.into_iter().next() {
+            Some((path, source)) => Err(NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into()),
+            None => Ok(copied),
+        }
+    }
+
+    /// Copies what the target lacks of the change log of a history, with its base snapshots. Returns the number of segments.
+    ///
+    /// # Errors
+    /// A location failed, or a segment is corrupt. All other segments are copied then.
+    pub(crate) async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId, allow_plaintext: bool) -> Result<usize> {
+        repeat_if_moved(async || {
+            let (from, mut to) = (self.from.read_catalog().await?, self.to.read_catalog_if_any().await?);
+            let Some(log) = from.find_log(history) else { return Ok(0) };
+            let mut bases = from.list_missing_in(&to);
+            bases.retain(|backup| log.has_base_named(&file_name(&backup.path)));
+            let has_plain = bases.iter().any(|base| !base.metadata.is_encrypted()) || LogCopy::plan(log, &from, &to).has_plaintext();
+            if has_plain && self.recipients.is_empty() && !allow_plaintext && !log.manifest.is_encrypted {
+                to.check_plaintext(log.manifest.cluster_id)?;
+            }
+            let copied = self.copy_snapshots(ctx, &bases).await;
+            if !bases.is_empty() {
+                to = self.to.read_catalog_if_any().await?;
+            }
+            let plan = LogCopy::plan(log, &from, &to);
+            let problem = ctx.run_cancellable(plan.run(ctx, self.to, self.recipients)).await?.into_iter().next();
+            copied.and(problem.map_or(Ok(plan.segments.len()), Err))
+        })
+        .await
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot copy {}; {copied} of {missing} missing backups were copied", path.display())]
+#[info(code = source.code())]
+#[help("{help}a new `backup copy` skips those that were copied", help = source.help_before("; "))]
+struct NotCopied {
+    path: PathBuf,
+    copied: usize,
+    missing: usize,
+    source: Error,
+}

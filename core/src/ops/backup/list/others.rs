@@ -1,0 +1,109 @@
+//! What `backup list` finds besides the backups of a location: snapshots of other tools, and hints if it has none.
+
+use chrono::{DateTime, Utc};
+
+use super::{BackupCheckVerdict, BackupRow};
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::metadata::has_backup_name;
+use crate::backup::{BackupLocation, BackupRepository};
+use crate::caller_dirs::is_bucket_url;
+use crate::file_source::{find_snapshots, modified_time, suggest_file};
+use crate::format::archive::ArchiveKind;
+use crate::format::check::check_file;
+use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
+use crate::ops::prelude::*;
+
+/// Lists the snapshots of other tools if `checks` is given. For a location without backups, it says where some may be.
+///
+/// # Errors
+/// The bucket cannot be listed, or the user pressed Ctrl-C.
+pub(super) async fn list_or_hint(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    catalog: &BackupCatalog,
+    checks: Option<bool>,
+) -> Result<Vec<BackupRow>> {
+    if catalog.snapshots.backups.is_empty() {
+        warn_of_empty(ctx, repository, catalog, checks.is_none()).await;
+    }
+    let Some(checks) = checks else { return Ok(Vec::new()) };
+    let mut rows = Vec::new();
+    for unread in find_others(repository, catalog, usize::MAX).await? {
+        let read = if checks { read_checked_row(ctx, unread.clone()).await } else { read_quick_row(ctx, unread.clone()).await };
+        rows.push(match read {
+            Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
+            Err(error) => BackupRow { error: Some(error.to_single_line()), verdict: checks.then_some(BackupCheckVerdict::Unknown), ..unread },
+            Ok(row) => row,
+        });
+    }
+    Ok(rows)
+}
+
+async fn warn_of_empty(ctx: &CallContext<'_>, repository: &BackupRepository, catalog: &BackupCatalog, names_others: bool) {
+    let (location, nested) = (&repository.location, repository.find_nested_locations().await);
+    if !nested.is_empty() {
+        let commands: Vec<_> = nested.iter().map(|nested| format!("`backup list {}`", nested.to_argument())).collect();
+        ctx.warn(format!("{location} has no backups, but locations within it do: run {}", commands.join(", or ")));
+    } else if names_others && let Ok([snapshot]) = find_others(repository, catalog, 1).await.as_deref() {
+        ctx.warn(format!("{location} has no backups from `backup run`; {}", suggest_file(snapshot.path.as_ref())));
+    } else if let count @ 1.. = repository.count_deleted_versions().await {
+        ctx.warn(format!(
+            "{location} has no backups, but the bucket still has versions of deleted objects there: {count}. Remove their delete \
+             markers to get them back"
+        ));
+    }
+}
+
+/// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their name.
+async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, limit: usize) -> Result<Vec<BackupRow>> {
+    let is_other = |path: &PathBuf| !has_backup_name(path) && catalog.snapshots.backups.iter().all(|backup| backup.path != *path);
+    if let BackupLocation::Directory(directory) = &repository.location {
+        return Ok(find_snapshots(directory).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
+    }
+    let objects = repository.list_snapshot_objects().await?.into_iter().filter(|(path, _)| is_other(path));
+    let rows = objects.take(limit).map(|(path, file)| BackupRow {
+        time: Some(file.modified),
+        size: Some(ByteSize::new(file.size)),
+        encrypted: file.name.ends_with(".age"),
+        path: path.to_string_lossy().into_owned(),
+        ..BackupRow::default()
+    });
+    Ok(rows.collect())
+}
+
+/// Builds a row without reading the file. The file time may have changed when it was copied.
+fn build_unread_row(path: &Path) -> BackupRow {
+    let time = modified_time(path).and_then(|time| DateTime::<Utc>::from(time).timestamp_nanos_opt());
+    let size = path.metadata().ok().map(|meta| ByteSize::new(meta.len()));
+    let path = path.to_string_lossy().into_owned();
+    BackupRow { time: time.map(UtcTimestamp), size, encrypted: path.ends_with(".age"), path, ..BackupRow::default() }
+}
+
+/// Builds a row from the parts of a file that are quick to read.
+async fn read_quick_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
+    let path = Path::new(&unread.path);
+    if is_bucket_url(path) || unread.encrypted || ArchiveKind::detect_format(path).is_some() {
+        return Ok(unread);
+    }
+    let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
+    let span = file_source::read_file(ctx, "folder", path, read).await?;
+    Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..unread })
+}
+
+async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<BackupRow> {
+    let checked = file_source::read_file(ctx, "folder", unread.path.as_ref(), check_file).await?;
+    let is_valid = checked.is_valid();
+    let applied = &checked.records.applied;
+    Ok(BackupRow {
+        revision: Some(Revision(checked.span.newest_revision())),
+        verified: is_valid,
+        verdict: Some(if is_valid { BackupCheckVerdict::Valid } else { BackupCheckVerdict::Corrupt }),
+        error: (!is_valid).then(|| "it is corrupt; run `snapshot verify` for details".to_owned()),
+        total_keys: checked.stats.as_ref().and_then(|stats| stats.keys.try_into().ok()),
+        raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
+        version: Some(escape_word(applied.detect_storage_version())),
+        hash: checked.stats.as_ref().map(|stats| stats.hash),
+        sha256: Some(checked.file_sha256),
+        ..unread
+    })
+}

@@ -1,0 +1,7 @@
+//! The commands for backups. Their work is done by [`crate::backup`].
+
+pub mod copy;
+pub mod extract;
+pub mod follow;
+pub mod list;
+pub mod run;
