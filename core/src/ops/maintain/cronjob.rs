@@ -11,7 +11,7 @@ use super::install::{find_etcdsh, list_metrics_flags, refuse_install, try_comman
 use super::pod_storage::{convert_storage, list_key_variables, resolve_storage};
 use super::{Args, MaintainReport, MaintainRules, MaintainStep};
 use crate::args::{Args as _, Kind};
-use crate::caller_dirs::{CallerDirs, is_bucket_url};
+use crate::caller_dirs::{CallerDirs, is_bucket_url, split_bucket_url};
 use crate::endpoint::Endpoint;
 use crate::event::StepOutcome::Skipped;
 use crate::file::{FileWriteError, StagingDir};
@@ -212,7 +212,10 @@ impl PodProfile {
         for url in &self.stores {
             let settings = resolve_storage(url, profile, dirs)?;
             self.files.extend(settings.cacert.iter().chain(&settings.sse_customer_key_file).cloned());
-            stores.insert(url.display().to_string(), convert_storage(settings).into());
+            // Requests also go to the prefix above a location, so the first entry of a bucket covers all of it.
+            let bucket = split_bucket_url(url).map(|(scheme, bucket, _)| format!("{scheme}://{bucket}"));
+            let covered = bucket.filter(|bucket| !stores.contains_key(bucket));
+            stores.insert(covered.unwrap_or_else(|| url.display().to_string()), convert_storage(settings).into());
         }
         Ok(stores)
     }
