@@ -278,7 +278,7 @@ fn scripts_read_the_change_log_up_to_a_time(#[values("nu", "rhai")] language: &s
     // Only the ordinary backup existed before the change log began.
     let (before, path) = (rows[1]["time"].as_str().unwrap(), rows[1]["path"].as_str().unwrap());
     check_script(&cluster, &restore, &["--at", before], path);
-    check_script(&cluster, &drill, &["--at", &time], &format!("ok revision: expected {revision},"));
+    check_script(&cluster, &drill, &["--at", &time], &format!(" at revision {revision}, found"));
     check_script(&cluster, &object, &["configmap", "app", "--at", &time], "first");
 }
 
@@ -292,7 +292,7 @@ fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai"
         let planned = format!("revision {expected}, bumped");
         check_script(&cluster, &restore, args, &planned);
         check_script(&cluster, &restore, &[args, &["--cluster", &id]].concat(), &planned);
-        check_script(&cluster, &drill, args, &format!("ok revision: expected {expected},"));
+        check_script(&cluster, &drill, args, &format!(" at revision {expected}, found"));
         check_script(&cluster, &object, &[&["configmap", "app"], args].concat(), value);
     }
 }
