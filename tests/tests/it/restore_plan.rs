@@ -286,9 +286,11 @@ fn restored_data_dirs_start_a_cluster() {
     let mut command = cluster.command(find_program("etcdsh"));
     let (shown, made) =
         (by_nu.parse_json(), ProgramOutput::run(command.args(["eval", "-o", "json", &expression])).parse_json());
-    for same in ["cluster_id", "token", "revision", "advice", "recommended_bump", "reason"] {
+    for same in ["cluster_id", "token", "revision", "recommended_bump", "reason"] {
         assert_eq!(shown[same], made[same], "{same}");
     }
+    // The last advice says how to start the members.
+    assert_eq!(shown["advice"].as_array().unwrap(), made["advice"].as_array().unwrap().split_last().unwrap().1);
     assert_eq!((&shown["executed"], &made["executed"], &made["ok"]), (&json!(false), &json!(true), &Json::Null));
     let dirs: Vec<_> = configs.iter().map(|config| config.data_dir.display().to_string()).collect();
     assert_eq!(
